@@ -16,7 +16,7 @@ cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 
-built="" profile=() folder=debug features=() revision= packages=(-p ruvector-cluster) data=()
+built="" profile=() folder=debug features=() revision="" packages=(-p ruvector-cluster) data=()
 while [ $# -gt 0 ]; do
     case "$1" in
         --help) sed -n '2,/^set /{/^# /s/^# //p}' "$0"; exit 0 ;;

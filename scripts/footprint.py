@@ -2,25 +2,39 @@
 """What one vector-node takes: memory and disk for vectors of some dimensions, the time of a restart, and what is left once all are deleted.
 Wants `cargo build --release -p ruvector-cluster -p vector-node`; then: scripts/footprint.py DIMENSIONS VECTORS"""
 
-import json, os, random, signal, subprocess, sys, tempfile, time, urllib.error, urllib.request
+from __future__ import annotations
 
+import json
+import os
+import random
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from pathlib import Path
+from typing import Any, Callable
+
+if len(sys.argv) != 3 or not all(number.isdecimal() for number in sys.argv[1:]):
+    sys.exit(__doc__)
 DIMENSIONS, VECTORS = int(sys.argv[1]), int(sys.argv[2])
 BIN = os.environ.get("BIN", "target/release")
 CONTROL, NODE = "127.0.0.1:27900", "127.0.0.1:27910"
 BATCH = 1_000
 
 
-def ask(path, body=None):
-    request = urllib.request.Request(f"http://{NODE}{path}", body and body.encode(), {"Content-Type": "application/json"})
+def ask(path: str, body: str | None = None) -> Any:
+    request = urllib.request.Request(f"http://{NODE}{path}", body.encode() if body else None, {"Content-Type": "application/json"})
     with urllib.request.urlopen(request, timeout=60) as answer:
         return json.load(answer)
 
 
-def held():
+def held() -> int:
     return sum(shard["vectors"] for shard in ask("/v1/stats")["shards"])
 
 
-def until(condition):
+def until(condition: Callable[[], object]) -> float:
     begun = time.monotonic()
     while time.monotonic() < begun + 120:
         try:
@@ -32,21 +46,22 @@ def until(condition):
     sys.exit("the node does not serve")
 
 
-def start(work):
+def start(work: str) -> subprocess.Popen[bytes]:
     line = [f"{BIN}/vector-node", "--node-id", "d1", "--listen", NODE, "--coordinators", CONTROL, "--data-dir", f"{work}/d1"]
-    return subprocess.Popen([*line, "--dimensions", str(DIMENSIONS)], stderr=open(f"{work}/log", "a"))
+    with open(f"{work}/log", "a") as log:
+        return subprocess.Popen([*line, "--dimensions", str(DIMENSIONS)], stderr=log)
 
 
-def taken(node, work):
+def taken(node: subprocess.Popen[bytes], work: str) -> tuple[float, float]:
     """Memory and disk in MiB, once what is put off was done."""
     time.sleep(20)
-    status = open(f"/proc/{node.pid}/status").read()
+    status = Path(f"/proc/{node.pid}/status").read_text()
     disk = subprocess.check_output(["du", "-sk", f"{work}/d1"], text=True)
     return int(status.split("VmRSS:")[1].split()[0]) / 1024, int(disk.split()[0]) / 1024
 
 
-def can_search():
-    return ask("/v1/search", json.dumps({"vector": [0.5] * DIMENSIONS, "k": 1})) and held()
+def search() -> Any:
+    return ask("/v1/search", json.dumps({"vector": [0.5] * DIMENSIONS, "k": 1}))
 
 
 with tempfile.TemporaryDirectory() as work:
@@ -54,7 +69,7 @@ with tempfile.TemporaryDirectory() as work:
     control = subprocess.Popen(dev, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     node = start(work)
     try:
-        until(lambda: ask("/v1/search", json.dumps({"vector": [0.5] * DIMENSIONS, "k": 1})))
+        until(search)
         empty = taken(node, work)
         for first in range(0, VECTORS, BATCH):
             points = [{"id": f"v{n}", "vector": [random.random() for _ in range(DIMENSIONS)]} for n in range(first, first + BATCH)]
@@ -68,7 +83,7 @@ with tempfile.TemporaryDirectory() as work:
             node.send_signal(how)
             node.wait()
             node = start(work)
-            print(f"started after {how.name}, it searches all after {until(lambda: can_search() == VECTORS):.1f} s")
+            print(f"started after {how.name}, it searches all after {until(lambda: search() and held() == VECTORS):.1f} s")
         for first in range(0, VECTORS, BATCH):
             ask("/v1/delete", json.dumps({"ids": [f"v{n}" for n in range(first, first + BATCH)]}))
         print("all deleted: {:.0f} MiB of memory, {:.0f} MiB of disk".format(*taken(node, work)))

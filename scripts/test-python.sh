@@ -6,13 +6,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 
-# need_python: Python 3.9 or newer that can make virtual environments.
-need_python() {
-    local has="import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 9))"
-    python3 -c "$has" 2>/dev/null || apt_install python3 python3-venv
-    python3 -c "$has" || fail "python3 is older than 3.9, or can't make virtual environments"
-}
-
 need_python
 bin="${RUVECTOR_CLUSTER_BIN:-${CARGO_TARGET_DIR:-target}/debug}"
 if [ ! -x "$bin/ruvector-cluster" ] || [ ! -x "$bin/data-node" ]; then

@@ -17,6 +17,7 @@ step() {
 
 step format cargo fmt --all --check
 step lints cargo clippy --workspace --all-targets --locked -- -D warnings
+step "other lints" scripts/lint.sh
 step tests cargo test --workspace --locked
 RUSTDOCFLAGS="-D warnings" step documentation cargo doc --workspace --no-deps --locked
 step packages scripts/package.sh --no-build

@@ -1,4 +1,4 @@
-# Sourced by the other scripts: makes sure that cargo, a linker and the named rustup components are there.
+# Sourced by the other scripts: makes sure that cargo, a linker, the named rustup components and Python are there.
 
 say() { printf '%s\n' "$*"; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
@@ -30,4 +30,11 @@ need_toolchain() {
         cargo "$component" --version >/dev/null 2>&1 || rustup component add "${component/fmt/rustfmt}" ||
             fail "cargo $component is missing, and rustup could not add it"
     done
+}
+
+# need_python: Python 3.9 or newer that can make virtual environments.
+need_python() {
+    local has="import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 9))"
+    python3 -c "$has" 2>/dev/null || apt_install python3 python3-venv
+    python3 -c "$has" || fail "python3 is older than 3.9, or can't make virtual environments"
 }
