@@ -207,7 +207,7 @@ impl Inner {
         }
     }
 
-    /// Takes the newest value of the two files, and repairs the other one.
+    /// Takes the newest value of the two files, and makes both durable with it.
     async fn recover(&mut self, contents: &[Content]) -> Result<(), SlotError> {
         for (content, (file, _)) in contents.iter().zip(&self.files) {
             if let Content::Newer(found) = content {
@@ -219,14 +219,17 @@ impl Inner {
             Content::Empty | Content::Unreadable(_) | Content::Newer(_) => None,
         });
         if let Some((sequence, value)) = newest.max_by_key(|n| n.0) {
-            for (at, content) in contents.iter().enumerate() {
-                if !matches!(content, Content::Value(s, _) if *s == sequence) {
+            // In the order of a save, unless that would put the only readable file at risk.
+            let order = if matches!(contents[1], Content::Unreadable(_)) { [1, 0] } else { [0, 1] };
+            for at in order {
+                if !matches!(contents[at], Content::Value(s, _) if s == sequence) {
                     tracing::warn!(
                         file = self.files[at].0,
                         "repaired from its twin after an unfinished write"
                     );
-                    self.write(at, encode(sequence, &value), OnFull::Wait).await?;
                 }
+                // Also where both agree: a process that was killed, or whose sync failed, leaves its write in the page cache alone.
+                self.write(at, encode(sequence, &value), OnFull::Wait).await?;
             }
             (self.sequence, self.value) = (sequence, Some(value));
             return Ok(());

@@ -133,3 +133,34 @@ async fn a_longer_value_waits_for_room_and_is_saved_then() {
     saving.await.unwrap().unwrap();
     assert_eq!(open(&disk.crash(1)).await.unwrap().load().await, Some(Bytes::from_static(b"a longer one")));
 }
+
+/// Found by the simulation: a node's term went back at a power failure, after a save and its repair had both failed to sync.
+#[tokio::test]
+async fn a_value_that_was_read_from_the_page_cache_survives_a_power_failure() {
+    let disk = SimDisk::new();
+    open(&disk).await.unwrap().save(value(1)).await.unwrap();
+    disk.fail_syncs();
+    for name in slot_names("vote") {
+        let slot = disk.open(&name, OpenMode::Existing).await.unwrap();
+        slot.write_synced(0, encode(2, &value(2))).await.unwrap_err();
+    }
+    disk.lift_failures();
+    let disk = disk.kill();
+    assert_eq!(open(&disk).await.unwrap().load().await, Some(value(2)));
+    assert_eq!(open(&disk.synced()).await.unwrap().load().await, Some(value(2)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn power_lost_during_a_repair_leaves_the_old_value_or_the_new_one() {
+    for seed in 0..200 {
+        let disk = SimDisk::new();
+        open(&disk).await.unwrap().save(value(1)).await.unwrap();
+        let first = disk.open("vote-0.slot", OpenMode::Existing).await.unwrap();
+        first.write_at(0, encode(2, &value(2))).await.unwrap();
+        let disk = disk.kill();
+        disk.set_sync_time(Some(Duration::from_millis(10)));
+        drop(tokio::time::timeout(Duration::from_millis(seed % 40), open(&disk)).await);
+        let found = open(&disk.crash(seed)).await.unwrap().load().await;
+        assert!(found == Some(value(1)) || found == Some(value(2)), "seed {seed}");
+    }
+}
