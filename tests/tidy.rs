@@ -23,7 +23,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("examples/data-node", &["ruvector-cluster-client", "axum"]),
     ("examples/vector-node", &["ruvector-cluster-check", "ruvector-cluster-client", "axum", "ruvector-core"]),
     ("verify/mutants", &[]),
-    ("process", &[]),
+    ("clients/rust/process", &[]),
     ("bench/processes", &[]),
     ("bench/control", &["axum"]),
     ("verify/checkers", &["ruvector-cluster-client"]),

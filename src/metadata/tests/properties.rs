@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use proptest::test_runner::FileFailurePersistence;
 use ruvector_cluster_client::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_client::wire::{
     Assignment, InSyncMember, InSyncProposal, Intent, MigrationKind, PatchNodeRequest, Phase, Report,
@@ -301,7 +302,12 @@ fn apply_checked(state: &mut Metadata, index: &mut u64, envelope: &Envelope, sto
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, max_shrink_iters: 60, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 48,
+        max_shrink_iters: 60,
+        failure_persistence: Some(Box::new(FileFailurePersistence::WithSource("seeds"))),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn any_sequence_of_commands_keeps_the_invariants(choices in prop::collection::vec(any::<u16>(), 100..1_500)) {
