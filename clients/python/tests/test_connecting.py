@@ -31,7 +31,7 @@ class Connecting(unittest.TestCase):
     def connect(self, listeners: list[socket.socket], within_s: float) -> socket.socket:
         places = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", listener.getsockname()) for listener in listeners]
         with mock.patch("socket.getaddrinfo", return_value=places):
-            return self.open.enter_context(connect("example", 1, time.monotonic() + within_s))
+            return self.open.enter_context(connect(self.id(), 1, time.monotonic() + within_s))
 
     def test_an_address_that_swallows_everything_leaves_time_for_the_next(self) -> None:
         second = self.listener()
@@ -47,7 +47,7 @@ class Connecting(unittest.TestCase):
             names.return_value = [
                 (socket.AF_INET, socket.SOCK_STREAM, 6, "", addr) for addr in (place, second.getsockname())
             ]
-            sock = self.open.enter_context(connect("example", 1, time.monotonic() + 20))
+            sock = self.open.enter_context(connect(self.id(), 1, time.monotonic() + 20))
         self.assertEqual(sock.getpeername(), second.getsockname())
 
     def test_where_none_answers_it_ends_in_time(self) -> None:

@@ -74,6 +74,18 @@ class Identity(Scripted):
                     self.assertIn(named, str(caught.exception))
         self.assertIsInstance(caught.exception, (BadAnswer, ClusterError))
 
+    def test_a_cluster_restored_from_the_own_one_is_followed_and_no_other(self) -> None:
+        named = {"X-Cluster-Id": "A"}
+        node = self.node(lambda _: Reply(200, PAUSED.body, dict(named)))
+        client = self.client_of(node)
+        named.update({"X-Cluster-Id": "B", "X-Cluster-Restored-From": "A"})
+        for _ in range(2):
+            client.pause()
+        self.assertEqual(node.asked[-1].headers["x-cluster-id"], "B")
+        named["X-Cluster-Id"] = "C"
+        with self.assertRaises(OtherCluster):
+            client.pause()
+
     def test_while_others_may_come_back_they_are_waited_for(self) -> None:
         theirs = self.member("B")
         client = self.client_of(self.member("A"), theirs, deadline=0.5)

@@ -14,15 +14,18 @@ import socket
 import time
 from collections import deque
 
+from .resolving import Resolver
+
 #: The next address is tried beside the others after so long, or once they have failed: what RFC 8305 recommends.
 STAGGER_S = 0.25
 
 _UNDER_WAY = (0, errno.EINPROGRESS, errno.EWOULDBLOCK)
+_resolver = Resolver()
 
 
 def connect(host: str, port: int, until: float) -> socket.socket:
     """Connects by `until`, of `time.monotonic`. Raises OSError."""
-    places = deque(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+    places = deque(_resolver.resolve(host, port, until))
     last: OSError = OSError(f"{host} has no address")
     with selectors.DefaultSelector() as trying:
         try:

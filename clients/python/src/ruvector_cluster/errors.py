@@ -127,7 +127,7 @@ class BadAnswer(ClusterError):
 class OtherCluster(BadAnswer):
     """Every address leads to control nodes of another cluster than the one that this client met first. Nothing was done there.
 
-    A cluster that was restored from a backup counts as another one: make a new Client for it.
+    A cluster that was restored from a backup of that one is followed instead.
     """
 
     def __init__(self, url: str, own: Optional[str], other: str) -> None:

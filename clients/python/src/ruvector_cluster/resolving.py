@@ -1,0 +1,76 @@
+"""The addresses of a name, within a deadline. While name servers fail or are slow, the last addresses are used.
+
+`getaddrinfo` has no timeout, so it runs on a thread of its own: one for each name, however many callers wait.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from concurrent.futures import Future, wait
+from typing import Any, Sequence
+
+from . import forks
+
+#: How long a caller waits for a fresh answer if there is an earlier one. A name server nearby takes a few milliseconds.
+FRESH_WITHIN_S = 0.1
+#: Names whose addresses are kept. Beyond that the one that was resolved longest ago is dropped.
+MAX_NAMES = 1024
+
+#: As `socket.getaddrinfo` returns them.
+Addresses = Sequence[tuple[int, int, int, str, Any]]
+_Name = tuple[str, int]
+
+
+class Resolver:
+    """For any number of threads."""
+
+    def __init__(self) -> None:
+        self._last: dict[_Name, Addresses] = {}
+        self.after_fork()
+        forks.register(self)
+
+    def after_fork(self) -> None:
+        """The threads of the parent's lookups are gone."""
+        self._lock = threading.Lock()
+        self._lookups: dict[_Name, Future[Addresses]] = {}
+
+    def resolve(self, host: str, port: int, until: float) -> Addresses:
+        """Returns by `until`, of `time.monotonic`. Raises OSError."""
+        if _is_address(host):
+            return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        name = (host, port)
+        with self._lock:
+            last, lookup = self._last.get(name), self._lookups.get(name)
+            if lookup is None:
+                lookup = Future()
+                threading.Thread(target=self._look_up, args=(name, lookup), name=f"resolve {host}", daemon=True).start()
+                self._lookups[name] = lookup
+        left_s = until - time.monotonic()
+        wait([lookup], min(left_s / 2, FRESH_WITHIN_S) if last else min(left_s, threading.TIMEOUT_MAX))
+        if last and (not lookup.done() or lookup.exception()):
+            return last
+        if not lookup.done():
+            raise socket.timeout(f"{host} was not resolved in time")
+        return lookup.result()
+
+    def _look_up(self, name: _Name, lookup: Future[Addresses]) -> None:
+        try:
+            addresses = socket.getaddrinfo(*name, type=socket.SOCK_STREAM)
+        except Exception as error:
+            with self._lock:
+                del self._lookups[name]
+            lookup.set_exception(error)
+            return
+        with self._lock:
+            del self._lookups[name]
+            self._last.pop(name, None)
+            self._last[name] = addresses
+            if len(self._last) > MAX_NAMES:
+                del self._last[next(iter(self._last))]
+        lookup.set_result(addresses)
+
+
+def _is_address(host: str) -> bool:
+    return ":" in host or host.replace(".", "").isdecimal()
