@@ -203,11 +203,25 @@ impl Consensus {
         self.call(|raft| async move { raft.handle_transfer_leader(request).await }).await
     }
 
+    /// Installs the leader's snapshot, unless the log has its entries.
+    ///
+    /// openraft's alpha mishandles matching entries that it doesn't know to be committed: a snapshot that ends among them takes the
+    /// log's progress back, they may be applied ahead of it, and a former leader panics over their purged proposals. So the core
+    /// first gets the heartbeat that the snapshot implies, and commits them.
     pub(crate) async fn install_full_snapshot(
         &self,
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>> {
+        let last = snapshot.meta.last_log_id;
+        let logged = self.call(|raft| async move {
+            raft.with_raft_state(move |state| state.log_ids.get(last?.index())).await
+        });
+        // A heartbeat that conflicts would cut off less of the log than the installation has to.
+        let prev_log_id = logged.await?.filter(|logged| Some(*logged) == last);
+        let heartbeat = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: last };
+        // A higher vote, or the core's end, shows in the next call too.
+        drop(self.append_entries(heartbeat).await);
         self.call(|raft| async move { raft.install_full_snapshot(vote, snapshot).await }).await
     }
 }

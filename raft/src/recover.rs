@@ -166,13 +166,14 @@ async fn agrees_with_log(log: &LogStore, position: &Position) -> io::Result<bool
 
 async fn drop_contradicting_log(log: &LogStore, position: &Position) -> io::Result<()> {
     let Some(applied) = position.applied else { return Ok(()) };
-    match log.log_id_at(applied.index()).await? {
-        Some(logged) if logged != applied => {
-            tracing::warn!(%applied, %logged, "entries that contradict the installed snapshot were never committed; dropped");
-            log.reset(applied).await
-        }
-        _ => Ok(()),
-    }
+    let contradicting = match log.log_id_at(applied.index()).await? {
+        Some(logged) => Some(logged).filter(|logged| *logged != applied),
+        // openraft drops a log that ends before the snapshot, but not if it ends in a later term.
+        None => log.last_entry().await?.filter(|last| last.index() < applied.index() && *last > applied),
+    };
+    let Some(logged) = contradicting else { return Ok(()) };
+    tracing::warn!(%applied, %logged, "entries that contradict the installed snapshot were never committed; dropped");
+    log.reset(applied).await
 }
 
 #[cfg(test)]

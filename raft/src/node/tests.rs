@@ -9,6 +9,7 @@ mod failover;
 mod founding;
 mod full_disk;
 mod half_way;
+mod installs;
 mod life;
 mod moved;
 mod restored;

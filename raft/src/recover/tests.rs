@@ -149,6 +149,16 @@ async fn without_rows_the_state_is_rebuilt_from_the_snapshot() {
 
 #[tokio::test]
 async fn a_received_snapshot_that_contradicts_the_log_replaces_it_at_a_restart() {
+    is_replaced_by_a_snapshot((1..=3).map(|index| entry(1, index, "x=0")).collect()).await;
+}
+
+#[tokio::test]
+async fn a_received_snapshot_replaces_a_shorter_log_of_a_later_term_at_a_restart() {
+    is_replaced_by_a_snapshot(vec![entry(3, 1, "x=0")]).await;
+}
+
+/// The snapshot ends at index 2 of term 2.
+async fn is_replaced_by_a_snapshot(log: Vec<Entry>) {
     let (other, disk) = (SimDisk::new(), SimDisk::new());
     let (mut leader, _leader_storage) =
         open(Arc::new(other), Arc::new(MemRows::new()), KvView::default()).await;
@@ -157,7 +167,7 @@ async fn a_received_snapshot_that_contradicts_the_log_replaces_it_at_a_restart()
 
     let (mut first, storage) =
         open(Arc::new(disk.clone()), Arc::new(MemRows::new()), KvView::default()).await;
-    append(&mut first.log, (1..=3).map(|index| entry(1, index, "x=0")).collect()).await;
+    append(&mut first.log, log).await;
     let mut receiver = storage.snapshots.receiver().await.unwrap();
     receiver.write(snapshot.raw(0, 1 << 20).await.unwrap()).await.unwrap();
     receiver.finish().await.unwrap();
