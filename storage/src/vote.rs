@@ -185,6 +185,7 @@ impl Inner {
     /// May wait while the disk is full: a longer value may need room, and a node that can't vote for a while must not end for it.
     async fn write(&self, at: usize, bytes: Bytes, on_full: OnFull) -> Result<(), SlotError> {
         let (name, file) = &self.files[at];
+        let mut is_logged = false;
         loop {
             let written = if mutants::is_on(mutants::Mutant::VoteNotSynced) && is_vote(name) {
                 file.write_at(0, bytes.clone()).await.map_err(WriteSyncError::Write)
@@ -193,7 +194,15 @@ impl Inner {
             };
             match written {
                 Err(WriteSyncError::Write(e)) if is_full(&e) => match on_full {
-                    OnFull::Wait => tokio::time::sleep(FULL_RETRY).await,
+                    OnFull::Wait => {
+                        if !std::mem::replace(&mut is_logged, true) {
+                            tracing::warn!(
+                                file = name,
+                                "the disk is full: waiting for room to write this file"
+                            );
+                        }
+                        tokio::time::sleep(FULL_RETRY).await;
+                    }
                     OnFull::Fail => return Err(SlotError::Full { file: name.clone() }),
                 },
                 written => {
