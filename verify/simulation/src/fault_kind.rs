@@ -62,6 +62,8 @@ kinds! {
     DataKill,
     /// A data node stands still.
     DataPause,
+    /// Two data nodes restart, each at the other's address.
+    DataAddressesSwapped,
     /// A data node loses its disk.
     DataWipe,
     /// A data node's copies fail.

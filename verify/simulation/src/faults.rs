@@ -76,6 +76,7 @@ impl Faults {
             FaultKind::BadNetwork => self.bad_network().await,
             FaultKind::DataKill => self.data_kill().await,
             FaultKind::DataPause => self.data_pause().await,
+            FaultKind::DataAddressesSwapped => self.swap_addresses().await,
             FaultKind::DataWipe => self.data_wipe(),
             FaultKind::DataStoreFails => self.store_fails().await,
             FaultKind::DataStoreBroken => self.store_broken().await,

@@ -247,6 +247,7 @@ impl Client {
         target: &Target,
     ) -> (Result<Reply, CallError>, NodeId) {
         let message = encode(&Message::Client {
+            to: target.node.clone(),
             shard: key.shard,
             epoch: target.epoch,
             key: key.key.to_string(),

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 pub enum Message {
     /// From the node of another copy.
     Peer {
+        /// The node that is meant.
+        to: NodeId,
         /// About which shard.
         shard: ShardId,
         /// The sender's node.
@@ -21,6 +23,8 @@ pub enum Message {
     },
     /// From a client, to the primary.
     Client {
+        /// The node that is meant.
+        to: NodeId,
         /// The key's shard.
         shard: ShardId,
         /// The epoch that it was routed by.

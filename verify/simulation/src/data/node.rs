@@ -78,6 +78,7 @@ impl DataNode {
         let (reporter, outbox) = Outbox::new();
         let shards = machine.open(&host, lease.clone(), reporter);
         let service = Service {
+            node: machine.node.clone(),
             who: format!("{}: answering", machine.node),
             shards: shards.clone(),
             failures: machine.failures.clone(),
@@ -106,6 +107,12 @@ impl DataNode {
     pub fn kill(&self) {
         self.host.kill();
         self.machine.disk.crash();
+    }
+
+    /// Ends the process. The next one listens at `addr`.
+    pub fn move_to(&mut self, addr: String) {
+        self.kill();
+        self.machine.addr = addr;
     }
 
     /// Whether it runs, paused or not.

@@ -27,6 +27,7 @@ pub(crate) type Shards = Copies<OpenDisk>;
 
 /// Answers nodes and clients.
 pub(crate) struct Service {
+    pub(crate) node: NodeId,
     /// `d1: answering`.
     pub(crate) who: String,
     pub(crate) shards: Arc<Shards>,
@@ -36,10 +37,14 @@ pub(crate) struct Service {
 impl Service {
     async fn answer(&self, message: Message) -> Reply {
         match message {
-            Message::Peer { shard, from, request } => {
+            // As the shipped HTTP transport answers 421.
+            Message::Peer { to, .. } | Message::Client { to, .. } if to != self.node => {
+                Reply::Refused { epoch: None, primary: None }
+            }
+            Message::Peer { shard, from, request, .. } => {
                 Reply::Peer(self.shards.message(shard, from, request).await)
             }
-            Message::Client { shard, epoch, key, act, patience_ms } => {
+            Message::Client { shard, epoch, key, act, patience_ms, .. } => {
                 let acting = self.act(shard, epoch, &key, act);
                 // A client that hangs up is gone here, too.
                 let acted = tokio::time::timeout(Duration::from_millis(patience_ms), acting).await;
@@ -97,12 +102,13 @@ impl Messenger for Wire {
         from: &NodeId,
         request: Request,
     ) -> Option<Answer> {
-        let message = encode(&Message::Peer { shard, from: from.clone(), request });
+        let message = encode(&Message::Peer { to: to.node.clone(), shard, from: from.clone(), request });
         // The protocol says that repeating any of these is harmless.
         let asked = self.net.ask_data(&self.host, &to.addr, Repeatable::Yes, message);
         let bytes = tokio::time::timeout(CALL_BOUND, asked).await.ok()?.ok()?;
         match decode(&bytes) {
             Ok(Reply::Peer(answer)) => Some(answer),
+            Ok(Reply::Refused { .. }) => None,
             Ok(other) => panic!("{} answered a node with {other:?}", to.node),
             Err(error) => panic!("{} answered what can't be read: {error}", to.node),
         }

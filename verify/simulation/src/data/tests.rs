@@ -63,6 +63,7 @@ async fn a_primary_that_was_paused_past_its_lease_answers_nothing_under_the_old_
         .into_iter()
         .map(|act| {
             let message = Message::Client {
+                to: cluster.nodes[at].machine().node.clone(),
                 shard: SHARD,
                 epoch: Some(epoch),
                 key: key.clone(),

@@ -31,6 +31,24 @@ impl Faults {
         is_up == Some(true)
     }
 
+    /// Until both have registered again, maps and assignments lead to the wrong one.
+    pub(super) async fn swap_addresses(&self) -> bool {
+        let pair = [self.any_data(), self.any_data()];
+        let addrs = pair.map(|at| self.cluster.with_data(at, |node| node.machine().addr.clone()));
+        let [Some(first), Some(second)] = addrs else { return false };
+        if first == second {
+            return false;
+        }
+        for (at, addr) in pair.into_iter().zip([second, first]) {
+            self.cluster.with_data(at, |node| node.move_to(addr));
+        }
+        for at in pair {
+            self.wait(10, 2_000).await;
+            self.revive_data(at);
+        }
+        true
+    }
+
     /// Whether every shard that this node is in sync of has another in-sync copy that is alive, and really there: the control
     /// cluster may not know yet of a wipe before this one.
     pub(super) fn can_be_spared(&self, at: usize) -> bool {
