@@ -38,6 +38,7 @@ mod shards;
 mod strangers;
 mod to_leader;
 mod troubles;
+mod unread;
 mod wakeups;
 mod watch;
 

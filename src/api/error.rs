@@ -243,13 +243,19 @@ pub(super) struct LaterError {
 
 /// All codes of [`LaterError`].
 #[cfg(test)]
-const LATER: [Row; 1] = [FOREIGN_PAGE];
+const LATER: [Row; 2] = [FOREIGN_PAGE, NOT_YET];
+const NOT_YET: Row = (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Not possible yet", true);
 const FOREIGN_PAGE: Row = (StatusCode::FORBIDDEN, "foreign_page", "A web page of another origin", false);
 
 impl LaterError {
     /// 403 to a browser.
     pub(super) fn foreign_page(detail: &str) -> Self {
         Self { row: FOREIGN_PAGE, detail: detail.to_owned() }
+    }
+
+    /// 422 for a cause that passes by itself.
+    pub(super) fn not_yet(detail: String) -> Self {
+        Self { row: NOT_YET, detail }
     }
 
     /// The whole answer.

@@ -19,11 +19,8 @@ use super::error::{ApiError, Code};
 use super::limits::{BODY_LIMIT_BYTES, LARGE_BODY_LIMIT_BYTES, Room};
 use crate::metadata::{RejectionCode, RequestKey};
 
-/// What is read and dropped of a body beyond its limit, so that the sender gets to read the answer.
-const DRAIN_LIMIT_BYTES: usize = 64 << 20;
-
 /// A body that begins is there within this: the longest one at half a MiB a second.
-const BODY_WITHIN: Duration = Duration::from_secs(30);
+pub(super) const BODY_WITHIN: Duration = Duration::from_secs(30);
 
 /// The longest Idempotency-Key.
 pub(super) const KEY_LIMIT_BYTES: usize = 256;
@@ -42,8 +39,7 @@ pub(super) async fn read_body(
     room: &mut Room,
 ) -> Result<Bytes, ApiError> {
     let announced = headers.get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse::<usize>().ok());
-    let over = announced.is_some_and(|len| len > limit);
-    if over && headers.contains_key(header::EXPECT) {
+    if announced.is_some_and(|len| len > limit) {
         return Err(too_large(limit));
     }
     let too_slow = |_| {
@@ -59,19 +55,16 @@ fn too_large(limit: usize) -> ApiError {
 
 async fn receive(mut body: Body, limit: usize, room: &mut Room) -> Result<Bytes, ApiError> {
     let mut kept = BytesMut::new();
-    let mut seen = 0_usize;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| ApiError::malformed("the body broke off"))?;
         let Ok(data) = frame.into_data() else { continue };
-        seen = seen.saturating_add(data.len());
-        if seen <= limit {
-            room.grow(data.len())?;
-            kept.extend_from_slice(&data);
-        } else if seen > DRAIN_LIMIT_BYTES {
-            break;
+        if kept.len() + data.len() > limit {
+            return Err(too_large(limit));
         }
+        room.grow(data.len())?;
+        kept.extend_from_slice(&data);
     }
-    if seen > limit { Err(too_large(limit)) } else { Ok(kept.freeze()) }
+    Ok(kept.freeze())
 }
 
 /// Understands a JSON body; an empty one stands for `{}`.

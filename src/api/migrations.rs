@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::response::IntoResponse;
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use ruvector_cluster_client::ids::{MigrationId, Revision};
 use ruvector_cluster_client::wire::{MigrateRequest, Phase};
 
 use super::answer::{self, Page};
 use super::app::App;
-use super::error::{ApiError, Code};
+use super::error::{ApiError, Code, LaterError};
 use super::extract::{NoBody, Write};
+use super::observe::request_id;
 use super::parameters::{Consistency, Params, shard_id};
 use super::rows;
 use super::to_leader;
@@ -25,13 +26,21 @@ const DELETION_WAIT: Duration = Duration::from_secs(2);
 
 /// `POST /v1/migrations`: answers the migration as it was queued, also to a repeated request, while its row is
 /// kept.
-pub(super) async fn start(State(app): State<Arc<App>>, write: Write<MigrateRequest>) -> answer::Answer {
+pub(super) async fn start(
+    State(app): State<Arc<App>>,
+    headers: HeaderMap,
+    write: Write<MigrateRequest>,
+) -> answer::Answer {
     let mut state = app.read_linearizable().await?;
     let (shard, to) = (write.body.shard, &write.body.to);
     let is_deleted = |state: &Metadata| state.retiring_row(shard, to).is_none() || !state.is_alive(to);
     let earlier = App::earlier(&state, write.key.as_ref())?;
     if earlier.is_none() && !is_deleted(&state) {
         state = app.wait_until(DELETION_WAIT, is_deleted).await;
+        if !is_deleted(&state) {
+            let detail = format!("{to} is still deleting an earlier copy of the shard; nothing was done");
+            return Ok(LaterError::not_yet(detail).response(&request_id(&headers)));
+        }
     }
     let rejection = match earlier {
         Some(_) => None,

@@ -1,4 +1,4 @@
-//! The outermost layer: gives each request an id, writes problems out, counts and logs.
+//! The outermost layer: gives each request an id, reads the rest of refused ones, writes problems out, counts and logs.
 
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use super::answer::CLUSTER_REVISION;
 use super::app::App;
 use super::error::{ApiError, Code, PROBLEM_JSON};
 use super::strangers::Own;
+use super::unread::Unread;
 
 /// The request's id: taken over where the client sends a sane one.
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -32,11 +33,15 @@ pub(super) async fn observe(State(app): State<Arc<App>>, mut request: Request<Bo
         request.headers_mut().insert(REQUEST_ID, value);
     }
 
+    let unread = Unread::of(&mut request);
     let own = Own::of(&app.published());
     let mut response = match app.strangers.check(request.headers(), own.as_ref()) {
         Ok(()) => next.run(request).await,
         Err(refused) => refused.into_response(),
     };
+    if let Some(unread) = unread {
+        unread.discard_after(response.status()).await;
+    }
     write_problem(&mut response, &id);
     let headers = response.headers_mut();
     if let Ok(value) = HeaderValue::from_str(&id) {
@@ -58,6 +63,11 @@ pub(super) async fn observe(State(app): State<Arc<App>>, mut request: Request<Bo
         tracing::debug!(request_id = %id, %method, %path, status = status.as_u16(), elapsed_ms = elapsed.as_millis(), "request");
     }
     response
+}
+
+/// The id of a request that has passed this layer.
+pub(super) fn request_id(headers: &HeaderMap) -> String {
+    sane_id(headers).unwrap_or_default()
 }
 
 fn sane_id(headers: &HeaderMap) -> Option<String> {

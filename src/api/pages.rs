@@ -11,7 +11,7 @@ use ruvector_cluster_client::origin::{self, AllowedOrigins, ForeignPage};
 
 use super::app::App;
 use super::error::LaterError;
-use super::observe::REQUEST_ID;
+use super::observe::request_id;
 
 /// The layer that refuses them, before a body is read or a request is passed on.
 pub(super) async fn refuse_foreign(
@@ -22,10 +22,7 @@ pub(super) async fn refuse_foreign(
     let checked = origin::check(request.method(), request.headers(), &allowed, |host| is_told(&app, host));
     match checked {
         Ok(()) => next.run(request).await,
-        Err(page) => {
-            let id = request.headers().get(REQUEST_ID).and_then(|id| id.to_str().ok());
-            LaterError::foreign_page(&detail(&page)).response(id.unwrap_or_default())
-        }
+        Err(page) => LaterError::foreign_page(&detail(&page)).response(&request_id(request.headers())),
     }
 }
 

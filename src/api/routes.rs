@@ -28,11 +28,10 @@ use self::AnsweredBy::{Any, Leader, Peers};
 use self::Query::{Ignored, Only};
 use super::app::App;
 use super::error::{ApiError, Code};
-use super::extract::read_body;
 use super::forward::Forwarded;
 use super::leader_reads::{self, ReadRequest, ReadResponse};
+use super::limits::Place;
 use super::limits::Place::{LeaderRead, NodeWrite, Registration, Write};
-use super::limits::{BODY_LIMIT_BYTES, Place};
 use super::parameters::Params;
 use super::to_leader::to_leader;
 use super::{
@@ -179,25 +178,20 @@ pub(super) fn router(app: &Arc<App>) -> Router<Arc<App>> {
         };
         let handler = match route.query {
             Ignored => handler,
-            Only(names) => {
-                handler.route_layer(from_fn_with_state((app.clone(), names), refuse_other_parameters))
-            }
+            Only(names) => handler.route_layer(from_fn_with_state(names, refuse_other_parameters)),
         };
         router.route(route.path, handler)
     })
 }
 
 async fn refuse_other_parameters(
-    State((app, names)): State<(Arc<App>, &'static [&'static str])>,
+    State(names): State<&'static [&'static str]>,
     request: Request<Body>,
     next: Next,
 ) -> Response {
     if request.uri().query().is_some() {
         let checked = Params::of(request.uri()).and_then(|params| params.only(names));
         if let Err(refused) = checked {
-            let (parts, body) = request.into_parts();
-            // A client that still sends its body would lose its connection, and not read why.
-            drop(read_body(&parts.headers, body, BODY_LIMIT_BYTES, &mut app.limits.body()).await);
             return refused.into_response();
         }
     }

@@ -184,3 +184,42 @@ async fn a_node_that_is_down_and_a_second_migration(asked: &Move<'_>) {
     .await;
     asked.is_refused(&asked.free, 422, "invalid", &[&asked.free, "is down"]).await;
 }
+
+/// The refusal said `retryable: false`.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cancelled_move_is_refused_as_retryable_until_its_target_has_deleted_the_copy() {
+    let served = Served::start().await;
+    let api = &served.api;
+    let node = json!({"addr": "y.invalid:1", "store_id": "s-slow", "rack": "r5"});
+    let run = call(api, "PUT", "/v1/nodes/slow", Some(node), 200).await.body["incarnation"].clone();
+    let beating = async {
+        let beat =
+            json!({"incarnation": run, "installed_revision": 1_000_000, "partial": true, "shards": []});
+        let mut beats = tokio::time::interval(std::time::Duration::from_millis(100));
+        loop {
+            beats.tick().await;
+            call(api, "POST", "/v1/nodes/slow/heartbeat", Some(beat.clone()), 200).await;
+        }
+    };
+    let start = async |status| {
+        call(api, "POST", "/v1/migrations", Some(json!({"shard": 3, "to": "slow"})), status).await.body
+    };
+    let moving = async {
+        let path = format!("/v1/migrations/{}", start(202).await["id"]);
+        wait_for("the target to be assigned its copy", DEADLINE, async || {
+            let phase = api.get_as::<Value>(&path).await?["phase"].clone();
+            if phase == "preparing" { Ok(()) } else { Err(phase.to_string()) }
+        })
+        .await;
+        call(api, "DELETE", &path, None, 202).await;
+        let refused = start(422).await;
+        assert!(refused["retryable"] == true && refused.to_string().contains("still deleting"), "{refused}");
+        let gone = json!({"incarnation": run, "reports": [{"shard": 3, "epoch": 999, "retired": true}]});
+        call(api, "POST", "/v1/nodes/slow/reports", Some(gone), 200).await;
+        start(202).await;
+    };
+    tokio::select! {
+        () = beating => {}
+        () = moving => {}
+    }
+}

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster::api::{AnsweredBy, Query, ROUTES, Route};
 use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::{Served, call};
 
@@ -65,14 +67,26 @@ async fn each_path_has_the_methods_of_its_rows_alone() {
     }
 }
 
-/// The query is refused before anybody reads the body: the connection was closed while the client still sent.
+/// These are refused before anybody reads the body: the connection was closed while the client still sent.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_sends_a_long_body_reads_why_its_query_is_refused() {
+async fn a_client_that_sends_a_long_body_reads_why_it_is_refused() {
     let served = Served::start().await;
-    let body = json!({"keys": vec!["k".repeat(1_000); 20_000]});
-    for _ in 0..5 {
-        let answer = call(&served.api, "POST", "/v1/route?no_such=1", Some(body.clone()), 400).await;
-        assert!(answer.body["detail"].as_str().unwrap().contains("no_such"), "{}", answer.body);
+    let body = "k".repeat(20 << 20);
+    for (target, header, status) in [
+        ("POST /v1/route?no_such=1", "accept: */*", 400),
+        ("POST /v1/route", "origin: http://evil.example.com", 403),
+        ("POST /v1/no_such", "accept: */*", 404),
+        ("PUT /v1/route", "accept: */*", 405),
+        ("POST /v1/route", "accept: */*", 413),
+        ("POST /v1/route", "x-cluster-id: another", 421),
+    ] {
+        let mut stream = TcpStream::connect(served.api.base().trim_start_matches("http://")).await.unwrap();
+        let head = format!("{target} HTTP/1.1\r\nhost: n1\r\nconnection: close\r\n{header}");
+        let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{target}, {header}: {answer}");
     }
 }
 
