@@ -76,7 +76,7 @@ impl From<SnapshotError> for BackupError {
 }
 
 /// Why a file is no backup that can be used.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum BackupError {
     /// It can't be read.
     #[error("cannot read {file}")]
@@ -133,6 +133,8 @@ pub enum BackupError {
         violations: Vec<Violation>,
     },
 }
+
+ruvector_cluster_client::debug_with_causes!(BackupError);
 
 /// The bytes of a backup of `state`, piece by piece; none before the cluster was founded.
 pub fn pieces(state: &Metadata, made_at: Time) -> Option<impl Iterator<Item = Bytes> + Send + use<>> {

@@ -26,7 +26,7 @@ pub struct Restored {
 }
 
 /// Why nothing was restored.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum RestoreError {
     /// The file.
     #[error("the backup cannot be used")]
@@ -44,6 +44,8 @@ pub enum RestoreError {
     #[error("the data directory cannot be restored")]
     Directory(#[from] RestoreDirectoryError),
 }
+
+ruvector_cluster_client::debug_with_causes!(RestoreError);
 
 /// Restores into the data directory that `config` names, which is empty or missing, for the control node that it describes.
 ///

@@ -19,8 +19,8 @@ use axum::Router;
 use ruvector_cluster_client::clock::{Clock, SystemClock};
 use ruvector_cluster_client::gossip::{Gossip, Reach};
 use ruvector_cluster_client::resolve;
-use ruvector_cluster_raft::http::HttpTransport;
 use ruvector_cluster_raft::serving;
+use ruvector_cluster_raft::http::HttpTransport;
 use ruvector_cluster_raft::transport::Transport;
 use ruvector_cluster_raft::{
     Compaction, FatalError, Leadership, LeadershipState, Node, NodeConfig, ProposeError, ReadError,
@@ -109,7 +109,7 @@ impl Parts {
 }
 
 /// Why a control node did not start, or stopped.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum ServerError {
     /// The process lacks something.
     #[error("cannot set up this control node")]
@@ -127,6 +127,8 @@ pub enum ServerError {
     #[error("the client listener failed")]
     Serve(#[source] std::io::Error),
 }
+
+ruvector_cluster_client::debug_with_causes!(ServerError);
 
 fn remedy(stopped: &FatalError) -> &'static str {
     match stopped {

@@ -21,17 +21,19 @@ pub fn with_causes(error: &dyn Error) -> String {
 }
 
 /// Implements `Debug` by [`with_causes`].
+#[doc(hidden)]
+#[macro_export]
 macro_rules! debug_with_causes {
     ($($error:ty),+ $(,)?) => {
         $(impl std::fmt::Debug for $error {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str(&with_causes(self))
+                f.write_str(&$crate::causes::with_causes(self))
             }
         })+
     };
 }
 
-debug_with_causes!(crate::control::ControlError, crate::control::ExchangeError);
+debug_with_causes!(crate::control::ControlError, crate::control::ExchangeError, crate::ids::InvalidNodeId);
 #[cfg(feature = "data-node")]
 debug_with_causes!(
     crate::agent::AgentError,
@@ -55,6 +57,8 @@ mod tests {
     fn an_error_that_main_returns_reads_as_a_sentence_with_its_causes() {
         let busy = io::Error::new(io::ErrorKind::AddrInUse, "address already in use");
         assert_eq!(format!("{:?}", NodeError::Serving(busy)), "serving ended: address already in use");
+        let invalid = crate::ids::NodeId::new("a b").unwrap_err();
+        assert_eq!(format!("{invalid:?}"), invalid.to_string());
         let unknown = NodeError::Control(ControlError::NoCoordinators);
         assert_eq!(format!("{unknown:?}"), "no address of a control node is known");
     }

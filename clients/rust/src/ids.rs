@@ -18,7 +18,7 @@ pub const MAX_NODE_ID_BYTES: usize = 64;
 pub struct NodeId(Arc<str>);
 
 /// Why a string is no [`NodeId`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a node id has 1 to 64 characters of A-Z a-z 0-9 . _ - and {0:?} is none")]
 pub struct InvalidNodeId(String);
 
@@ -286,6 +286,15 @@ mod tests {
             assert!(refused.starts_with(nobody) && refused.contains(named), "{refused}");
             assert!(refused.ends_with("give the address and port at which others reach it"), "{refused}");
         }
+    }
+
+    #[test]
+    fn a_node_id_converts_to_and_compares_with_the_string_of_the_embedded_library() {
+        let (name, id) = ("d1".to_owned(), NodeId::new("d1").unwrap());
+        assert_eq!(name, id);
+        assert_eq!(String::from(&id), name);
+        assert_eq!(NodeId::try_from(&name).unwrap(), id);
+        NodeId::try_from("a b".to_owned()).unwrap_err();
     }
 
     #[test]
