@@ -23,7 +23,7 @@ const DEFAULT_ADDRS: [&str; 3] = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1
 
 #[tokio::main]
 async fn main() -> Done {
-    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<String> = std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into()).collect();
     match args.as_slice() {
         [flag, number, folder, addrs @ ..] if flag == NODE => {
             node(number.parse()?, Path::new(folder), addrs).await

@@ -19,7 +19,7 @@ use axum::Router;
 use ruvector_cluster_client::clock::{Clock, SystemClock};
 use ruvector_cluster_client::gossip::{Gossip, Reach};
 use ruvector_cluster_client::resolve;
-use ruvector_cluster_raft::serving;
+use ruvector_cluster_process::serving;
 use ruvector_cluster_raft::http::HttpTransport;
 use ruvector_cluster_raft::transport::Transport;
 use ruvector_cluster_raft::{

@@ -23,7 +23,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("examples/data-node", &["ruvector-cluster-client", "axum"]),
     ("examples/vector-node", &["ruvector-cluster-check", "ruvector-cluster-client", "axum", "ruvector-core"]),
     ("verify/mutants", &[]),
-    ("clients/rust/process", &[]),
+    ("clients/rust/process", &["axum"]),
     ("bench/processes", &[]),
     ("bench/control", &["axum"]),
     ("verify/checkers", &["ruvector-cluster-client"]),
@@ -179,6 +179,7 @@ fn check_crate_words(source: &Source) -> Vec<String> {
         "sled" => source.path.starts_with("storage/"),
         "openraft" => source.path.starts_with("raft/"),
         "chitchat" => source.path.starts_with("clients/rust/src/gossip"),
+        _ if source.path.starts_with("clients/rust/process/") => true,
         _ => !source.path.starts_with("clients/rust/") && !source.path.starts_with("storage/"),
     };
     let mut wrong = Vec::new();

@@ -31,7 +31,6 @@ mod rows_writer;
 mod rpc_error;
 mod runtime;
 mod seats;
-pub mod serving;
 pub mod transport;
 mod types;
 
@@ -46,3 +45,4 @@ pub use member::{Greeting, Leadership, LeadershipState, Member, MemberInfo, Memb
 pub use membership::Seat;
 pub use node::{AppHandler, Committed, Node, Status};
 pub use restore::{Beginning, RestoreDirectoryError, restore_directory};
+pub use ruvector_cluster_process::serving;

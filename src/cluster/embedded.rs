@@ -13,7 +13,7 @@ use ruvector_cluster_client::copies::TokioSpawn;
 use ruvector_cluster_client::gossip::{Gossip, GossipConfig, Me, Reach};
 use ruvector_cluster_client::handler::{HandlerHost, HandlerOptions, ShardHandler};
 use ruvector_cluster_client::ids::{Incarnation, NodeId};
-use ruvector_cluster_client::node::{DataDir, keep_generation};
+use ruvector_cluster_client::node::{DataDir, keep_cluster_id, keep_generation};
 use ruvector_cluster_client::wire::{HeldShard, RegisterRequest, Report, ReportResult, Trouble};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -103,7 +103,7 @@ async fn gossip(config: GossipConfig, mut state: watch::Receiver<Arc<Metadata>>)
     std::future::pending().await
 }
 
-/// A handler's host whose generation is kept on disk, with the directory's free bytes where the handler names none.
+/// A handler's host whose cluster and generation are kept on disk, with the directory's free bytes where the handler names none.
 struct KeptHost {
     handled: Arc<HandlerHost>,
     dir: Arc<DataDir>,
@@ -118,6 +118,15 @@ impl ShardHost for KeptHost {
     async fn save_generation(&self, generation: u64) -> std::result::Result<(), HostError> {
         keep_generation(&self.dir, generation).await?;
         self.handled.save_generation(generation).await
+    }
+
+    fn cluster_id(&self) -> Option<String> {
+        self.handled.cluster_id().or_else(|| self.dir.saved_cluster_id())
+    }
+
+    async fn save_cluster_id(&self, cluster_id: &str) -> std::result::Result<(), HostError> {
+        keep_cluster_id(&self.dir, cluster_id).await?;
+        self.handled.save_cluster_id(cluster_id).await
     }
 
     async fn pause(&self) {

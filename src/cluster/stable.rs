@@ -69,7 +69,10 @@ async fn missing(live: &Live) -> Vec<String> {
             return vec!["the cluster to be founded".to_owned()];
         }
         match state.node(&live.name) {
-            None => missing.push(format!("{} to be registered as a data node", live.name)),
+            None => {
+                let why = live.control.stranger().map(|why| format!(" ({why})")).unwrap_or_default();
+                missing.push(format!("{} to be registered as a data node{why}", live.name));
+            }
             Some(row) if row.is_down() => missing.push(format!("{} to be alive again", live.name)),
             Some(_) => {}
         }

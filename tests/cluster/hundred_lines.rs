@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::support::ports::PortPair;
 use crate::support::process::{Process, program};
-use crate::support::{Api, ControlCluster, DEADLINE, Options, wait_for};
+use crate::support::{Api, ControlCluster, DEADLINE, DataNode, Options, wait_for};
 
 const VECTORS: usize = 60;
 
@@ -106,4 +106,25 @@ async fn a_data_node_of_a_hundred_lines_is_replicated_moved_and_failed_over() {
     nodes[0].spawn(&cluster);
     cluster.wait_for_healthy(3).await;
     nodes[0].assert_has(VECTORS).await;
+    for (header, status) in [(("x-cluster-id", "another"), 421), (("origin", "http://evil.example.com"), 403)]
+    {
+        let api = nodes[0].api();
+        let request = api.http().put(format!("{}/vectors/v0", api.base())).header(header.0, header.1);
+        assert_eq!(request.json(&vector(1)).send().await.unwrap().status(), status);
+    }
+    nodes[0].process.as_mut().unwrap().stop(DEADLINE).await;
+    nodes[1].assert_has(VECTORS).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_data_nodes_log_in_plain_text_that_no_control_node_answers() {
+    let cluster = ControlCluster::prepare(Options::default());
+    let (short, reference) = (Node::start(&cluster, "d1"), DataNode::start(&cluster, "d2", None));
+    for process in [short.process.as_ref().unwrap(), reference.process()] {
+        let log = wait_for("a line about the control nodes", DEADLINE, async || {
+            Some(process.log()).filter(|log| log.contains("registering failed")).ok_or("none yet")
+        })
+        .await;
+        assert!(!log.contains('\x1b'), "colour codes in a file: {log:?}");
+    }
 }

@@ -81,3 +81,29 @@ async fn no_planned_change_leaves_more_than_one_copy_to_a_single_rack() {
     let is_placed = |shard: &&MapShard| shard.primary.is_some() && shard.replicas.len() == 2;
     assert_eq!(map.shards.iter().filter(is_placed).count(), 24, "{:?}", map.shards);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_names_a_changed_rack_while_it_has_copies_to_move() {
+    let cluster = ControlCluster::start_with(Options { count: 1, ..Options::default() }.shards(12)).await;
+    let mut nodes = Vec::new();
+    for n in 0..4 {
+        nodes.push(ScriptedNode::start(&cluster, &format!("d{n}"), Some(RACKS[n % 3])).await);
+    }
+    wait_for_rest(&cluster, 4).await;
+    let api = cluster.any();
+    api.post_as::<Value>("/v1/rebalance/pause", &json!({})).await.unwrap();
+    let reason_in = async |rack: &str| {
+        api.send("PATCH", "/v1/nodes/d0", &[], Some(&json!({"rack": rack})))
+            .await
+            .unwrap()
+            .ok::<Value>()
+            .unwrap();
+        let health: Health = api.get_as("/v1/health").await.unwrap();
+        health.reasons.into_iter().find(|reason| reason.code == "place_changed").map(|reason| reason.detail)
+    };
+    let detail = reason_in("r2").await.unwrap();
+    for part in ["d0 was in no zone, rack r1, and is in no zone, rack r2", "still to move"] {
+        assert!(detail.contains(part), "{detail}");
+    }
+    assert_eq!(reason_in("r1").await, None);
+}

@@ -67,8 +67,7 @@ async fn write_on(writer: usize, apis: Vec<Api>, seen: Arc<Mutex<Seen>>) {
 }
 
 async fn restart(cluster: &mut ControlCluster, node: usize) {
-    let status = cluster.process(node).terminate(DEADLINE).await;
-    assert_eq!(status.code(), Some(0), "n{}", node + 1);
+    cluster.process(node).stop(DEADLINE).await;
     cluster.forget(node);
     cluster.spawn(node);
     let api = cluster.api(node);

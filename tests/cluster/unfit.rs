@@ -9,6 +9,8 @@ use ruvector_cluster::client::wire::{
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use crate::support::ports::PortPair;
+use crate::support::process::{Process, program};
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, ScriptedNode, wait_for};
 
 async fn with_data_nodes(count: usize) -> (ControlCluster, Vec<ScriptedNode>) {
@@ -150,4 +152,30 @@ async fn a_data_node_for_other_vectors_gets_no_copy_and_harms_none() {
         let answer = nodes[0].api().send("GET", path, &[(name, value)], None).await.unwrap();
         assert_eq!(answer.status, status, "{name}: {value}");
     }
+}
+
+/// Any status counted as the node's answer.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_address_leads_to_a_proxy_without_it_is_not_reached() {
+    let cluster = ControlCluster::start_with(Options { count: 1, ..Options::default() }.shards(6)).await;
+    let _nodes = ["d1", "d2", "d3"].map(|name| DataNode::start(&cluster, name, None));
+    cluster.wait_for_healthy(3).await;
+    let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (advertise, ports) = (proxy.local_addr().unwrap().to_string(), PortPair::reserve());
+    tokio::spawn(
+        axum::serve(proxy, axum::Router::new().fallback(async || http::StatusCode::BAD_GATEWAY))
+            .into_future(),
+    );
+    let folder = cluster.folder().join("d4");
+    let args = [
+        "--node-id=d4".to_owned(),
+        "--dimensions=4".to_owned(),
+        format!("--listen={}", ports.addr()),
+        format!("--advertise={advertise}"),
+        format!("--coordinators={}", cluster.addrs()),
+        format!("--data-dir={}", folder.display()),
+    ];
+    let _hidden = Process::spawn("d4", &program("vector-node"), &args, &folder.with_extension("log"));
+    wait_until_named(&cluster, "nodes_unreachable", &["d4", "502"]).await;
+    wait_until_it_leads_nothing(&cluster, "d4").await;
 }

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use ruvector_cluster::client::agent::{HostError, LeaseWatch};
 use ruvector_cluster::client::handler::{Duty, DutyError, Progress};
 use ruvector_cluster::client::wire::{Assignment, HeldShard, Role};
-use ruvector_cluster::{ClusterConfig, ClusterError, ShardHandler, ShardId};
+use ruvector_cluster::{Cluster, ClusterConfig, ClusterError, ShardHandler, ShardId};
 
 use crate::support::{DEADLINE, wait_for};
 use crate::{Places, settled};
@@ -18,12 +18,22 @@ use crate::{Places, settled};
 struct Remembering {
     roles: Mutex<BTreeMap<ShardId, Role>>,
     copied: Mutex<Vec<ShardId>>,
+    cluster_id: Mutex<Option<String>>,
 }
 
 #[async_trait]
 impl ShardHandler for Remembering {
     async fn assigned(&self, assignment: &Assignment) -> Result<(), HostError> {
         self.roles.lock().unwrap().insert(assignment.shard, assignment.role);
+        Ok(())
+    }
+
+    fn cluster_id(&self) -> Option<String> {
+        self.cluster_id.lock().unwrap().clone()
+    }
+
+    async fn save_cluster_id(&self, cluster_id: &str) -> Result<(), HostError> {
+        *self.cluster_id.lock().unwrap() = Some(cluster_id.to_owned());
         Ok(())
     }
 
@@ -136,6 +146,33 @@ async fn a_handler_is_told_its_shards_and_copies_what_moves_to_it() {
         assert_eq!(clusters[2].shard(shard).await.unwrap().primary, "node-3");
     }
     for cluster in &clusters {
+        cluster.stop().await.unwrap();
+    }
+}
+
+/// A process that had lost its control node's files founded another cluster, and the handler's copies were that one's to delete.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_founded_in_place_of_a_lost_one_assigns_nothing_to_the_handler() {
+    for (lost, handler_keeps_id) in [("control-node", false), ("", true)] {
+        let places = Places::new(1);
+        let handler: Arc<Remembering> = Arc::default();
+        let config =
+            || ClusterConfig { seeds: Vec::new(), shard_handler: handler.clone(), ..places.config(0) };
+        settled([config()]).await.remove(0).stop().await.unwrap();
+        let old = handler.cluster_id().unwrap();
+        handler.cluster_id.lock().unwrap().take_if(|_| !handler_keeps_id);
+        handler.roles.lock().unwrap().clear();
+        std::fs::remove_dir_all(config().data_dir.unwrap().join(lost)).unwrap();
+
+        let stable_timeout = std::time::Duration::from_millis(500);
+        let cluster = Cluster::new(ClusterConfig { stable_timeout, ..config() }).await.unwrap();
+        cluster.start().await.unwrap();
+        wait_for("the old cluster and the remedy to be named", DEADLINE, async || {
+            let why = cluster.wait_for_stable().await.unwrap_err().to_string();
+            if why.contains(&old) && why.contains("snapshot restore") { Ok(()) } else { Err(why) }
+        })
+        .await;
+        assert_eq!(*handler.roles.lock().unwrap(), BTreeMap::new());
         cluster.stop().await.unwrap();
     }
 }

@@ -120,8 +120,7 @@ impl DataNode {
 
     /// SIGTERM, and waits for its end.
     pub async fn stop(&mut self) {
-        let status = self.process.as_mut().expect("it runs").terminate(DEADLINE).await;
-        assert!(status.success(), "{} ended with {status}", self.name);
+        self.process.as_mut().expect("it runs").stop(DEADLINE).await;
         self.process = None;
     }
 

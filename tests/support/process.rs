@@ -85,6 +85,16 @@ impl Process {
         self.exit_status(deadline).await
     }
 
+    /// SIGTERM. The process has to end with 0, and without an error in its log.
+    pub async fn stop(&mut self, deadline: Duration) {
+        let before = self.log().lines().count();
+        let status = self.terminate(deadline).await;
+        assert!(status.success(), "{} ended with {status}", self.name);
+        let log = self.log();
+        let errors: Vec<&str> = log.lines().skip(before).filter(|line| line.contains("ERROR")).collect();
+        assert!(errors.is_empty(), "{} logged errors at an orderly stop: {errors:#?}", self.name);
+    }
+
     /// Waits until the process ends by itself.
     pub async fn exit_status(&mut self, deadline: Duration) -> ExitStatus {
         let what = format!("{} to exit", self.name);

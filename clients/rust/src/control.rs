@@ -226,6 +226,12 @@ impl ControlClient {
         self.inner.allegiance.bind(cluster_id)
     }
 
+    /// Binds the client to the cluster of a data node's copies, even if earlier requests have bound it to another one.
+    #[cfg(feature = "data-node")]
+    pub(crate) fn rebind(&self, cluster_id: &str) {
+        self.inner.allegiance.rebind(cluster_id);
+    }
+
     /// Adds the name of the data node to all further requests, so that control nodes which refuse them can report it.
     pub fn introduce(&self, node: &NodeId) {
         self.inner.allegiance.introduce(node);

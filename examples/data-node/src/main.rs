@@ -1,11 +1,11 @@
 //! A whole data node, replicated, fenced, migrated under load: redb, and a search by brute force. docs/data-nodes.md takes it apart.
 
-use axum::body::{Body, Bytes, HttpBody};
+use axum::body::{Body, Bytes};
 use axum::extract::{DefaultBodyLimit, Path, Request, State};
 use axum::{Json, Router, http::HeaderMap, http::StatusCode, middleware, response::Response, routing};
 use redb::{Database, ReadableTable, TableDefinition};
 use ruvector_cluster_client::{node::*, replica::Key, replica::Value};
-use tokio_util::sync::CancellationToken;
+use ruvector_cluster_process::data_node::{Process, serve};
 
 const ROWS: TableDefinition<'_, &str, ((u64, u64), &[u8])> = TableDefinition::new("rows");
 type Node = State<DataNode<Vectors>>;
@@ -74,7 +74,7 @@ async fn search(State(node): Node, Json(query): Json<(Vec<f64>, usize)>) -> Resu
 
 async fn receive(State(node): Node, request: Request, next: middleware::Next) -> Result<Response, Refusal> {
     let (head, body) = request.into_parts();
-    let body = node.receive(head.uri.path(), body.size_hint().exact(), body.into_data_stream()).await?;
+    let body = node.receive(&head, body.into_data_stream()).await?;
     if head.uri.path().starts_with(PEER_PATH) {
         return Ok(node.answer(head.uri.path(), &body).await.map(Body::from));
     }
@@ -83,8 +83,8 @@ async fn receive(State(node): Node, request: Request, next: middleware::Next) ->
 
 #[tokio::main]
 async fn main() -> Result<(), StoreFault> {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
-    let mut args = std::env::args().skip(1);
+    let process = Process::begin()?;
+    let mut args = std::env::args_os().skip(1).map_while(|arg| arg.into_string().ok());
     let mut arg = || args.next().ok_or("usage: data-node NODE_ID HOST:PORT DATA_DIR COORDINATOR,...");
     let (node_id, listen, data_dir, coordinators) = (arg()?.parse()?, arg()?, arg()?, arg()?);
     let listener = tokio::net::TcpListener::bind(&listen).await?;
@@ -94,7 +94,7 @@ async fn main() -> Result<(), StoreFault> {
         .route("/vectors/{id}", routing::put(put).get(get))
         .route("/search", routing::post(search))
         .layer(DefaultBodyLimit::disable())
-        .layer(middleware::from_fn_with_state(node.clone(), receive))
-        .with_state(node);
-    Ok(task.run(CancellationToken::new(), axum::serve(listener, app)).await?)
+        .layer(middleware::from_fn_with_state(node.clone(), receive));
+    let server = serve(listener, app.with_state(node), task.closing());
+    Ok(task.run(process.shutdown(), server).await?)
 }

@@ -3,12 +3,10 @@
 //! Nothing is decided here: what came is checked, handed to the [`DataNode`], and told with a status.
 
 mod body;
-mod pages;
 mod peer;
 mod problem;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::rejection::PathRejection;
@@ -20,7 +18,6 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use ruvector_cluster_client::ids::{Epoch, ShardId};
 use ruvector_cluster_client::node::DataNode;
-use ruvector_cluster_client::origin;
 use ruvector_cluster_client::replica::{Key, Value};
 use ruvector_cluster_client::wire::Role;
 use serde::{Deserialize, Serialize};
@@ -130,12 +127,6 @@ pub struct ShardStats {
 pub struct Stats {
     /// Copies here, ascending.
     pub shards: Vec<ShardStats>,
-}
-
-/// All routes, at the address `HOST:PORT` that others are told.
-pub fn router_at(addr: &str, app: App) -> Router {
-    let own_host = origin::host_of(&format!("http://{addr}")).unwrap_or_default();
-    router(app).layer(from_fn_with_state(Arc::<str>::from(own_host), pages::refuse_foreign))
 }
 
 /// All routes.

@@ -54,13 +54,7 @@ fn understand() -> Result<(Options, EnvFilter), String> {
         return Err(format!("{name}: is not UTF-8"));
     }
     let options = Options::parse_from(args);
-    let told = match std::env::var_os("RUST_LOG").map(OsString::into_string) {
-        Some(Err(_)) => return Err("RUST_LOG: is not UTF-8".to_owned()),
-        Some(Ok(told)) if !told.trim().is_empty() => told,
-        _ => DEFAULT_FILTER.to_owned(),
-    };
-    let filter = filter::parse(&told).map_err(|why| format!("RUST_LOG: {why}"))?;
-    Ok((options, filter))
+    Ok((options, filter::from_environment(DEFAULT_FILTER)?))
 }
 
 #[tokio::main]

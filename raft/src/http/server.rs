@@ -12,10 +12,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use ruvector_cluster_process::serving::{self, Bounds};
 use tokio_util::sync::CancellationToken;
 
 use super::{HEADER_CLUSTER, HEADER_FROM, HEADER_TO, HEADER_WIRE, MESSAGE_LIMIT_BYTES, framing};
-use crate::serving::{self, Bounds};
 use crate::transport::{Envelope, Listening, PeerHandler, Refusal, RpcKind, TransportError, WIRE_VERSION};
 
 /// Four from each other control node, some more while one restarts or joins, and room for clients that connect by mistake.

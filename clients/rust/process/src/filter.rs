@@ -70,6 +70,16 @@ fn meant<'a>(typed: &str, names: impl IntoIterator<Item = &'a str>) -> String {
     nearest(typed, names).map(|name| format!(" (`{name}`?)")).unwrap_or_default()
 }
 
+/// The filter in `RUST_LOG`, or `default` if that is unset or empty.
+///
+/// # Errors
+/// A sentence that names the variable and what is wrong with it.
+pub fn from_environment(default: &str) -> Result<EnvFilter, String> {
+    let given = std::env::var_os("RUST_LOG").unwrap_or_default();
+    let given = given.to_str().ok_or("RUST_LOG: is not UTF-8")?;
+    parse(if given.trim().is_empty() { default } else { given }).map_err(|why| format!("RUST_LOG: {why}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

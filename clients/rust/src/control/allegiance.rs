@@ -83,6 +83,15 @@ impl Allegiance {
         state.cluster.get_or_insert_with(|| cluster.into()).as_ref() == cluster
     }
 
+    /// Binds the client to `cluster`, also if it has met another one.
+    #[cfg(feature = "data-node")]
+    pub(super) fn rebind(&self, cluster: &str) {
+        let mut state = self.state();
+        if state.cluster.replace(cluster.into()).is_some_and(|before| *before != *cluster) {
+            state.proofs.clear();
+        }
+    }
+
     /// Adds the name of the data node to all further requests.
     pub(super) fn introduce(&self, node: &NodeId) {
         self.state().node = Some(node.clone());
@@ -201,6 +210,16 @@ mod tests {
         assert_eq!((stranger.theirs.as_str(), stranger.ours.as_str()), ("c2", "c1"));
         assert_eq!(own.stranger(), Some(stranger));
         assert!(own.bind("c1") && !own.bind("c2"));
+    }
+
+    #[cfg(feature = "data-node")]
+    #[test]
+    fn the_cluster_of_the_copies_wins_over_one_that_the_client_met_before() {
+        let own = Allegiance::default();
+        own.check("http://a", StatusCode::OK, &answer(Some("c2"))).unwrap();
+        own.rebind("c1");
+        assert!(own.is_unverified("http://a"));
+        own.check("http://a", StatusCode::OK, &answer(Some("c2"))).unwrap_err();
     }
 
     #[test]

@@ -215,7 +215,7 @@ impl Agent {
     async fn serve(&mut self, shutdown: &CancellationToken) -> Result<(), AgentError> {
         self.control.introduce(&self.config.node);
         if let Some(cluster_id) = self.host.cluster_id() {
-            self.control.bind(&cluster_id);
+            self.control.rebind(&cluster_id);
         }
         let mut outbox = std::mem::take(&mut self.outbox);
         loop {

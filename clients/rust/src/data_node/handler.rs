@@ -289,4 +289,19 @@ pub trait ShardHandler: Send + Sync + 'static {
     async fn save_generation(&self, _generation: u64) -> Result<(), HostError> {
         Ok(())
     }
+
+    /// The id that [`save_cluster_id`](ShardHandler::save_cluster_id) kept. The node then refuses the control nodes of any other
+    /// cluster, which would have its copies deleted. `None` if there is no copy to lose.
+    fn cluster_id(&self) -> Option<String> {
+        None
+    }
+
+    /// Keeps the id of the cluster on the disk of the copies. Durable before it returns. Called after each registration, before any
+    /// assignment. The default keeps nothing, which is enough for a node without data.
+    ///
+    /// # Errors
+    /// When it is not durable; it is called again.
+    async fn save_cluster_id(&self, _cluster_id: &str) -> Result<(), HostError> {
+        Ok(())
+    }
 }

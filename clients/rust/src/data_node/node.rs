@@ -19,6 +19,7 @@
 //! Caveat: there is no TLS and no authentication between nodes yet; keep their addresses on a trusted network.
 
 mod addressing;
+mod admission;
 mod content;
 mod deletes;
 mod dir;
@@ -46,22 +47,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::Stream;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Agent, AgentConfig, AgentError, HostError, LeaseWatch, Outbox};
 use crate::clock::{Clock, SystemClock};
-use crate::control::{CLUSTER_ID, ControlClient, ControlError, ControlOptions, NODE_ID};
+use crate::control::{ControlClient, ControlError, ControlOptions};
 use crate::copies::{Copies, CopySize, Parts, TokioSpawn};
 use crate::gossip::{Gossip, GossipConfig, Me, Reach, find_control_nodes};
 use crate::ids::{Epoch, NodeId, ShardId, Thousandths};
+use crate::origin::host_of;
 use crate::replica::{Key, Status, Value};
 use crate::router::Router;
 use crate::wire::RegisterRequest;
 
 pub use dir::{DataDir, DataDirError, Identity};
-pub use directory::keep_generation;
 use directory::{Directory, NodeCopies};
+pub use directory::{keep_cluster_id, keep_generation};
 use doors::Doors;
 use gateway::Gateway;
 pub use gateway::{HOLD_MS, MAX_VALUE_BYTES};
@@ -70,7 +71,7 @@ pub use kept::{CopyError, Kept};
 pub use limits::{ReceivedBody, raise_open_files};
 use peers::Peers;
 use reach::{Reached, check_others};
-pub use request_error::{GatewayError, RequestError};
+pub use request_error::{GatewayError, Misdirected, RequestError};
 pub use row::{Row, Stamp, StoreFault};
 pub use store::{ShardStore, View};
 
@@ -183,6 +184,8 @@ pub enum NodeError {
 
 struct Inner<S: ShardStore> {
     node_id: NodeId,
+    /// The host of its address.
+    host: String,
     copies: Arc<NodeCopies<S>>,
     gateway: Gateway<S>,
     router: Router,
@@ -198,16 +201,6 @@ impl<S: ShardStore> Clone for DataNode<S> {
     fn clone(&self) -> Self {
         Self { inner: self.inner.clone() }
     }
-}
-
-/// The error for a request that was meant for another node.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is data node {node} of {}, and the request names another: read the map again", .cluster.as_deref().map_or("no cluster yet".to_owned(), |id| format!("cluster {id}")))]
-pub struct Misdirected {
-    /// The node that got the request.
-    pub node: NodeId,
-    /// Its cluster, once that is known.
-    pub cluster: Option<String>,
 }
 
 /// One copy that the node holds.
@@ -249,7 +242,7 @@ impl<S: ShardStore> DataNode<S> {
         let (reporter, outbox) = Outbox::new();
         let peers = Peers::new(&S::layout(&options)).map_err(NodeError::Http)?;
         if let Some(cluster_id) = dir.cluster_id() {
-            control.bind(&cluster_id);
+            control.rebind(&cluster_id);
             peers.belong_to(&cluster_id);
         }
         let parts = Parts {
@@ -277,6 +270,7 @@ impl<S: ShardStore> DataNode<S> {
             doors: doors.clone(),
         };
         let gossip = config.gossip_config(&store_id);
+        let own_host = host_of(&format!("http://{}", config.addr)).unwrap_or_default();
         let registration = RegisterRequest {
             addr: config.addr,
             store_id,
@@ -291,7 +285,8 @@ impl<S: ShardStore> DataNode<S> {
         let agent = Agent::new(agent_config, control.clone(), Arc::new(host), clock, lease.clone(), outbox);
         let reach_checks =
             check_others(node_id.clone(), router.cache().clone(), peers.clone(), reached, lease);
-        let node = Self { inner: Arc::new(Inner { node_id, copies, gateway, router, peers }) };
+        let node =
+            Self { inner: Arc::new(Inner { node_id, host: own_host, copies, gateway, router, peers }) };
         Ok((
             node.clone(),
             NodeTask {
@@ -371,21 +366,6 @@ impl<S: ShardStore> DataNode<S> {
         self.inner.gateway.search(query).await
     }
 
-    /// Reads the body of a request of a client or another node, within the node's limits. Call this before anything else is done
-    /// with the request. `path` is the request's path, and `length` its `Content-Length`. Keep the returned body until the
-    /// request is answered.
-    ///
-    /// # Errors
-    /// [`RequestError`]. The body was read to its end even then, so that the client reads the response.
-    pub async fn receive<E>(
-        &self,
-        path: &str,
-        length: Option<u64>,
-        body: impl Stream<Item = Result<Bytes, E>>,
-    ) -> Result<ReceivedBody, RequestError> {
-        limits::receive(&self.inner.gateway.limits.rooms, path, length, body).await
-    }
-
     /// Answers another data node's `POST`. `path` may or may not begin with [`PEER_PATH`].
     pub async fn answer(&self, path: &str, body: &[u8]) -> http::Response<Bytes> {
         let Inner { gateway, .. } = &*self.inner;
@@ -394,26 +374,6 @@ impl<S: ShardStore> DataNode<S> {
             Ok(Some(_place)) => gateway.run_answer(self.inner.answer(path, body)).await,
             Err(refused) => refused.response(),
         }
-    }
-
-    /// Checks that a client's request is meant for this node, by the headers `X-Cluster-Id` and `X-Node-Id` if it has them. The
-    /// address in a client's map may have passed to another node, even one of another cluster, whose shards have the same epochs.
-    ///
-    /// # Errors
-    /// [`Misdirected`], for a response with status 421. Nothing was done.
-    pub fn check_addressee(&self, headers: &http::HeaderMap) -> Result<(), Misdirected> {
-        let Inner { node_id, peers, .. } = &*self.inner;
-        let named =
-            |name: http::HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-        let cluster = peers.cluster();
-        let is_other_cluster = named(CLUSTER_ID).is_some_and(|named| cluster.as_deref() != Some(named));
-        if is_other_cluster || named(NODE_ID).is_some_and(|named| named != node_id.as_str()) {
-            return Err(Misdirected {
-                node: node_id.clone(),
-                cluster: cluster.as_deref().map(str::to_owned),
-            });
-        }
-        Ok(())
     }
 
     /// The readable copies here, ascending by shard.

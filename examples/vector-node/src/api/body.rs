@@ -3,7 +3,7 @@
 //! A field that this build does not know is no error, since newer clients may send more. The answer names it, so that a misspelt one is
 //! noticed.
 
-use axum::body::{Body, Bytes, HttpBody};
+use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, header};
 use axum::middleware::Next;
@@ -37,10 +37,8 @@ pub(super) async fn receive(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    app.node.check_addressee(request.headers())?;
     let (parts, body) = request.into_parts();
-    let length = body.size_hint().exact();
-    let received = app.node.receive(parts.uri.path(), length, body.into_data_stream()).await?;
+    let received = app.node.receive(&parts, body.into_data_stream()).await?;
     Ok(next.run(Request::from_parts(parts, Body::from(received.clone()))).await)
 }
 

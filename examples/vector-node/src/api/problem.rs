@@ -5,7 +5,7 @@ use axum::extract::rejection::PathRejection;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use ruvector_cluster_client::ids::Epoch;
-use ruvector_cluster_client::node::{GatewayError, Misdirected, RequestError};
+use ruvector_cluster_client::node::{GatewayError, RequestError};
 use ruvector_cluster_client::wire::Problem;
 
 use super::SHARD_EPOCH;
@@ -45,11 +45,6 @@ impl ApiError {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail)
     }
 
-    /// A web page of another origin asked for a change.
-    pub(crate) fn foreign_page(detail: String) -> Self {
-        Self::new(StatusCode::FORBIDDEN, "foreign_page", detail)
-    }
-
     /// A stored value can't be read.
     pub(crate) fn damaged(detail: String) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "damaged", detail)
@@ -82,15 +77,11 @@ impl From<RequestError> for ApiError {
             StatusCode::PAYLOAD_TOO_LARGE => "too_large",
             StatusCode::TOO_MANY_REQUESTS => "overloaded",
             StatusCode::REQUEST_TIMEOUT => "too_slow",
+            StatusCode::MISDIRECTED_REQUEST => "misdirected",
+            StatusCode::FORBIDDEN => "foreign_page",
             _ => "malformed",
         };
         if let RequestError::Failed(error) = error { error.into() } else { Self::new(status, code, detail) }
-    }
-}
-
-impl From<Misdirected> for ApiError {
-    fn from(error: Misdirected) -> Self {
-        Self::new(StatusCode::MISDIRECTED_REQUEST, "misdirected", error.to_string())
     }
 }
 

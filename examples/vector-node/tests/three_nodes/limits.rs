@@ -287,3 +287,40 @@ async fn a_node_that_may_open_few_files_takes_no_shard_beyond_them_and_says_what
     let answer = http.post(format!("http://{}/v1/vectors", node.addr)).json(&request).send().await.unwrap();
     assert_eq!(answer.status(), 200, "what it holds it serves: {}", answer.text().await.unwrap());
 }
+
+/// Idle connections took all files: the node could neither create a copy nor accept another client.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_connections_leave_files_for_copies_and_lock_nobody_out() {
+    let options =
+        CoordinatorOptions { num_shards: 2, replication_factor: 1, lease_ms: 4_000, ..Default::default() };
+    let (coordinator, dir) = (Coordinator::start(options).await, tempfile::tempdir().unwrap());
+    let node = Limited::start("-n 200", &coordinator, dir.path());
+    coordinator.until("a registration", |coordinator| coordinator.node(&id("d1")).is_some()).await;
+    let _idle: Vec<TcpStream> = (0..250).map(|_| TcpStream::connect(&node.addr).unwrap()).collect();
+    coordinator.found();
+    let http = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(30)).build().unwrap();
+    let request = WriteRequest { points: vec![point(0)] };
+    let answer = http.post(format!("http://{}/v1/vectors", node.addr)).json(&request).send().await.unwrap();
+    assert_eq!(answer.status(), 200, "{}", node.log());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_request_of_a_foreign_page_or_for_another_node_is_refused_and_its_client_reads_why() {
+    let (coordinator, dir) =
+        (Coordinator::start(CoordinatorOptions::default()).await, tempfile::tempdir().unwrap());
+    let node = Limited::start("-S -n 256", &coordinator, dir.path());
+    coordinator.until("a registration", |coordinator| coordinator.node(&id("d1")).is_some()).await;
+    for (header, status, code) in [
+        ("origin: http://evil.example.com", 403, "foreign_page"),
+        ("x-node-id: d2", 421, "misdirected"),
+        ("x-cluster-id: another", 421, "misdirected"),
+        // The node's own page gets as far as the body, which is no JSON.
+        (&format!("origin: http://{}", node.addr), 400, "malformed"),
+    ] {
+        let (mut stream, body) = (TcpStream::connect(&node.addr).unwrap(), "x".repeat(16 * MIB));
+        let head = format!("POST /v1/vectors HTTP/1.1\r\nhost: d1\r\nconnection: close\r\n{header}");
+        write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).unwrap();
+        let answer = std::io::read_to_string(stream).unwrap();
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(code), "{answer}");
+    }
+}

@@ -126,6 +126,14 @@ impl ShardHost for HandlerHost {
         Ok(())
     }
 
+    fn cluster_id(&self) -> Option<String> {
+        self.handler.cluster_id()
+    }
+
+    async fn save_cluster_id(&self, cluster_id: &str) -> Result<(), HostError> {
+        self.handler.save_cluster_id(cluster_id).await
+    }
+
     async fn pause(&self) {
         let now = Instant::now();
         {

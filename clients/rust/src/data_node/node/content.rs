@@ -325,6 +325,11 @@ impl Content {
         keys.filter_map(row).take(limit).collect()
     }
 
+    /// The keys whose value only the database has, ascending.
+    pub(super) fn keys_in_database(&self) -> impl Iterator<Item = &Key> {
+        self.entries.iter().filter(|(_, entry)| entry.held == Held::InDatabase).map(|(key, _)| key)
+    }
+
     /// Bytes of the keys and values that the database lacks.
     pub(super) fn lacking_bytes(&self) -> u64 {
         self.fresh.iter().filter_map(|key| self.entries.get(key)).map(|entry| entry.bytes).sum()
@@ -394,12 +399,6 @@ impl Content {
         let refused: Vec<Key> = rows.iter().filter(is_there).map(|row| row.key.clone()).collect();
         self.refused.extend(refused.into_iter().filter(|key| self.fresh.contains(key)));
         self.refused.len()
-    }
-
-    /// A key whose value the database has.
-    pub(super) fn any_stored(&self) -> Option<Key> {
-        let stored = self.entries.iter().find(|(_, entry)| matches!(entry.held, Held::InDatabase));
-        stored.map(|(key, _)| key.clone())
     }
 
     /// The number of rows that the database lacks and has not refused.

@@ -148,7 +148,12 @@ impl DataDir {
     /// The cluster of the copies. `None` if there is no copy: the node may then join any cluster.
     pub fn cluster_id(&self) -> Option<String> {
         let holds_copies = || self.shards().map_or(true, |shards| !shards.is_empty());
-        self.stored().cluster_id.clone().filter(|_| holds_copies())
+        self.saved_cluster_id().filter(|_| holds_copies())
+    }
+
+    /// The cluster that was saved last, for a node whose copies are not in this directory.
+    pub fn saved_cluster_id(&self) -> Option<String> {
+        self.stored().cluster_id.clone()
     }
 
     /// Stores the cluster of the copies. Blocks.

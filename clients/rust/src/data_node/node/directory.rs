@@ -69,9 +69,7 @@ impl<S: ShardStore> NodeStore for Directory<S> {
     }
 
     async fn save_cluster_id(&self, cluster_id: &str) -> Result<(), HostError> {
-        let (dir, id) = (self.dir.clone(), cluster_id.to_owned());
-        let saved = spawn_blocking(move || dir.save_cluster_id(&id)).await.map_err(failed)?;
-        saved.map_err(|error| HostError(format!("the cluster's id can't be stored: {error}")))
+        keep_cluster_id(&self.dir, cluster_id).await
     }
 
     fn free_bytes(&self) -> Option<u64> {
@@ -99,6 +97,16 @@ pub async fn keep_generation(dir: &Arc<DataDir>, generation: u64) -> Result<(), 
     }
 }
 
+/// Stores the cluster's id.
+///
+/// # Errors
+/// If it is not on disk.
+pub async fn keep_cluster_id(dir: &Arc<DataDir>, cluster_id: &str) -> Result<(), HostError> {
+    let (dir, id) = (dir.clone(), cluster_id.to_owned());
+    let saved = spawn_blocking(move || dir.save_cluster_id(&id)).await.map_err(failed)?;
+    saved.map_err(|error| HostError(format!("the cluster's id can't be stored: {error}")))
+}
+
 fn failed(error: impl std::fmt::Display) -> HostError {
     HostError(error.to_string())
 }
@@ -110,7 +118,7 @@ pub(super) async fn read<S: ShardStore>(
     epoch: Option<Epoch>,
     key: Key,
 ) -> Outcome<Write> {
-    let read = move |store: &Kept<S>| store.read(&key).ok().flatten();
+    let read = move |store: &Kept<S>| logged(shard, store, store.read(&key)).flatten();
     read_with(copies, shard, epoch, read).await
 }
 
@@ -121,26 +129,29 @@ pub(super) async fn search<S: ShardStore>(
     epoch: Option<Epoch>,
     query: Arc<S::Query>,
 ) -> Outcome<S::Found> {
-    let search = move |store: &Kept<S>| {
-        match store.search(&query) {
-            Ok(found) => {
-                if let Some(times) = store.unsearchable.passed() {
-                    tracing::info!(%shard, times, "the shard can be searched again");
-                }
-                Some(found)
-            }
-            // The copy is moving away, or the node stops.
-            Err(CopyError::Missing) => None,
-            Err(error) => {
-                // Searches are retried many times a second, so this is logged at a limited rate.
-                if let Some(times) = store.unsearchable.came(SystemClock.boot_ms()) {
-                    tracing::error!(%shard, %error, times, "the shard can't be searched");
-                }
-                None
-            }
-        }
-    };
+    let search = move |store: &Kept<S>| logged(shard, store, store.search(&query));
     read_with(copies, shard, epoch, search).await
+}
+
+/// The result of a read or a search; its error goes to the log.
+fn logged<S: ShardStore, T>(shard: ShardId, store: &Kept<S>, read: Result<T, CopyError>) -> Option<T> {
+    match read {
+        Ok(found) => {
+            if let Some(times) = store.unreadable.passed() {
+                tracing::info!(%shard, times, "the shard can be read again");
+            }
+            Some(found)
+        }
+        // The copy is moving away, or the node stops.
+        Err(CopyError::Missing) => None,
+        Err(error) => {
+            // Requests are retried many times a second, so this is logged at a limited rate.
+            if let Some(times) = store.unreadable.came(SystemClock.boot_ms()) {
+                tracing::error!(%shard, %error, times, "a read or a search of the shard failed");
+            }
+            None
+        }
+    }
 }
 
 async fn read_with<S, T, F>(

@@ -51,8 +51,8 @@ pub struct Kept<S: ShardStore> {
     /// The files of a deleted copy still exist, under another name.
     has_remains: AtomicBool,
     faults: Mutex<Faults>,
-    /// Limits the log lines for failed searches.
-    pub(super) unsearchable: Recurring,
+    /// Limits the log lines for failed reads and searches.
+    pub(super) unreadable: Recurring,
 }
 
 enum Slot<S> {
@@ -88,7 +88,7 @@ impl<S: ShardStore> Kept<S> {
             tending: Mutex::default(),
             has_remains: AtomicBool::new(false),
             faults: Mutex::default(),
-            unsearchable: Recurring::default(),
+            unreadable: Recurring::default(),
         }
     }
 

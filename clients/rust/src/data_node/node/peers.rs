@@ -212,7 +212,8 @@ impl Peers {
         self.post(to, addr, "search", call, Timeouts::total(timeout_ms)).await
     }
 
-    /// Checks that the node answers at its address. One of an older build answers with an error status, which will do.
+    /// Checks that the node answers at its address. One of an older build answers 404, and a busy one may answer 429. Other
+    /// statuses may be a proxy's, with no node behind it.
     ///
     /// # Errors
     /// [`PeerError`].
@@ -223,7 +224,7 @@ impl Peers {
                 let ours = self.layout.clone();
                 Err(PeerError::NotReached(Cause::OtherLayout { theirs, ours }))
             }
-            Ok(_) | Err(PeerError::Status(_)) => Ok(()),
+            Ok(_) | Err(PeerError::Status(StatusCode::NOT_FOUND | StatusCode::TOO_MANY_REQUESTS)) => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -114,7 +114,8 @@ fn detail(error: &PeerError) -> String {
         PeerError::NotReached(cause @ Cause::OtherLayout { .. }) => cause.to_string(),
         PeerError::NotReached(Cause::Misdirected) => "another node answers there".to_owned(),
         PeerError::NotReached(_) => "no connection".to_owned(),
-        PeerError::NoAnswer(_) | PeerError::Status(_) => "no answer".to_owned(),
+        PeerError::NoAnswer(_) => "no answer".to_owned(),
+        PeerError::Status(status) => format!("something answers {status} there"),
     }
 }
 

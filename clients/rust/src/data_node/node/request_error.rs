@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 
-use crate::ids::Epoch;
+use crate::ids::{Epoch, NodeId};
+use crate::origin::ForeignPage;
 
 /// Why a request failed although it was tried.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -31,6 +32,16 @@ impl From<GatewayError> for (StatusCode, String) {
     }
 }
 
+/// The error for a request that was meant for another node.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this is data node {node} of {}, and the request names another: read the map again", .cluster.as_deref().map_or("no cluster yet".to_owned(), |id| format!("cluster {id}")))]
+pub struct Misdirected {
+    /// The node that got the request.
+    pub node: NodeId,
+    /// Its cluster, once that is known.
+    pub cluster: Option<String>,
+}
+
 /// Why a request was refused, or failed. Nothing was done, except where it is [`RequestError::Failed`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -55,6 +66,12 @@ pub enum RequestError {
     /// The connection ended before the body did: 400.
     #[error("the body broke off; nothing was done")]
     BrokenOff,
+    /// The request is meant for another node or cluster: 421.
+    #[error(transparent)]
+    Misdirected(#[from] Misdirected),
+    /// A web page of another origin asked for a change: 403.
+    #[error(transparent)]
+    ForeignPage(#[from] ForeignPage),
     /// The request was tried, and failed.
     #[error(transparent)]
     Failed(#[from] GatewayError),
@@ -69,6 +86,8 @@ impl RequestError {
             Self::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::TooSlow(_) => StatusCode::REQUEST_TIMEOUT,
             Self::BrokenOff => StatusCode::BAD_REQUEST,
+            Self::Misdirected(_) => StatusCode::MISDIRECTED_REQUEST,
+            Self::ForeignPage(_) => StatusCode::FORBIDDEN,
             Self::Failed(error) => <(StatusCode, String)>::from(error.clone()).0,
         }
     }
@@ -78,7 +97,7 @@ impl RequestError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Overloaded(_) | Self::TooSlow(_) => true,
-            Self::TooLarge { .. } | Self::BrokenOff => false,
+            Self::TooLarge { .. } | Self::BrokenOff | Self::Misdirected(_) | Self::ForeignPage(_) => false,
             Self::Failed(error) => !matches!(error, GatewayError::StaleEpoch(_)),
         }
     }

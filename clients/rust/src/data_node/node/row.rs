@@ -3,8 +3,7 @@
 use crate::ids::Position;
 use crate::replica::{Key, Value};
 
-/// Why a database can't do what was asked; any error type will do. The copy counts as damaged from then on, and other copies stand
-/// in for it.
+/// Why a database can't do what was asked; any error type will do. docs/data-nodes.md lists what follows from each kind.
 pub type StoreFault = Box<dyn std::error::Error + Send + Sync>;
 
 /// A value and its stamp.

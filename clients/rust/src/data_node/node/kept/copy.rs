@@ -1,5 +1,6 @@
 //! An open copy: the journal, the content in memory, and the database behind them.
 
+mod probe;
 mod renewal;
 
 use std::io;
@@ -178,10 +179,10 @@ impl<S: ShardStore> Copy<S> {
             }
         }
         let path = self.dir.join(&unpoison(self.database.read()).name);
-        let opened = S::open(&path, options).map_err(|error| self.database_failed(error))?;
+        let opened = S::open(&path, options).map_err(io::Error::other)?;
         unpoison(self.database.write()).store = Some(Arc::new(opened));
         self.is_database_spent.store(false, Ordering::SeqCst);
-        Ok(())
+        self.probe_database()
     }
 
     pub(super) fn state(&self) -> StoreState {
@@ -396,7 +397,11 @@ impl<S: ShardStore> Copy<S> {
         if taken.is_empty() {
             // A working database accepts a row that it has already.
             let content = unpoison(self.content.read());
-            let stored = content.any_stored().map(|key| content.row(&key, |key| store.get(key))).transpose();
+            let stored = content
+                .keys_in_database()
+                .next()
+                .map(|key| content.row(key, |key| store.get(key)))
+                .transpose();
             if let Some(row) = stored.map_err(|error| self.database_failed(error))?.flatten() {
                 write(&[row], &[])?;
             }

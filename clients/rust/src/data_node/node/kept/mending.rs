@@ -133,6 +133,10 @@ impl<S: ShardStore> Kept<S> {
 
     /// Notes a failure of the database at a client's read, and returns the result.
     pub(super) fn note_read<T>(&self, read: Result<T, CopyError>) -> Result<T, CopyError> {
+        let read = match read {
+            Err(error @ CopyError::Damaged(_)) => self.copy()?.probe_database().and(Err(error)),
+            read => read,
+        };
         if let Err(error @ CopyError::Io(_)) = &read {
             self.note_database(Some(error));
         }

@@ -165,3 +165,29 @@ fn a_new_journal_begins_with_any_amount_that_the_database_lacks() {
     assert_eq!(store.last(), Some(at(1, 5)));
     assert_eq!(everything(&store).1[..4], before.1[..]);
 }
+
+/// Only errors of the system were named: a primary with a corrupt database stayed primary, and health said nothing.
+#[test]
+fn a_database_that_returns_no_row_fails_its_copy_and_one_bad_row_does_not() {
+    let reads: [fn(&Kept<Plain>) -> bool; 2] =
+        [|store| store.read(&"k1".into()).is_ok(), |store| store.search(&()).is_ok()];
+    for is_read in reads {
+        let (dir, gate) = (tempfile::tempdir().unwrap(), Gate::default());
+        let store = open_with(dir.path(), &gate);
+        store.create().unwrap();
+        store.append(&[write(1, 1, "k1", Some(1)), write(1, 2, "k2", Some(2))]).unwrap();
+        store.tend(Idle::Yes).unwrap();
+        *gate.corrupt.lock().unwrap() = Some("k1");
+        assert_eq!((is_read(&store), cause(&store)), (false, None));
+        *gate.corrupt.lock().unwrap() = Some("k");
+        assert_eq!((is_read(&store), cause(&store)), (false, Some(CopyFault::Store)));
+        store.tend(Idle::Yes).unwrap_err();
+        assert!(
+            store.failing().unwrap().detail().contains("checksum mismatch"),
+            "opening it anew did not help"
+        );
+        *gate.corrupt.lock().unwrap() = None;
+        store.tend(Idle::Yes).unwrap();
+        assert_eq!((is_read(&store), cause(&store)), (true, None));
+    }
+}

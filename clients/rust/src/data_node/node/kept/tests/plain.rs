@@ -19,6 +19,8 @@ use crate::replica::{Key, Value};
 pub(super) struct Gate {
     passage: Arc<Mutex<()>>,
     is_wanted: Arc<AtomicBool>,
+    /// Rows whose key begins so can't be read.
+    pub(super) corrupt: Arc<Mutex<Option<&'static str>>>,
 }
 
 impl Gate {
@@ -93,6 +95,9 @@ impl ShardStore for Plain {
     }
 
     fn get(&self, key: &str) -> Result<Option<Value>, StoreFault> {
+        if self.gate.corrupt.lock().unwrap().is_some_and(|prefix| key.starts_with(prefix)) {
+            return Err("checksum mismatch".into());
+        }
         Ok(self.rows.lock().unwrap().get(key).map(|(_, value)| value.clone().into()))
     }
 

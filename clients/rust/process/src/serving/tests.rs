@@ -208,3 +208,13 @@ async fn a_head_without_end_is_refused() {
     let received = read_to(&mut stream, "\r\n\r\n").await;
     assert!(received.is_empty() || received.starts_with("HTTP/1.1 431"), "{received}");
 }
+
+/// Answers to other nodes waited 40 ms for an acknowledgement now and then, and with them every hand-over.
+#[tokio::test]
+async fn no_connection_waits_to_fill_a_packet() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (accepted, _) = listener.accept().await.unwrap();
+    configure(&accepted);
+    assert!(accepted.nodelay().unwrap());
+}
