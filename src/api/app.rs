@@ -32,7 +32,7 @@ pub struct App {
     /// The replicated state, as published last.
     pub state: watch::Receiver<Arc<Metadata>>,
     /// Whether something may have changed, for those who wait: a moment behind `state` where they are many.
-    pub wakeups: watch::Receiver<()>,
+    pub news: watch::Receiver<()>,
     /// What changed lately.
     pub changes: Arc<ChangeLog>,
     /// Heartbeats, leases, soft state.
@@ -76,7 +76,7 @@ impl App {
         Arc::new(Self {
             node,
             state,
-            wakeups,
+            news: wakeups,
             changes,
             coordinator,
             gossip,
@@ -254,7 +254,7 @@ impl App {
 
     /// Waits until the published state makes `done` true, the time is over or this control node stops; answers the state.
     pub async fn wait_until(&self, wait: Duration, mut done: impl FnMut(&Metadata) -> bool) -> Arc<Metadata> {
-        let mut wakeups = self.wakeups.clone();
+        let mut wakeups = self.news.clone();
         let deadline = Instant::now() + wait;
         loop {
             wakeups.mark_unchanged();

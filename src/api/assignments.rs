@@ -86,7 +86,7 @@ struct Following {
 }
 
 fn stream(app: Arc<App>, ask: Ask, since: Revision, permit: Permit) -> Response {
-    let wakeups = app.wakeups.clone();
+    let wakeups = app.news.clone();
     let following = Following { app, ask, wakeups, told: since, first: true, _permit: permit };
     answer::stream(events(following))
 }

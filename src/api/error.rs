@@ -44,8 +44,6 @@ pub enum Code {
     Invalid,
     /// This control node does not lead, and was told not to forward.
     NotLeader,
-    /// The request is meant for another cluster.
-    OtherCluster,
     /// Too much at once.
     Overloaded,
     /// No leader, or no quorum behind it.
@@ -81,9 +79,6 @@ impl Code {
             Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "too_slow", "Body too slow", true),
             Self::Invalid => rejection_row(RejectionCode::Invalid),
             Self::NotLeader => (StatusCode::MISDIRECTED_REQUEST, "not_leader", "Not the leader", true),
-            Self::OtherCluster => {
-                (StatusCode::MISDIRECTED_REQUEST, "other_cluster", "Another cluster", false)
-            }
             Self::Overloaded => (StatusCode::TOO_MANY_REQUESTS, "overloaded", "Too much at once", true),
             Self::NoLeader => (StatusCode::SERVICE_UNAVAILABLE, "no_leader", "No leader", true),
             Self::DiskFull => (StatusCode::SERVICE_UNAVAILABLE, "disk_full", "Disk full", true),
@@ -236,6 +231,7 @@ pub(super) fn founded(state: &Metadata) -> Result<&Founded, ApiError> {
 }
 
 /// An error whose code [`Code`] does not have: programs match that enum without a wildcard, so that it can't grow.
+#[derive(Debug)]
 pub(super) struct LaterError {
     row: Row,
     detail: String,
@@ -243,7 +239,8 @@ pub(super) struct LaterError {
 
 /// All codes of [`LaterError`].
 #[cfg(test)]
-const LATER: [Row; 2] = [FOREIGN_PAGE, NOT_YET];
+const LATER: [Row; 3] = [FOREIGN_PAGE, NOT_YET, OTHER_CLUSTER];
+const OTHER_CLUSTER: Row = (StatusCode::MISDIRECTED_REQUEST, "other_cluster", "Another cluster", false);
 const NOT_YET: Row = (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Not possible yet", true);
 const FOREIGN_PAGE: Row = (StatusCode::FORBIDDEN, "foreign_page", "A web page of another origin", false);
 
@@ -251,6 +248,11 @@ impl LaterError {
     /// 403 to a browser.
     pub(super) fn foreign_page(detail: &str) -> Self {
         Self { row: FOREIGN_PAGE, detail: detail.to_owned() }
+    }
+
+    /// 421 for a request that is meant for another cluster.
+    pub(super) fn other_cluster(detail: String) -> Self {
+        Self { row: OTHER_CLUSTER, detail }
     }
 
     /// 422 for a cause that passes by itself.
@@ -414,7 +416,7 @@ mod tests {
         let own = every!(
             Code:
             C::Malformed, C::NotFound, C::MethodNotAllowed, C::Conflict, C::InProgress, C::QuorumLost, C::Compacted,
-            C::PreconditionFailed, C::TooLarge, C::TooSlow, C::Invalid, C::NotLeader, C::OtherCluster, C::Overloaded, C::NoLeader, C::DiskFull,
+            C::PreconditionFailed, C::TooLarge, C::TooSlow, C::Invalid, C::NotLeader, C::Overloaded, C::NoLeader, C::DiskFull,
             C::Unready, C::OutcomeUnknown, C::Internal;
             C::Rejected(_)
         );

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{MatchedPath, State};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
 
 use super::answer::CLUSTER_REVISION;
@@ -37,7 +37,7 @@ pub(super) async fn observe(State(app): State<Arc<App>>, mut request: Request<Bo
     let own = Own::of(&app.published());
     let mut response = match app.strangers.check(request.headers(), own.as_ref()) {
         Ok(()) => next.run(request).await,
-        Err(refused) => refused.into_response(),
+        Err(refused) => refused.response(&id),
     };
     if let Some(unread) = unread {
         unread.discard_after(response.status()).await;

@@ -13,7 +13,7 @@ use ruvector_cluster_client::ids::NodeId;
 use ruvector_cluster_client::wire::HealthReason;
 use tokio::time::Instant;
 
-use super::error::{ApiError, Code};
+use super::error::LaterError;
 use crate::metadata::Metadata;
 
 /// A data node that is refused asks again within seconds: one that was silent for so long has gone.
@@ -69,7 +69,7 @@ impl Strangers {
     ///
     /// # Errors
     /// 421 for one that is meant for another.
-    pub(super) fn check(&self, headers: &HeaderMap, own: Option<&Own>) -> Result<(), ApiError> {
+    pub(super) fn check(&self, headers: &HeaderMap, own: Option<&Own>) -> Result<(), LaterError> {
         let (Some(theirs), Some(own)) = (headers.get(CLUSTER_ID), own) else { return Ok(()) };
         if theirs == own.id || Some(theirs) == own.restored_from.as_ref() {
             return Ok(());
@@ -86,12 +86,9 @@ impl Strangers {
                 }
             }
         }
-        Err(ApiError::new(
-            Code::OtherCluster,
-            format!(
-                "this control node is of cluster {own}, and the request is for {theirs}; nothing was done"
-            ),
-        ))
+        Err(LaterError::other_cluster(format!(
+            "this control node is of cluster {own}, and the request is for {theirs}; nothing was done"
+        )))
     }
 
     /// What health says of them.
@@ -131,7 +128,8 @@ mod tests {
         strangers.check(&request("c1", "d1"), None).unwrap();
         assert_eq!(strangers.reason(), None);
         let refused = strangers.check(&request("c1", "d1"), Some(&own)).unwrap_err();
-        assert_eq!((refused.status().as_u16(), refused.code), (421, Code::OtherCluster));
+        assert_eq!(refused.response("r").status(), 421);
+        assert!(format!("{refused:?}").contains("other_cluster"), "{refused:?}");
         let reason = strangers.reason().unwrap().detail;
         assert!(reason.contains("c1") && reason.contains("d1") && reason.contains("backup"), "{reason}");
         tokio::time::advance(REMEMBERED_FOR).await;

@@ -69,7 +69,7 @@ pub(super) async fn watch(
             (map.revision, map.revision, Some(map.json))
         }
     };
-    let wakeups = app.wakeups.clone();
+    let wakeups = app.news.clone();
     let bookmark_at = Instant::now() + BOOKMARK_EVERY;
     let watching = Watching { app, wakeups, ahead: Ahead::behind(told), bookmark_at, _permit: permit };
     let mut response = answer::stream(events(watching));
