@@ -293,6 +293,15 @@ impl Liveness {
         &self.troubles
     }
 
+    /// Restarts the count of each node that is not expiring: the leader was out of touch, so their silence says nothing about them.
+    /// This can only delay a verdict.
+    pub(crate) fn excuse_silence(&mut self, now_ms: u64) {
+        for lease in self.nodes.values_mut().filter(|lease| !lease.expiring) {
+            lease.counted_ms = lease.counted_ms.max(now_ms);
+            lease.behind = lease.behind.map(|(needed, _)| (needed, now_ms));
+        }
+    }
+
     /// Stops granting to whoever was silent for the leader's count of a lease, or behind for a lease.
     pub fn stop_granting(&mut self, now_ms: u64) {
         let (lease_ms, leader_lease_ms) = (self.lease_ms, self.leader_lease_ms());

@@ -10,6 +10,7 @@
 //!    leases are counted here.
 //! 2. The published state is read under the same lock as the counts, so that counts are never combined with an older row.
 //! 3. Every proposal is fenced by the leadership under which it was decided.
+//! 4. A leader that was out of touch with its quorum holds that time against no data node, since it could renew no lease.
 
 mod aside;
 mod rounds;
@@ -106,7 +107,23 @@ struct Leading {
     leadership: Leadership,
     /// Boot clock when it began.
     since_ms: u64,
+    /// Boot clock when a quorum last confirmed it.
+    confirmed_ms: u64,
     leader_view: LeaderView,
+}
+
+impl Leading {
+    /// Whether a quorum confirmed it within half a lease. Two heartbeats fit into a lease, so a shorter gap lets no live node expire.
+    fn is_in_touch(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.confirmed_ms) < self.leader_view.liveness.leader_lease_ms() / 2
+    }
+
+    fn observe_confirmation(&mut self, now_ms: u64) {
+        if !self.is_in_touch(now_ms) {
+            self.leader_view.liveness.excuse_silence(now_ms);
+        }
+        self.confirmed_ms = now_ms;
+    }
 }
 
 impl Coordinator {
@@ -160,6 +177,7 @@ impl Coordinator {
         let Some(leading) = leading.as_mut().filter(|leading| leading.leadership == leadership) else {
             return Err(shared.not_leader());
         };
+        leading.observe_confirmation(shared.clock.boot_ms());
         let metadata = shared.published.borrow().clone();
         let is_news = leading.leader_view.is_news(node, request);
         let (answer, grant) =

@@ -160,11 +160,29 @@ impl Driver {
                 info!(term = mine.term, "this control node begins to lead");
                 tokio::select! {
                     () = self.lead(mine) => {}
+                    () = self.keep_in_touch(mine) => {}
                     _ = leadership.wait_for(|state| state.mine != Some(mine)) => {}
                 }
                 *self.shared.leading() = None;
                 info!(term = mine.term, "this control node leads no more");
             }
+        }
+    }
+
+    /// Has a quorum confirm the leadership whenever no heartbeat has done so for an eighth of a lease. Never returns.
+    async fn keep_in_touch(&self, leadership: Leadership) {
+        let due_ms =
+            |leading: &Leading| leading.confirmed_ms + leading.leader_view.liveness.leader_lease_ms() / 8;
+        loop {
+            let due_ms = self.shared.leading().as_ref().map(due_ms);
+            let wait_ms = due_ms.map(|due_ms| due_ms.saturating_sub(self.shared.clock.boot_ms()));
+            if wait_ms == Some(0)
+                && self.shared.control.confirm(leadership).await.is_ok()
+                && let Some(leading) = self.shared.leading().as_mut()
+            {
+                leading.observe_confirmation(self.shared.clock.boot_ms());
+            }
+            tokio::time::sleep(Duration::from_millis(wait_ms.unwrap_or(0)).max(ROUND_EVERY)).await;
         }
     }
 
@@ -226,7 +244,7 @@ impl Driver {
         }
         let mut leading = self.shared.leading();
         leader_view.heard_of = self.shared.heard_of().clone();
-        *leading = Some(Leading { leadership, since_ms, leader_view });
+        *leading = Some(Leading { leadership, since_ms, confirmed_ms: since_ms, leader_view });
     }
 
     /// Looks at what is published and heard, read together; none where this node leads no more. Heartbeats wait meanwhile.
@@ -234,9 +252,13 @@ impl Driver {
         let now = self.shared.now();
         let mut leading = self.shared.leading();
         let metadata = self.shared.published.borrow().clone();
-        let leader_view = &mut leading.as_mut()?.leader_view;
+        let leading = leading.as_mut()?;
+        let is_in_touch = leading.is_in_touch(now.boot_ms);
+        let leader_view = &mut leading.leader_view;
         leader_view.observe_state(&metadata, now.boot_ms);
-        leader_view.stop_granting(&metadata, now.boot_ms);
+        if is_in_touch {
+            leader_view.stop_granting(&metadata, now.boot_ms);
+        }
         Some(look(metadata, leader_view, now))
     }
 

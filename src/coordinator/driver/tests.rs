@@ -199,6 +199,21 @@ async fn a_leader_that_is_not_confirmed_or_was_deposed_meanwhile_grants_nothing(
 }
 
 #[tokio::test]
+async fn a_leader_that_regains_its_quorum_gives_each_node_a_whole_lease_to_be_heard() {
+    let (alone, coordinator, shutdown) = Alone::start(1_000);
+    let (live, dead) = (alone.register("live"), alone.register("dead"));
+    alone.confirms.send_replace(false);
+    alone.lead(Some(1));
+    while coordinator.led_for_ms().is_none_or(|led_ms| led_ms < 2_000) {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    alone.confirms.send_replace(true);
+    assert_eq!(coordinator.heartbeat(&live, &request()).await.unwrap().lease_ms, 1_000);
+    alone.until("the silent one is down after all", |state| !state.is_alive(&dead)).await;
+    shutdown.cancel();
+}
+
+#[tokio::test]
 async fn unknown_nodes_and_older_runs_are_told_so() {
     let (alone, coordinator, shutdown) = Alone::start(60_000);
     alone.lead(Some(1));
