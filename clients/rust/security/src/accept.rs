@@ -1,0 +1,175 @@
+//! The server's end of a connection: TLS or plain by its first byte, and what the client has proved.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use http::{Extensions, HeaderMap, header};
+use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+use rustls::server::{Acceptor, NoServerSessionStorage};
+use rustls::sign::SingleCertAndKey;
+use tokio::net::TcpStream;
+use tokio_rustls::{LazyConfigAcceptor, TlsStream};
+use tokio_util::either::Either;
+
+use crate::certificate::{Certificate, PROVIDER, Validity, now_ms};
+use crate::credentials::Credentials;
+use crate::roles::{Identity, Need};
+use crate::roster::Proof;
+use crate::token::Digest;
+use crate::trust::NodeKind;
+use crate::verify::KeyHolder;
+
+/// How long either end waits for a handshake.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The content type `handshake` (RFC 8446, section 5.1). No HTTP request begins with it.
+const TLS_FIRST_BYTE: u8 = 22;
+/// How often the certificate of a control node's connection is checked for its end.
+const RECHECK_EVERY: Duration = Duration::from_secs(60);
+
+/// A connection, plain or with TLS.
+pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+
+/// Waits for the first byte of a connection, and leaves it there.
+///
+/// # Errors
+/// If the connection ends before it.
+pub async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    match stream.peek(&mut first).await? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(first == [TLS_FIRST_BYTE]),
+    }
+}
+
+/// Makes the handshake, if the client begins one. Put the [`Peer`] into the extensions of each request of the connection.
+///
+/// # Errors
+/// If the handshake fails, or takes more than 10 s.
+pub async fn accept(stream: TcpStream, credentials: &Credentials) -> io::Result<(Stream, Peer)> {
+    let address = stream.peer_addr()?.ip().to_canonical();
+    let accepting = async {
+        if !begins_tls(&stream).await? {
+            return Ok((Either::Left(stream), Peer::new(credentials, address, None)));
+        }
+        let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let config =
+            server_config(credentials, begun.client_hello().server_name()).map_err(io::Error::other)?;
+        let stream = begun.into_stream(config).await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        Ok((Either::Right(Box::new(stream.into())), Peer::new(credentials, address, Some(chain))))
+    };
+    let accepted: io::Result<_> = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await?;
+    accepted.inspect_err(|error| {
+        // Other errors come from probes, and from clients that went away.
+        if error.kind() == io::ErrorKind::InvalidData {
+            let why = format!(
+                "{error}: the client needs TLS 1.3, a right clock, and this cluster's present access file"
+            );
+            credentials.audit().record(address.to_string(), "a TLS handshake", why, "failed");
+        }
+    })
+}
+
+fn server_config(credentials: &Credentials, name: Option<&str>) -> Result<Arc<ServerConfig>, rustls::Error> {
+    let state = credentials.state();
+    let is_named = |kind| name == Some(&state.roots.trust.server_name(kind));
+    let builder = ServerConfig::builder_with_provider(PROVIDER.clone())
+        .with_protocol_versions(&[&rustls::version::TLS13])?;
+    let (builder, shown) = match is_named(NodeKind::Control) || is_named(NodeKind::Data) {
+        true => (builder.with_client_cert_verifier(Arc::new(KeyHolder)), state.node.as_ref()),
+        // A browser would ask its user for a certificate.
+        false => (builder.with_no_client_auth(), state.own.as_ref().or(state.node.as_ref())),
+    };
+    let (shown, _) =
+        shown.ok_or_else(|| rustls::Error::General("this node has no certificate".to_owned()))?;
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(shown.clone())));
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // Without resumption each connection proves its key. Connections stay open, so handshakes are rare.
+    (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+    Ok(Arc::new(config))
+}
+
+/// The client of one connection. Cloning is cheap.
+#[derive(Clone, Debug)]
+pub struct Peer(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    credentials: Credentials,
+    address: IpAddr,
+    /// `None` without TLS.
+    chain: Option<Vec<CertificateDer<'static>>>,
+    key: Option<Digest>,
+    /// The holder of the chain, and the version of the credentials that have verified it.
+    verified: Mutex<Option<(u64, Identity, Validity)>>,
+}
+
+impl Peer {
+    fn new(credentials: &Credentials, address: IpAddr, chain: Option<Vec<CertificateDer<'static>>>) -> Self {
+        let key = chain.iter().flatten().next().and_then(Certificate::parse).map(|leaf| leaf.key);
+        Self(Arc::new(Inner {
+            credentials: credentials.clone(),
+            address,
+            chain,
+            key,
+            verified: Mutex::default(),
+        }))
+    }
+
+    /// What the sender of a request has shown. A request that came over no connection may have a [`Proof`] as its extension.
+    pub fn proof(headers: &HeaderMap, extensions: &Extensions) -> Proof {
+        let Some(peer) = extensions.get::<Self>() else {
+            return extensions.get().cloned().unwrap_or_default();
+        };
+        let authorization =
+            headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+        let bearer = authorization.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        peer.proof_with(bearer.map(|(_, token)| Digest::of(token.trim().as_bytes())))
+    }
+
+    /// What the connection proves now, together with the hash of a token.
+    pub fn proof_with(&self, token: Option<Digest>) -> Proof {
+        let Inner { address, chain, key, .. } = &*self.0;
+        let certificate = chain.as_deref().filter(|chain| !chain.is_empty()).map(|chain| self.holder(chain));
+        Proof { address: Some(*address), is_tls: chain.is_some(), token, certificate, key: *key }
+    }
+
+    fn holder(&self, chain: &[CertificateDer<'_>]) -> Result<Identity, String> {
+        let (version, now_ms) = (self.0.credentials.version(), now_ms());
+        let mut verified = self.0.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((by, holder, validity)) = &*verified
+            && *by == version
+            && validity.check(now_ms).is_ok()
+        {
+            return Ok(holder.clone());
+        }
+        let roots = self.0.credentials.state().roots.clone();
+        let (holder, validity) = roots.verify(chain, now_ms)?;
+        *verified = Some((version, holder.clone(), validity));
+        Ok(holder)
+    }
+
+    /// Returns once the client may not use a port for control nodes: on the first poll if it may not now. Plain connections may until
+    /// security is enforced.
+    pub async fn until_no_control_node(&self) {
+        let (credentials, mut is_new) = (&self.0.credentials, true);
+        loop {
+            let changed = credentials.changed();
+            let (proof, roster) = (self.proof_with(None), credentials.roster());
+            if let Err(denied) = roster.judge(&proof, Need::Control, None, now_ms())
+                && (proof.is_tls || roster.enforced)
+            {
+                // Later it is a connection that a rotation has left behind. Its node is heard of if it connects like that again.
+                if is_new {
+                    credentials.audit().refused(&proof, "the peer port", &denied);
+                }
+                return;
+            }
+            is_new = false;
+            tokio::time::timeout(RECHECK_EVERY, changed).await.unwrap_or_default();
+        }
+    }
+}

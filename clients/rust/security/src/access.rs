@@ -1,0 +1,102 @@
+//! Access files: `{urls, ca_pem, trust, token?}`, for the command line, Rust and Python.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use crate::certificate::Certificate;
+use crate::error::SecurityError;
+use crate::files;
+use crate::token::{Digest, Token};
+use crate::trust::Trust;
+
+/// The environment variable whose token counts before that of an access file.
+pub const TOKEN_VARIABLE: &str = "RUVECTOR_CLUSTER_TOKEN";
+
+/// Where a cluster is, how to recognize it, and the token to show it.
+#[derive(Clone, Debug)]
+pub struct Access {
+    /// The control nodes.
+    pub urls: Vec<String>,
+    /// The certificate of the cluster's CA.
+    pub ca_pem: String,
+    /// The cluster's trust id.
+    pub trust: Trust,
+    /// The token.
+    pub token: Option<Token>,
+    /// The file that it was read from, and the file's hash. Clients follow its changes.
+    pub(crate) source: Option<(PathBuf, Digest)>,
+}
+
+impl Access {
+    /// An access that is in no file. `urls` may be `host:port`.
+    pub fn new(urls: &[String], ca_pem: String, trust: Trust, token: Option<Token>) -> Self {
+        let url = |url: &String| {
+            let url = url.trim().trim_end_matches('/');
+            format!("https://{}", url.split_once("://").map_or(url, |(_, rest)| rest))
+        };
+        Self { urls: urls.iter().map(url).collect(), ca_pem, trust, token, source: None }
+    }
+
+    /// Reads an access file, and the token of [`TOKEN_VARIABLE`] if that is set.
+    ///
+    /// # Errors
+    /// If the file can't be read, or is no access file.
+    pub fn read(path: impl AsRef<Path>) -> Result<Self, SecurityError> {
+        let mut access = Self::read_file(path.as_ref())?;
+        if let Some(text) = std::env::var_os(TOKEN_VARIABLE).filter(|text| !text.is_empty()) {
+            let no_token =
+                || SecurityError::new(format!("{TOKEN_VARIABLE}: is no token: correct it, or unset it"));
+            access.token = Some(text.to_str().and_then(Token::parse).ok_or_else(no_token)?);
+        }
+        Ok(access)
+    }
+
+    /// Reads an access file, whatever the environment has.
+    ///
+    /// # Errors
+    /// As [`Access::read`].
+    pub fn read_file(path: &Path) -> Result<Self, SecurityError> {
+        let text = files::read(path)?;
+        let access = Self::parse(&text).map_err(|why| {
+            let remedy = "copy the access file again, or make one with `ruvector-cluster tokens create`";
+            SecurityError::of_file(path, format!("{why}: {remedy}"))
+        })?;
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        Ok(Self { source: Some((path, Digest::of(text.as_bytes()))), ..access })
+    }
+
+    /// Takes the fields one by one, since serde's errors would quote their values.
+    fn parse(text: &str) -> Result<Self, String> {
+        let file: Value = serde_json::from_str(text).map_err(|error| format!("is no JSON ({error})"))?;
+        let field =
+            |name: &str| file[name].as_str().map(str::to_owned).ok_or(format!("has no text in `{name}`"));
+        let urls = serde_json::from_value::<Vec<String>>(file["urls"].clone()).unwrap_or_default();
+        if urls.is_empty() {
+            return Err("has no list of control nodes in `urls`".to_owned());
+        }
+        let trust = Trust::try_from(field("trust")?).map_err(|why| format!("`trust` {why}"))?;
+        let token = match file["token"] {
+            Value::Null => None,
+            _ => Some(Token::parse(&field("token")?).ok_or("`token` is no token")?),
+        };
+        let access = Self::new(&urls, field("ca_pem")?, trust, token);
+        Certificate::all_of(&access.ca_pem).map_err(|why| format!("`ca_pem` {why}"))?;
+        access.generation().ok_or(format!("`ca_pem` holds no CA of trust {}", access.trust))?;
+        Ok(access)
+    }
+
+    /// The newest CA that it trusts, counted from 1.
+    pub fn generation(&self) -> Option<u32> {
+        Certificate::all_of(&self.ca_pem).ok()?.iter().filter_map(|ca| ca.generation(&self.trust)).max()
+    }
+
+    /// The text of its file, with the token.
+    pub fn to_json(&self) -> String {
+        let mut file = json!({"urls": self.urls, "ca_pem": self.ca_pem, "trust": self.trust});
+        if let Some(token) = &self.token {
+            file["token"] = token.expose().into();
+        }
+        format!("{file:#}\n")
+    }
+}

@@ -1,0 +1,101 @@
+//! The log of denied requests, and the list of recent ones for `security status`.
+//!
+//! Anybody can cause a denial, so both are bounded: a caller gets one line a minute for each kind of request, with a count.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::roster::{Denied, Proof};
+
+/// How long a denial is listed, and the time between two lines about its repeats. Prometheus scrapes this often by default.
+const WINDOW: Duration = Duration::from_secs(60);
+/// Pairs of caller and kind of request. Further ones are counted together.
+const MAX_ENTRIES: usize = 256;
+
+/// A caller that was denied within the last minute.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Refused {
+    /// Its name, if it is known, and its address.
+    pub who: String,
+    /// Its last request.
+    pub request: String,
+    /// The rule and the remedy.
+    pub why: String,
+    /// How long ago that was.
+    pub ago_ms: u64,
+}
+
+/// The recent denials of one node.
+#[derive(Debug, Default)]
+pub struct Audit(Mutex<BTreeMap<(String, String), Entry>>);
+
+#[derive(Debug)]
+struct Entry {
+    why: String,
+    seen: Instant,
+    logged: Option<Instant>,
+    unlogged: u64,
+}
+
+impl Audit {
+    /// Records a request that was refused.
+    pub fn refused(&self, proof: &Proof, request: &str, denied: &Denied) {
+        self.record(who(proof, denied), request, denied.to_string(), "refused");
+    }
+
+    /// Records a request that was served only because security is not enforced.
+    pub fn tolerated(&self, proof: &Proof, request: &str, denied: &Denied) {
+        self.record(who(proof, denied), request, denied.to_string(), "would be refused");
+    }
+
+    pub(crate) fn record(&self, who: String, request: &str, why: String, outcome: &str) {
+        let (mut entries, seen) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let mut key = (who, request.to_owned());
+        if !entries.contains_key(&key) {
+            entries.retain(|_, entry| seen - entry.seen < WINDOW);
+            if entries.len() >= MAX_ENTRIES {
+                key = ("further callers".to_owned(), "any".to_owned());
+            }
+        }
+        let entry = entries.entry(key.clone()).or_insert(Entry {
+            why: String::new(),
+            seen,
+            logged: None,
+            unlogged: 0,
+        });
+        (entry.why, entry.seen, entry.unlogged) = (why, seen, entry.unlogged + 1);
+        if entry.logged.is_none_or(|logged| seen - logged >= WINDOW) {
+            let times = std::mem::take(&mut entry.unlogged);
+            entry.logged = Some(seen);
+            tracing::warn!(target: "audit", who = key.0, request = key.1, why = entry.why, times, "{outcome}");
+        }
+    }
+
+    /// The last denial of each recent caller.
+    pub fn recent(&self) -> Vec<Refused> {
+        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = entries.iter().filter(|(_, entry)| entry.seen.elapsed() < WINDOW);
+        let mut recent: Vec<Refused> = recent
+            .map(|((who, request), entry)| Refused {
+                who: who.clone(),
+                request: request.clone(),
+                why: entry.why.clone(),
+                ago_ms: u64::try_from(entry.seen.elapsed().as_millis()).unwrap_or(u64::MAX),
+            })
+            .collect();
+        recent.sort_by(|a, b| (&a.who, a.ago_ms).cmp(&(&b.who, b.ago_ms)));
+        recent.dedup_by(|a, b| a.who == b.who);
+        recent
+    }
+}
+
+fn who(proof: &Proof, denied: &Denied) -> String {
+    let address = proof.address.as_ref().map_or("an unknown address".to_owned(), IpAddr::to_string);
+    denied.who.as_ref().map_or(address.clone(), |who| format!("{who} at {address}"))
+}

@@ -1,0 +1,161 @@
+//! Reads what certificates say. Nothing here verifies them.
+
+use std::fmt;
+use std::sync::{Arc, LazyLock};
+
+use chrono::{DateTime, SecondsFormat};
+use data_encoding::BASE64;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::sign::CertifiedKey;
+use x509_parser::extensions::GeneralName;
+use x509_parser::time::ASN1Time;
+use x509_parser::x509::X509Name;
+
+use crate::roles::Identity;
+use crate::token::Digest;
+use crate::trust::{NodeKind, Trust};
+
+/// The cryptography of this crate, named in each configuration.
+pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
+
+/// The machine's time of day as TLS sees it: in milliseconds since 1970, to the second.
+pub fn now_ms() -> u64 {
+    UnixTime::now().as_secs().saturating_mul(1_000)
+}
+
+/// Milliseconds since 1970 as RFC 3339, to the second.
+pub fn time_text(ms: u64) -> String {
+    let time = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or_default();
+    time.to_rfc3339_opts(SecondsFormat::Secs, true)
+}
+
+/// When a certificate is valid, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Validity {
+    /// Its start.
+    pub from_ms: u64,
+    /// Its end.
+    pub until_ms: u64,
+}
+
+impl Validity {
+    /// Whether the certificate is to be renewed: after two thirds of its time, or because the clock was set back.
+    pub fn is_due(self, now_ms: u64) -> bool {
+        !(self.from_ms..self.from_ms + self.until_ms.saturating_sub(self.from_ms) / 3 * 2).contains(&now_ms)
+    }
+
+    /// The rule that the certificate breaks at `now_ms`, with the remedy.
+    pub(crate) fn check(self, now_ms: u64) -> Result<(), String> {
+        let (rule, at_ms, remedy) = match now_ms {
+            _ if now_ms < self.from_ms => {
+                ("is not valid before", self.from_ms, "set the clock that is wrong")
+            }
+            _ if now_ms > self.until_ms => {
+                ("expired at", self.until_ms, "set the clock, or have the certificate renewed")
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("{rule} {}, and the clock here says {}: {remedy}", time_text(at_ms), time_text(now_ms)))
+    }
+}
+
+/// A certificate, and what it says.
+#[derive(Clone)]
+pub(crate) struct Certificate {
+    pub(crate) der: CertificateDer<'static>,
+    pub(crate) subject: String,
+    pub(crate) issuer: String,
+    pub(crate) validity: Validity,
+    /// The hash of its public key.
+    pub(crate) key: Digest,
+    uri: Option<String>,
+}
+
+impl Certificate {
+    pub(crate) fn parse(der: &CertificateDer<'_>) -> Option<Self> {
+        let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
+        let common_name = |name: &X509Name<'_>| {
+            let text = name.iter_common_name().next().and_then(|name| name.as_str().ok());
+            // A stranger chooses it, and it ends in logs and errors.
+            text.unwrap_or("without a name").chars().filter(|c| !c.is_control()).take(128).collect()
+        };
+        let ms = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1_000);
+        let names = parsed.subject_alternative_name().ok()?;
+        let uri = names.iter().flat_map(|names| &names.value.general_names).find_map(|name| match name {
+            GeneralName::URI(uri) => Some((*uri).to_owned()),
+            _ => None,
+        });
+        Some(Self {
+            der: der.clone().into_owned(),
+            subject: common_name(parsed.subject()),
+            issuer: common_name(parsed.issuer()),
+            validity: Validity {
+                from_ms: ms(parsed.validity().not_before),
+                until_ms: ms(parsed.validity().not_after),
+            },
+            key: Digest::of(parsed.public_key().raw),
+            uri,
+        })
+    }
+
+    /// All certificates of a PEM text, at least one.
+    pub(crate) fn all_of(pem: &str) -> Result<Vec<Self>, &'static str> {
+        let all = CertificateDer::pem_slice_iter(pem.as_bytes()).map(|der| Self::parse(&der.ok()?));
+        match all.collect::<Option<Vec<Self>>>() {
+            None => Err("holds a truncated or damaged certificate"),
+            Some(all) if !all.is_empty() => Ok(all),
+            Some(_) if pem.contains("PRIVATE KEY") => Err("holds a key in place of a certificate"),
+            Some(_) => Err("holds no certificate in PEM"),
+        }
+    }
+
+    pub(crate) fn pem(&self) -> String {
+        let lines: Vec<String> = self.der.chunks(48).map(|line| BASE64.encode(line)).collect();
+        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+    }
+
+    /// The node that it names within `trust`.
+    pub(crate) fn holder(&self, trust: &Trust) -> Option<Identity> {
+        let name = |kind| Some(self.uri.as_ref()?.strip_prefix(&trust.uri_prefix(kind))?.to_owned());
+        name(NodeKind::Control).map(Identity::Control).or_else(|| name(NodeKind::Data).map(Identity::Node))
+    }
+
+    /// Which CA of `trust` it stands for, counted from 1.
+    pub(crate) fn generation(&self, trust: &Trust) -> Option<u32> {
+        self.subject.strip_prefix(&ca_name(trust, ""))?.parse().ok()
+    }
+}
+
+impl fmt::Display for Certificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the certificate '{}' from '{}'", self.subject, self.issuer)
+    }
+}
+
+/// The common name of a CA.
+pub(crate) fn ca_name(trust: &Trust, generation: impl fmt::Display) -> String {
+    format!("ruvector-cluster {trust} CA {generation}")
+}
+
+/// All private keys of a PEM text, at least one.
+pub(crate) fn keys_of(pem: &str) -> Result<Vec<PrivateKeyDer<'static>>, &'static str> {
+    match PrivateKeyDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
+        Err(_) => Err("holds a truncated or damaged key"),
+        Ok(all) if !all.is_empty() => Ok(all),
+        Ok(_) if pem.contains("CERTIFICATE") => Err("holds a certificate in place of a key"),
+        Ok(_) => Err("holds no private key in PEM without a password"),
+    }
+}
+
+/// A chain with the key of its first certificate, for handshakes.
+pub(crate) fn certified(chain: &[Certificate], key_pem: &str) -> Result<Arc<CertifiedKey>, &'static str> {
+    let chain = chain.iter().map(|certificate| certificate.der.clone()).collect();
+    match CertifiedKey::from_der(chain, keys_of(key_pem)?.swap_remove(0), &PROVIDER) {
+        Ok(certified) => Ok(Arc::new(certified)),
+        Err(rustls::Error::InconsistentKeys(_)) => Err("is not the key of the certificate"),
+        Err(_) => Err("is no RSA, P-256, P-384 or Ed25519 key for an X.509 v3 certificate"),
+    }
+}

@@ -1,0 +1,210 @@
+//! The client's end of a connection. It asks for the server name of a role, whatever host the URL has.
+
+use std::error::Error;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
+use http::Uri;
+use hyper_util::client::legacy::connect::dns::Name;
+use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::rt::TokioIo;
+use reqwest::dns::Resolve;
+use rustls::ClientConfig;
+use rustls::client::Resumption;
+use rustls::pki_types::ServerName;
+use rustls::sign::SingleCertAndKey;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
+use tower::{Service, ServiceExt, service_fn};
+
+use crate::accept::{HANDSHAKE_TIMEOUT, Stream};
+use crate::certificate::{Certificate, PROVIDER};
+use crate::credentials::Credentials;
+use crate::error::SecurityError;
+use crate::trust::NodeKind;
+use crate::verify::ServerOfKind;
+
+pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
+type Connecting<T> = BoxFuture<'static, Result<T, BoxError>>;
+
+/// Before and between the probes of a silent connection, as reqwest has it.
+const KEEPALIVE: Duration = Duration::from_secs(15);
+
+/// Makes the connections of one pool.
+#[derive(Clone)]
+pub(crate) struct Connector {
+    pub(crate) credentials: Credentials,
+    pub(crate) kind: NodeKind,
+    pub(crate) is_between_nodes: bool,
+    pub(crate) timeout: Duration,
+    pub(crate) resolver: Option<Arc<dyn Resolve>>,
+    /// When it first made a plain connection.
+    pub(crate) fell_back: Arc<OnceLock<Instant>>,
+}
+
+impl Connector {
+    pub(crate) async fn connect(self, uri: Uri) -> Result<Stream, BoxError> {
+        let error = match self.handshake(self.tcp(&uri).await?).await {
+            Ok(stream) => return Ok(Either::Right(Box::new(stream.into()))),
+            Err(error) => error,
+        };
+        let of_tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+        // A server without TLS answers 400 and closes, and its reset may overtake that answer.
+        let is_plain = matches!(of_tls, Some(rustls::Error::InvalidMessage(_)));
+        let has_closed =
+            matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof);
+        if (is_plain || has_closed) && self.may_fall_back() {
+            self.fell_back.get_or_init(Instant::now);
+            return Ok(Either::Left(self.tcp(&uri).await?));
+        }
+        let why = match (of_tls, self.kind) {
+            (Some(rustls::Error::General(why)), _) => why.clone(),
+            (_, NodeKind::Control) if is_plain => "speaks no TLS: start it with --security-dir".to_owned(),
+            (_, NodeKind::Data) if is_plain => "speaks no TLS: start it with --access join.json".to_owned(),
+            (Some(error), _) => format!("the TLS handshake failed: {error}"),
+            (None, _) => return Err(format!("the TLS handshake broke off: {error}").into()),
+        };
+        let server = uri.authority().map_or("", |authority| authority.as_str());
+        self.credentials.audit().record(server.to_owned(), "a connection to it", why.clone(), "refused");
+        Err(SecurityError::new(format!("{server}: {why}")).into())
+    }
+
+    fn may_fall_back(&self) -> bool {
+        let state = self.credentials.state();
+        self.is_between_nodes && !state.is_enforced() && state.token.is_none()
+    }
+
+    fn tcp(&self, uri: &Uri) -> Connecting<TcpStream> {
+        let resolver = self.resolver.clone();
+        let mut tcp =
+            HttpConnector::new_with_resolver(service_fn(move |name| resolve(resolver.clone(), name)));
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_keepalive(Some(KEEPALIVE));
+        tcp.set_keepalive_interval(Some(KEEPALIVE));
+        tcp.set_connect_timeout(Some(self.timeout));
+        tcp.oneshot(uri.clone()).map_ok(TokioIo::into_inner).err_into().boxed()
+    }
+
+    async fn handshake(&self, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let (config, name) = self.config().map_err(io::Error::other)?;
+        let connecting = TlsConnector::from(Arc::new(config)).connect(name, tcp);
+        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting).await??;
+        let leaf =
+            stream.get_ref().1.peer_certificates().and_then(|chain| Certificate::parse(chain.first()?));
+        let roster = self.credentials.state().roster.clone();
+        if let (NodeKind::Data, Some(roster), Some(leaf)) = (self.kind, roster, leaf)
+            && roster.enforced
+            && !roster.keys.values().any(|key| *key == leaf.key)
+        {
+            return Err(io::Error::other(format!("{leaf} is for a key that is not recorded")));
+        }
+        Ok(stream)
+    }
+
+    fn config(&self) -> Result<(ClientConfig, ServerName<'static>), BoxError> {
+        let state = self.credentials.state();
+        let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
+            .with_protocol_versions(&[&rustls::version::TLS13])?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(ServerOfKind(state.roots.clone(), self.kind)));
+        let mut config = match &state.node {
+            Some((node, _)) => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(node.clone())))
+            }
+            None => builder.with_no_client_auth(),
+        };
+        config.resumption = Resumption::disabled();
+        config.alpn_protocols =
+            vec![if self.is_between_nodes { b"h2".to_vec() } else { b"http/1.1".to_vec() }];
+        Ok((config, ServerName::try_from(state.roots.trust.server_name(self.kind))?))
+    }
+}
+
+async fn resolve(
+    resolver: Option<Arc<dyn Resolve>>,
+    name: Name,
+) -> io::Result<std::vec::IntoIter<SocketAddr>> {
+    let found: Vec<SocketAddr> = match resolver {
+        Some(resolver) => {
+            let name = name.as_str().parse().map_err(io::Error::other)?;
+            resolver.resolve(name).await.map_err(io::Error::other)?.collect()
+        }
+        None => tokio::net::lookup_host((name.as_str(), 0)).await?.collect(),
+    };
+    Ok(found.into_iter())
+}
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Pooled>;
+    type Error = BoxError;
+    type Future = Connecting<Self::Response>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let connecting = self.clone().connect(uri);
+        Box::pin(async { Ok(TokioIo::new(Pooled(connecting.await?))) })
+    }
+}
+
+/// A [`Stream`] with the trait that hyper's pool wants.
+pub(crate) struct Pooled(Stream);
+
+impl Connection for Pooled {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+impl AsyncRead for Pooled {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Pooled {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        pieces: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write_vectored(context, pieces)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}

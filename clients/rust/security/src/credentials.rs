@@ -1,0 +1,219 @@
+//! What a process shows and trusts at present. Its listeners, clients and gossip share it, and follow its changes without a restart.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use http::HeaderValue;
+use rustls::sign::CertifiedKey;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::access::Access;
+use crate::audit::Audit;
+use crate::authority::{Issued, NodeKey};
+use crate::certificate::{Certificate, Validity, certified};
+use crate::error::SecurityError;
+use crate::own_certificate::OwnCertificate;
+use crate::roster::Roster;
+use crate::seal::GossipKey;
+use crate::token::{Digest, Token};
+use crate::trust::Trust;
+use crate::verify::Roots;
+
+/// The credentials of one node or client. Clones share them.
+#[derive(Clone)]
+pub struct Credentials(Arc<Inner>);
+
+struct Inner {
+    state: watch::Sender<State>,
+    followed: Option<Mutex<Followed>>,
+    audit: Audit,
+}
+
+/// The access file of a client.
+struct Followed {
+    path: PathBuf,
+    /// The hash of its text, or its fault.
+    last: Result<Option<Digest>, SecurityError>,
+    read_at: Instant,
+}
+
+pub(crate) struct State {
+    /// Rises whenever connections are to be made anew.
+    pub(crate) version: u64,
+    pub(crate) roots: Arc<Roots>,
+    pub(crate) token: Option<HeaderValue>,
+    pub(crate) node: Option<(Arc<CertifiedKey>, Validity)>,
+    pub(crate) own: Option<(Arc<CertifiedKey>, Validity)>,
+    /// Only nodes have one.
+    pub(crate) roster: Option<Arc<Roster>>,
+    gossip_keys: Vec<GossipKey>,
+}
+
+impl State {
+    pub(crate) fn is_enforced(&self) -> bool {
+        self.roster.as_ref().is_none_or(|roster| roster.enforced)
+    }
+}
+
+impl Credentials {
+    fn new(roots: Roots, token: Option<&Token>, followed: Option<Followed>) -> Self {
+        let (roots, token) = (Arc::new(roots), token.map(Token::header));
+        let state =
+            State { version: 0, roots, token, node: None, own: None, roster: None, gossip_keys: Vec::new() };
+        let followed = followed.map(Mutex::new);
+        Self(Arc::new(Inner { state: watch::Sender::new(state), followed, audit: Audit::default() }))
+    }
+
+    /// For a client. If `access` was read from a file, they follow the changes of its token and its CA.
+    ///
+    /// # Errors
+    /// If `access` holds no certificate.
+    pub fn of_client(access: &Access) -> Result<Self, SecurityError> {
+        let followed = |(path, hash)| Followed { path, last: Ok(Some(hash)), read_at: Instant::now() };
+        let roots = Roots::new(&access.trust, &access.ca_pem)?;
+        Ok(Self::new(roots, access.token.as_ref(), access.source.clone().map(followed)))
+    }
+
+    /// For a node.
+    ///
+    /// # Errors
+    /// As [`Credentials::install`].
+    pub fn of_node(key: &NodeKey, issued: &Issued) -> Result<Self, SecurityError> {
+        let credentials = Self::new(Roots::new(&issued.trust, &issued.ca_pem)?, None, None);
+        credentials.install(key, issued).map(|()| credentials)
+    }
+
+    /// Replaces the node's certificate, CAs and gossip keys.
+    ///
+    /// # Errors
+    /// If `issued` is damaged, or for another key.
+    pub fn install(&self, key: &NodeKey, issued: &Issued) -> Result<(), SecurityError> {
+        let roots = Arc::new(Roots::new(&issued.trust, &issued.ca_pem)?);
+        let chain = Certificate::all_of(&issued.certificate_pem).map_err(SecurityError::new)?;
+        let node = certified(&chain, &key.private_pem)
+            .map_err(|why| SecurityError::new(format!("the key {why}")))?;
+        self.0.state.send_modify(|state| {
+            (state.roots, state.node) = (roots, Some((node, chain[0].validity)));
+            state.gossip_keys.clone_from(&issued.gossip_keys);
+            state.version += 1;
+        });
+        Ok(())
+    }
+
+    /// Trusts these CAs in place of the present ones.
+    ///
+    /// # Errors
+    /// If `ca_pem` holds no certificate.
+    pub fn trust(&self, trust: &Trust, ca_pem: &str) -> Result<(), SecurityError> {
+        let roots = Arc::new(Roots::new(trust, ca_pem)?);
+        self.0.state.send_modify(|state| (state.roots, state.version) = (roots, state.version + 1));
+        Ok(())
+    }
+
+    /// Reads the operator's own certificate, and shows it from now on.
+    ///
+    /// # Errors
+    /// If its files can't be used. The last certificate stays then.
+    pub fn load_own(&self, files: &OwnCertificate) -> Result<(), SecurityError> {
+        let own = files.read()?;
+        // Only new connections see it, so nobody is woken.
+        self.0.state.send_if_modified(|state| {
+            state.own = Some(own);
+            false
+        });
+        Ok(())
+    }
+
+    /// Replaces the roster.
+    pub fn set_roster(&self, roster: Arc<Roster>) {
+        self.0.state.send_modify(|state| {
+            state.version += u64::from(state.is_enforced() != roster.enforced);
+            state.roster = Some(roster);
+        });
+    }
+
+    /// The roster. Until one is set it is empty and enforced.
+    pub fn roster(&self) -> Arc<Roster> {
+        self.state()
+            .roster
+            .clone()
+            .unwrap_or_else(|| Arc::new(Roster { enforced: true, ..Roster::default() }))
+    }
+
+    /// When the node's certificate is valid.
+    pub fn validity(&self) -> Option<Validity> {
+        self.state().node.as_ref().map(|(_, validity)| *validity)
+    }
+
+    /// When the operator's own certificate is valid.
+    pub fn own_validity(&self) -> Option<Validity> {
+        self.state().own.as_ref().map(|(_, validity)| *validity)
+    }
+
+    /// A number that rises whenever long-lived connections are to be made anew.
+    pub fn version(&self) -> u64 {
+        self.state().version
+    }
+
+    /// Returns at the first change of roster, certificate or CAs after this call.
+    pub fn changed(&self) -> impl Future<Output = ()> + Send + use<'_> {
+        let mut state = self.0.state.subscribe();
+        async move { state.changed().await.unwrap_or_default() }
+    }
+
+    /// The denials of this node.
+    pub fn audit(&self) -> &Audit {
+        &self.0.audit
+    }
+
+    /// A gossip datagram as it is sent: sealed once security is enforced, since all nodes have the key then.
+    pub fn seal<'a>(&self, datagram: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+        let state = self.state();
+        if state.is_enforced() {
+            state.gossip_keys.first()?.seal(datagram).map(Cow::Owned)
+        } else {
+            Some(datagram.into())
+        }
+    }
+
+    /// The content of a received gossip datagram. `None` if it is to be dropped.
+    pub fn unseal<'a>(&self, datagram: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+        let state = self.state();
+        let opened = state.gossip_keys.iter().find_map(|key| key.open(datagram));
+        opened.map(Cow::Owned).or_else(|| (!state.is_enforced()).then_some(datagram.into()))
+    }
+
+    pub(crate) fn state(&self) -> watch::Ref<'_, State> {
+        self.0.state.borrow()
+    }
+
+    /// Takes in a change of the access file, if it is time to look.
+    pub(crate) fn follow_file(&self) {
+        let followed = self.0.followed.as_ref().and_then(|followed| followed.try_lock().ok());
+        let Some(mut followed) = followed.filter(|file| file.read_at.elapsed() >= crate::REREAD_EVERY) else {
+            return;
+        };
+        followed.read_at = Instant::now();
+        let read = Access::read(&followed.path);
+        let found = read.clone().map(|access| access.source.map(|(_, hash)| hash));
+        if std::mem::replace(&mut followed.last, found.clone()) == found {
+            return;
+        }
+        match read.and_then(|access| Ok((Roots::new(&access.trust, &access.ca_pem)?, access.token))) {
+            Ok((roots, token)) => self.0.state.send_modify(|state| {
+                (state.roots, state.token) = (Arc::new(roots), token.as_ref().map(Token::header));
+                state.version += 1;
+            }),
+            Err(error) => tracing::warn!(%error, "the last good access file stays in use"),
+        }
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").field("trust", &self.state().roots.trust).finish_non_exhaustive()
+    }
+}

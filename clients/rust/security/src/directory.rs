@@ -1,0 +1,166 @@
+//! The security directory of the control nodes.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `ca.pem` | the CA's certificate; during a rotation the cross-signature, the new CA and the old one |
+//! | `ca.key` | their keys; further ones are ignored |
+//! | `trust` | the trust id |
+//! | `tokens.json` | the hashes of the first two tokens |
+//!
+//! Invariant: `ca.pem` alone says which stage the directory has. So a directory that is half written or half copied is either the
+//! old one, or the new one, or refused.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+use rcgen::{KeyPair, PublicKeyData};
+
+use crate::access::Access;
+use crate::authority::{Authority, Signer, Stage};
+use crate::certificate::{Certificate, Validity, keys_of};
+use crate::error::SecurityError;
+use crate::files;
+use crate::roles::Role;
+use crate::token::{Digest, Token, TokenRecord};
+use crate::trust::Trust;
+
+const CERTIFICATES: &str = "ca.pem";
+const KEYS: &str = "ca.key";
+const TRUST: &str = "trust";
+const TOKENS: &str = "tokens.json";
+/// How long the first join token lasts.
+const JOIN_MS: u64 = 24 * 3_600_000;
+
+/// What a security directory holds.
+pub struct SecurityDir {
+    /// The CA.
+    pub authority: Authority,
+    /// The tokens that a cluster begins with.
+    pub tokens: Vec<TokenRecord>,
+}
+
+impl SecurityDir {
+    /// Writes `control/`, `join.json` and `admin.json` of a new cluster into `out`.
+    ///
+    /// # Errors
+    /// If one of them exists, or can't be written.
+    pub fn init(out: &Path, urls: &[String], now_ms: u64) -> Result<Self, SecurityError> {
+        let paths = ["control", "join.json", "admin.json"].map(|name| out.join(name));
+        if let Some(path) = paths.iter().find(|path| path.symlink_metadata().is_ok()) {
+            return Err(SecurityError::of_file(
+                path,
+                "exists, and is not overwritten: choose another directory",
+            ));
+        }
+        let [control, join, admin] = paths;
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(out);
+        made.and_then(|()| DirBuilder::new().mode(0o700).create(&control))
+            .map_err(|error| SecurityError::of_file(&control, format!("can't be made: {error}")))?;
+        let (authority, mut tokens) = (Authority::generate(now_ms)?, Vec::new());
+        for (path, role, expires_ms) in
+            [(admin, Role::Admin, None), (join, Role::Join, Some(now_ms + JOIN_MS))]
+        {
+            let token = Token::generate()?;
+            tokens.push(TokenRecord { name: role.to_string(), role, sha256: token.digest(), expires_ms });
+            let access = Access::new(urls, authority.ca_pem(), authority.trust.clone(), Some(token));
+            files::write_private(&path, &access.to_json())?;
+        }
+        files::write_private(&control.join(TOKENS), &format!("{:#}\n", serde_json::json!(tokens)))?;
+        files::write_private(&control.join(TRUST), &format!("{}\n", authority.trust))?;
+        write_keys(&control, &authority)?;
+        write_certificates(&control, &authority)?;
+        Ok(Self { authority, tokens })
+    }
+
+    /// Reads and checks a directory.
+    ///
+    /// # Errors
+    /// If a file is missing, damaged or of another set, if others can read the key, or if the CA is not valid yet at `now_ms`.
+    pub fn read(dir: &Path, now_ms: u64) -> Result<Self, SecurityError> {
+        if !dir.join(TRUST).exists() && dir.join("control").join(TRUST).exists() {
+            return Err(SecurityError::of_file(
+                dir,
+                "is not the security directory: name its folder `control`",
+            ));
+        }
+        let trust =
+            Trust::try_from(files::read(&dir.join(TRUST))?).map_err(|why| damaged(dir, TRUST, why))?;
+        let tokens = serde_json::from_str(&files::read(&dir.join(TOKENS))?);
+        let tokens = tokens.map_err(|_| damaged(dir, TOKENS, "is no list of tokens' hashes"))?;
+        let authority = read_authority(dir, trust)?;
+        // An expired CA is reported by health, and must still open for its rotation.
+        let started = Validity { until_ms: u64::MAX, ..authority.validity() }.check(now_ms);
+        started.map_err(|why| SecurityError::of_file(&dir.join(CERTIFICATES), why))?;
+        Ok(Self { authority, tokens })
+    }
+
+    /// Adds a new CA to a directory, cross-signed by its present one.
+    ///
+    /// # Errors
+    /// As [`SecurityDir::read`], during another rotation, and if a file can't be written.
+    pub fn rotate(dir: &Path, now_ms: u64) -> Result<Stage, SecurityError> {
+        let authority = Self::read(dir, now_ms)?.authority;
+        if !authority.stage().finished {
+            let why = "a rotation is under way: end it with `ruvector-cluster security rotate --finish`";
+            return Err(SecurityError::of_file(dir, why));
+        }
+        let authority = authority.rotated(now_ms)?;
+        write_keys(dir, &authority)?;
+        write_certificates(dir, &authority).map(|()| authority.stage())
+    }
+
+    /// Drops the older CA from a directory, if it has one.
+    ///
+    /// # Errors
+    /// As [`SecurityDir::read`], and if a file can't be written.
+    pub fn finish_rotation(dir: &Path, now_ms: u64) -> Result<Stage, SecurityError> {
+        let authority = Authority { previous: None, ..Self::read(dir, now_ms)?.authority };
+        write_certificates(dir, &authority)?;
+        write_keys(dir, &authority).map(|()| authority.stage())
+    }
+}
+
+fn damaged(dir: &Path, file: &str, why: &str) -> SecurityError {
+    SecurityError::of_file(&dir.join(file), format!("{why}: copy the whole security directory again"))
+}
+
+fn read_authority(dir: &Path, trust: Trust) -> Result<Authority, SecurityError> {
+    let certificates = Certificate::all_of(&files::read(&dir.join(CERTIFICATES))?);
+    let certificates = certificates.map_err(|why| damaged(dir, CERTIFICATES, why))?;
+    let keys = keys_of(&files::read_private(&dir.join(KEYS))?).map_err(|why| damaged(dir, KEYS, why))?;
+    let signer = |certificate: &Certificate| {
+        let mut keys = keys.iter().filter_map(|key| KeyPair::try_from(key).ok());
+        let key = keys.find(|key| Digest::of(&key.subject_public_key_info()) == certificate.key);
+        let missing = || damaged(dir, KEYS, &format!("lacks the key of {certificate} in {CERTIFICATES}"));
+        Ok(Signer { certificate: certificate.clone(), key: key.ok_or_else(missing)? })
+    };
+    let first = &certificates[0];
+    let foreign = || damaged(dir, CERTIFICATES, &format!("holds {first}, which is no CA of trust {trust}"));
+    let generation = first.generation(&trust).ok_or_else(foreign)?;
+    let (current, previous) = match &certificates[..] {
+        [only] if only.subject == only.issuer => (signer(only)?, None),
+        [cross, new, old] if cross.key == new.key && cross.issuer == old.subject => {
+            (signer(new)?, Some((signer(old)?, cross.clone())))
+        }
+        _ => {
+            return Err(damaged(
+                dir,
+                CERTIFICATES,
+                "is truncated, or has certificates that don't belong together",
+            ));
+        }
+    };
+    Ok(Authority { trust, generation, current, previous })
+}
+
+fn write_keys(dir: &Path, authority: &Authority) -> Result<(), SecurityError> {
+    let keys: String = authority.signers().map(|signer| signer.key.serialize_pem()).collect();
+    files::write_private(&dir.join(KEYS), &keys)
+}
+
+/// The cross-signature comes first, so that no truncated file looks like a finished rotation.
+fn write_certificates(dir: &Path, authority: &Authority) -> Result<(), SecurityError> {
+    let roots: String = authority.signers().map(|signer| signer.certificate.pem()).collect();
+    files::write_private(&dir.join(CERTIFICATES), &(authority.cross_pem() + &roots))
+}

@@ -1,0 +1,66 @@
+//! Small text files, some of them secret. Symbolic links are followed, since Kubernetes mounts secrets by them.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::Path;
+
+use crate::error::SecurityError;
+
+/// Several times the roster of the largest cluster.
+const MAX_BYTES: u64 = 16 << 20;
+
+/// Reads a file, without its byte order mark.
+///
+/// # Errors
+/// If it can't be read, or is no text.
+pub fn read(path: &Path) -> Result<String, SecurityError> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MAX_BYTES).read_to_end(&mut bytes))
+        .map_err(|error| SecurityError::of_file(path, format!("can't be read: {error}")))?;
+    let no_text = |_| SecurityError::of_file(path, "is not UTF-8: save it as UTF-8, and certificates as PEM");
+    Ok(String::from_utf8(bytes).map_err(no_text)?.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Reads a file with a private key. Its group may read it too, as with `fsGroup` in Kubernetes.
+///
+/// # Errors
+/// As [`read`], and if other users have access to it.
+pub fn read_private(path: &Path) -> Result<String, SecurityError> {
+    let text = read(path)?;
+    let mode = fs::metadata(path).map_err(|error| SecurityError::of_file(path, error))?.mode() & 0o777;
+    if mode & 0o006 != 0 {
+        let why = format!(
+            "holds a private key, and all users have access to it (mode {mode:o}): run `chmod o-rw` on it, and replace the key if \
+             somebody may have read it"
+        );
+        return Err(SecurityError::of_file(path, why));
+    }
+    Ok(text)
+}
+
+/// Replaces a file atomically and durably. It keeps its owner and its mode; a new one is for its owner alone.
+///
+/// # Errors
+/// If it can't be written.
+pub fn write_private(path: &Path, text: &str) -> Result<(), SecurityError> {
+    replace(path, text).map_err(|error| SecurityError::of_file(path, format!("can't be written: {error}")))
+}
+
+fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
+    let unfinished = path.with_added_extension("unfinished");
+    // Left by a crash, if it is there.
+    fs::remove_file(&unfinished).ok();
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished)?;
+    if let Ok(old) = fs::metadata(&path) {
+        // Only root may give a file away, and only root would take it from the service that reads it.
+        fchown(&file, Some(old.uid()), Some(old.gid())).ok();
+        file.set_permissions(old.permissions())?;
+    }
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&unfinished, &path)?;
+    File::open(path.parent().unwrap_or(&path))?.sync_all()
+}

@@ -1,0 +1,176 @@
+//! Sends reqwest's requests over the cluster's TLS, which reqwest can't do itself: it takes the server name from the URL.
+
+use std::error::Error;
+use std::fmt;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use http::{HeaderValue, header};
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use reqwest::dns::Resolve;
+use reqwest::{Body, Request, RequestBuilder, Response};
+use tokio::time::Instant;
+
+use crate::accept::{HANDSHAKE_TIMEOUT, Stream};
+use crate::connect::{BoxError, Connector};
+use crate::credentials::Credentials;
+use crate::error::SecurityError;
+use crate::trust::NodeKind;
+
+/// After this time TLS is tried again with nodes that were reached in plain.
+const PLAIN_FOR: Duration = Duration::from_secs(5);
+/// A connection between nodes is pinged after this silence, and dropped after as much again.
+const PING_AFTER: Duration = Duration::from_secs(2);
+
+/// Why a request got no response.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SendError {
+    /// The request was not sent.
+    #[error(transparent)]
+    NotSent(BoxError),
+    /// The request was not sent, because the server has not proved to be a node of the cluster.
+    #[error(transparent)]
+    Untrusted(SecurityError),
+    /// The request may have taken effect.
+    #[error(transparent)]
+    NoAnswer(BoxError),
+}
+
+impl SendError {
+    /// Whether the request may have taken effect.
+    pub fn may_be_delivered(&self) -> bool {
+        matches!(self, Self::NoAnswer(_))
+    }
+}
+
+impl From<reqwest::Error> for SendError {
+    fn from(error: reqwest::Error) -> Self {
+        if error.is_connect() || error.is_builder() {
+            Self::NotSent(error.into())
+        } else {
+            Self::NoAnswer(error.into())
+        }
+    }
+}
+
+/// Sends a request over `tls`, or by its own client if there is none.
+///
+/// # Errors
+/// [`SendError`].
+pub async fn send(tls: Option<&Https>, request: RequestBuilder) -> Result<Response, SendError> {
+    match tls {
+        Some(tls) => tls.execute(request.build()?).await,
+        None => Ok(request.send().await?),
+    }
+}
+
+/// An HTTP client to the nodes of one kind. It speaks TLS whatever the scheme of a URL is, and adds the token of its credentials.
+/// Clones share the connections.
+#[derive(Clone)]
+pub struct Https {
+    connector: Connector,
+    pool: Arc<Mutex<Option<Pool>>>,
+}
+
+/// The connections that were made with one version of the credentials. Requests under way outlive it.
+struct Pool {
+    version: u64,
+    fell_back: Arc<OnceLock<Instant>>,
+    client: Arc<Client<Connector, Body>>,
+}
+
+impl Https {
+    /// A client for HTTP/1.1.
+    pub fn new(credentials: &Credentials, kind: NodeKind) -> Self {
+        Self::over(Connector {
+            credentials: credentials.clone(),
+            kind,
+            is_between_nodes: false,
+            timeout: HANDSHAKE_TIMEOUT,
+            resolver: None,
+            fell_back: Arc::default(),
+        })
+    }
+
+    fn over(connector: Connector) -> Self {
+        Self { connector, pool: Arc::default() }
+    }
+
+    /// For a node that calls others of its kind: with HTTP/2, and in plain to those without TLS until security is enforced.
+    #[must_use]
+    pub fn between_nodes(self) -> Self {
+        Self::over(Connector { is_between_nodes: true, ..self.connector })
+    }
+
+    /// With this resolver of host names, and this timeout for TCP's handshake.
+    #[must_use]
+    pub fn connecting(self, resolver: Arc<dyn Resolve>, timeout: Duration) -> Self {
+        Self::over(Connector { resolver: Some(resolver), timeout, ..self.connector })
+    }
+
+    /// Opens a connection to the host of `uri`, for a caller that speaks HTTP itself.
+    ///
+    /// # Errors
+    /// [`SendError::NotSent`].
+    pub async fn connect(&self, uri: http::Uri) -> Result<Stream, SendError> {
+        self.connector.clone().connect(uri).await.map_err(SendError::NotSent)
+    }
+
+    /// Sends a request, and returns once the response's headers have arrived. The request's timeout counts until then.
+    ///
+    /// # Errors
+    /// [`SendError`].
+    pub async fn execute(&self, request: Request) -> Result<Response, SendError> {
+        let timeout = request.timeout().copied().unwrap_or(Duration::MAX);
+        let mut request = http::Request::<Body>::try_from(request)?;
+        let (client, token) = self.client();
+        if let Some(token) = token {
+            request.headers_mut().entry(header::AUTHORIZATION).or_insert(token);
+        }
+        match tokio::time::timeout(timeout, client.request(request)).await {
+            Ok(Ok(response)) => Ok(response.map(Body::wrap).into()),
+            Ok(Err(error)) => {
+                Err(match error.source().and_then(|cause| cause.downcast_ref::<SecurityError>()) {
+                    Some(untrusted) => SendError::Untrusted(untrusted.clone()),
+                    None if error.is_connect() => SendError::NotSent(error.into()),
+                    None => SendError::NoAnswer(error.into()),
+                })
+            }
+            Err(elapsed) => Err(SendError::NoAnswer(elapsed.into())),
+        }
+    }
+
+    /// The connections and the token of one version of the credentials.
+    fn client(&self) -> (Arc<Client<Connector, Body>>, Option<HeaderValue>) {
+        self.connector.credentials.follow_file();
+        let mut pool = self.pool.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.connector.credentials.state();
+        pool.take_if(|pool| {
+            pool.version != state.version || pool.fell_back.get().is_some_and(|at| at.elapsed() >= PLAIN_FOR)
+        });
+        (pool.get_or_insert_with(|| self.new_pool(state.version)).client.clone(), state.token.clone())
+    }
+
+    fn new_pool(&self, version: u64) -> Pool {
+        let connector = Connector { fell_back: Arc::default(), ..self.connector.clone() };
+        let fell_back = connector.fell_back.clone();
+        let client = Client::builder(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .pool_timer(TokioTimer::new())
+            .http2_only(connector.is_between_nodes)
+            .http2_keep_alive_interval(PING_AFTER)
+            .http2_keep_alive_timeout(PING_AFTER)
+            .http2_initial_stream_window_size(4 << 20)
+            .http2_initial_connection_window_size(16 << 20)
+            .build(connector);
+        Pool { version, fell_back, client: Arc::new(client) }
+    }
+}
+
+impl fmt::Debug for Https {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Https").field("kind", &self.connector.kind).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,35 @@
+//! The operator's own certificate, for browsers and a company's CA.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rustls::sign::CertifiedKey;
+
+use crate::certificate::{Certificate, Validity, certified};
+use crate::error::SecurityError;
+use crate::files;
+
+/// The files of the certificate that a node shows to clients which ask for another server name than the cluster's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OwnCertificate {
+    /// The certificate and its chain, in PEM.
+    pub certificate: PathBuf,
+    /// Its key, in PEM.
+    pub key: PathBuf,
+}
+
+impl OwnCertificate {
+    pub(crate) fn read(&self) -> Result<(Arc<CertifiedKey>, Validity), SecurityError> {
+        let chain = Certificate::all_of(&files::read(&self.certificate)?).map_err(|why| {
+            SecurityError::of_file(
+                &self.certificate,
+                format!("{why}: give the whole certificate as --tls-cert"),
+            )
+        })?;
+        let certified = certified(&chain, &files::read_private(&self.key)?).map_err(|why| {
+            let certificate = self.certificate.display();
+            SecurityError::of_file(&self.key, format!("{why}: give the key of {certificate} as --tls-key"))
+        })?;
+        Ok((certified, chain[0].validity))
+    }
+}

@@ -1,0 +1,142 @@
+//! Who may do what.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// The role of a token. The names are stored in the replicated state: a new role needs a new command version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Role {
+    /// Has the key of a new data node signed.
+    Join,
+    /// Reads at control nodes; reads and searches at data nodes.
+    Reader,
+    /// A reader that also writes at data nodes.
+    Writer,
+    /// A reader that also drains, moves and rebalances.
+    Operator,
+    /// All that clients can ask for.
+    Admin,
+}
+
+impl Role {
+    /// All roles.
+    pub const ALL: &[Self] = &[Self::Join, Self::Reader, Self::Writer, Self::Operator, Self::Admin];
+
+    /// Its name.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Join => "join",
+            Self::Reader => "reader",
+            Self::Writer => "writer",
+            Self::Operator => "operator",
+            Self::Admin => "admin",
+        }
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl FromStr for Role {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let role = Self::ALL.iter().find(|role| role.as_str().eq_ignore_ascii_case(text));
+        role.copied().ok_or("the roles are join, reader, writer, operator and admin")
+    }
+}
+
+/// What a route needs of its caller. A control node meets every need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Need {
+    /// Nothing.
+    Anyone,
+    /// A join token, or the recorded key of the data node that the path names.
+    Joiner,
+    /// A reader, or any data node.
+    Routing,
+    /// A reader.
+    Reader,
+    /// A writer.
+    Writer,
+    /// The data node that the path names.
+    OwnNode,
+    /// Any data node, and no token.
+    DataNode,
+    /// An operator.
+    Operator,
+    /// An admin.
+    Admin,
+    /// A control node.
+    Control,
+}
+
+impl Need {
+    /// Names who meets it, and how to become that.
+    pub(crate) fn remedy(self) -> String {
+        let role = match self {
+            Self::Anyone | Self::Routing | Self::Reader => Role::Reader,
+            Self::Joiner => Role::Join,
+            Self::Writer => Role::Writer,
+            Self::Operator => Role::Operator,
+            Self::Admin => Role::Admin,
+            Self::OwnNode => {
+                return "the certificate of that data node (start it with --access join.json)".to_owned();
+            }
+            Self::DataNode => {
+                return "a data node's certificate (start it with --access join.json)".to_owned();
+            }
+            Self::Control => return "a control node's certificate (start it with --security-dir)".to_owned(),
+        };
+        format!("the role {role} (`ruvector-cluster tokens create NAME --role {role}`)")
+    }
+}
+
+/// A caller that has proved who it is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Identity {
+    /// The holder of the token with this name.
+    Token(String, Role),
+    /// A data node.
+    Node(String),
+    /// A control node, or another holder of the CA's key.
+    Control(String),
+}
+
+impl Identity {
+    /// Whether it meets `need`. `node` is the data node that the request's path names.
+    pub(crate) fn meets(&self, need: Need, node: Option<&str>) -> bool {
+        use Need::{Anyone, Control, DataNode, Joiner, Operator, OwnNode, Reader, Routing, Writer};
+        match self {
+            Self::Control(_) => true,
+            Self::Node(name) if matches!(need, Joiner | OwnNode) => node == Some(name),
+            Self::Node(_) => matches!(need, Anyone | Routing | DataNode),
+            Self::Token(_, Role::Join) => matches!(need, Anyone | Joiner),
+            Self::Token(_, Role::Reader) => matches!(need, Anyone | Routing | Reader),
+            Self::Token(_, Role::Writer) => matches!(need, Anyone | Routing | Reader | Writer),
+            Self::Token(_, Role::Operator) => matches!(need, Anyone | Routing | Reader | Operator),
+            Self::Token(_, Role::Admin) => !matches!(need, DataNode | Control),
+        }
+    }
+}
+
+/// As in events: `token:NAME`, `node:d1` or `control:n1`.
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Token(name, _) => write!(f, "token:{name}"),
+            Self::Node(name) => write!(f, "node:{name}"),
+            Self::Control(name) => write!(f, "control:{name}"),
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! The one place where a request is allowed or denied, on control nodes and data nodes alike. Pure: the caller passes the time.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+
+use crate::certificate::time_text;
+use crate::roles::{Identity, Need};
+use crate::token::{Digest, TokenRecord};
+
+/// What a caller has shown. It holds no secret, so a follower can pass it on to the leader. The default shows nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Proof {
+    /// Where the request came from.
+    pub address: Option<IpAddr>,
+    /// Whether it came over TLS.
+    pub is_tls: bool,
+    /// The hash of its token. A token counts before a certificate.
+    pub token: Option<Digest>,
+    /// The holder of its certificate, or the rule that the certificate breaks.
+    pub certificate: Option<Result<Identity, String>>,
+    /// The hash of the public key whose private key the caller has used in the handshake.
+    pub key: Option<Digest>,
+}
+
+impl Proof {
+    /// For a request that control node `name` makes within its own process.
+    pub fn of_control(name: &str) -> Self {
+        Self { is_tls: true, certificate: Some(Ok(Identity::Control(name.to_owned()))), ..Self::default() }
+    }
+}
+
+/// The tokens and data nodes' keys that a cluster accepts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Roster {
+    /// The revision of its last change.
+    pub revision: u64,
+    /// Whether denied requests are refused. Otherwise they are only logged.
+    pub enforced: bool,
+    /// All tokens.
+    pub tokens: Vec<TokenRecord>,
+    /// The hash of each data node's public key.
+    pub keys: BTreeMap<String, Digest>,
+}
+
+/// Why a request is denied.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{detail}")]
+pub struct Denied {
+    /// The caller, as far as it is known.
+    pub(crate) who: Option<Identity>,
+    cause: Cause,
+    detail: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    Unproved,
+    NotListed,
+    NotAllowed,
+}
+
+impl Denied {
+    /// 401 for a caller that has not proved who it is, 403 for one with too few rights.
+    pub fn status(&self) -> StatusCode {
+        if self.cause == Cause::NotAllowed { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED }
+    }
+
+    /// Whether a newer roster may list the caller.
+    pub fn may_be_outdated(&self) -> bool {
+        self.cause == Cause::NotListed
+    }
+}
+
+impl Roster {
+    /// Decides about a request. `node` is the data node that its path names, and `now_ms` the machine's time of day.
+    ///
+    /// # Errors
+    /// [`Denied`], whether or not the roster is enforced.
+    pub fn judge(
+        &self,
+        proof: &Proof,
+        need: Need,
+        node: Option<&str>,
+        now_ms: u64,
+    ) -> Result<Identity, Denied> {
+        if let (Need::Joiner, Some(node), Some(key)) = (need, node, &proof.key)
+            && self.keys.get(node) == Some(key)
+        {
+            // Whatever has become of its certificate: it may have been off for months.
+            return Ok(Identity::Node(node.to_owned()));
+        }
+        let with_remedy = |denied: Denied| Denied {
+            detail: format!("{}; this needs {}", denied.detail, need.remedy()),
+            ..denied
+        };
+        let identity = self.identify(proof, now_ms).map_err(with_remedy)?;
+        if identity.meets(need, node) {
+            return Ok(identity);
+        }
+        let detail = match &identity {
+            Identity::Token(name, role) => format!("token {name} has the role {role}"),
+            other => format!("the certificate is that of {other}"),
+        };
+        Err(with_remedy(Denied { who: Some(identity), cause: Cause::NotAllowed, detail }))
+    }
+
+    /// Finds who has shown `proof`.
+    ///
+    /// # Errors
+    /// [`Denied`] if it proves nothing.
+    pub fn identify(&self, proof: &Proof, now_ms: u64) -> Result<Identity, Denied> {
+        let unproved =
+            |detail: &str| Err(Denied { who: None, cause: Cause::Unproved, detail: detail.to_owned() });
+        if !proof.is_tls {
+            return unproved("the request came without TLS: use an access file");
+        }
+        match (&proof.token, &proof.certificate) {
+            (Some(hash), _) => self.holder_of(hash, now_ms),
+            (None, None) => {
+                unproved("the request has neither a token (`Authorization: Bearer`) nor a certificate")
+            }
+            (None, Some(Err(why))) => unproved(why),
+            (None, Some(Ok(who @ Identity::Node(name))))
+                if proof.key.is_none_or(|key| self.keys.get(name) != Some(&key)) =>
+            {
+                let detail = format!(
+                    "the certificate of {who} is for a key that is not recorded, as after the node was removed or rekeyed"
+                );
+                Err(Denied { who: Some(who.clone()), cause: Cause::NotListed, detail })
+            }
+            (None, Some(Ok(who))) => Ok(who.clone()),
+        }
+    }
+
+    fn holder_of(&self, hash: &Digest, now_ms: u64) -> Result<Identity, Denied> {
+        let Some(token) = self.tokens.iter().find(|token| token.sha256 == *hash) else {
+            let detail = "the token is not known: it was revoked, or belongs to another cluster".to_owned();
+            return Err(Denied { who: None, cause: Cause::NotListed, detail });
+        };
+        let who = Identity::Token(token.name.clone(), token.role);
+        match token.expires_ms.filter(|expires_ms| *expires_ms <= now_ms) {
+            None => Ok(who),
+            Some(expires_ms) => {
+                let (name, end, now) = (&token.name, time_text(expires_ms), time_text(now_ms));
+                let detail = format!(
+                    "token {name} expired at {end}, and this node's clock says {now}: replace the token, or set the clock"
+                );
+                Err(Denied { who: Some(who), cause: Cause::Unproved, detail })
+            }
+        }
+    }
+}

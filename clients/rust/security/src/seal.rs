@@ -1,0 +1,45 @@
+//! Sealed gossip datagrams: a random nonce of 24 bytes, then XChaCha20-Poly1305 of the datagram.
+//!
+//! Caveat: a recorded datagram can be replayed. Gossip only gives hints, so that can at most delay a rebuild.
+
+use std::fmt;
+
+use chacha20poly1305::aead::Aead;
+use chacha20poly1305::{KeyInit, XChaCha20Poly1305};
+use ring::hkdf::{HKDF_SHA256, Salt};
+use serde::{Deserialize, Serialize};
+
+use crate::token::random;
+
+const NONCE_BYTES: usize = 24;
+
+/// The key that all nodes of a cluster seal their gossip with.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct GossipKey([u8; 32]);
+
+impl GossipKey {
+    /// By HKDF (RFC 5869) from the private key of a CA.
+    pub(crate) fn derive(ca_key: &[u8]) -> Self {
+        let (mut key, secret) = ([0; 32], Salt::new(HKDF_SHA256, b"ruvector-cluster").extract(ca_key));
+        let derived = secret.expand(&[b"gossip"], HKDF_SHA256).and_then(|derived| derived.fill(&mut key));
+        derived.expect("the key is as long as the hash");
+        Self(key)
+    }
+
+    pub(crate) fn seal(&self, datagram: &[u8]) -> Option<Vec<u8>> {
+        let nonce = random::<NONCE_BYTES>().ok()?;
+        let sealed = XChaCha20Poly1305::new(&self.0.into()).encrypt(&nonce.into(), datagram).ok()?;
+        Some([&nonce[..], &sealed].concat())
+    }
+
+    pub(crate) fn open(&self, datagram: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, sealed) = datagram.split_first_chunk::<NONCE_BYTES>()?;
+        XChaCha20Poly1305::new(&self.0.into()).decrypt(nonce.into(), sealed).ok()
+    }
+}
+
+impl fmt::Debug for GossipKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("GossipKey(..)")
+    }
+}

@@ -1,0 +1,148 @@
+//! Verifies certificates with webpki, and words its verdicts for operators.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+};
+
+use crate::certificate::{Certificate, PROVIDER, Validity};
+use crate::error::SecurityError;
+use crate::roles::Identity;
+use crate::trust::{NodeKind, Trust};
+
+/// The CAs that a process trusts.
+#[derive(Debug)]
+pub(crate) struct Roots {
+    pub(crate) trust: Trust,
+    store: RootCertStore,
+    names: String,
+}
+
+impl Roots {
+    pub(crate) fn new(trust: &Trust, ca_pem: &str) -> Result<Self, SecurityError> {
+        let all = Certificate::all_of(ca_pem).map_err(|why| SecurityError::new(format!("`ca_pem` {why}")))?;
+        let mut store = RootCertStore::empty();
+        all.iter().try_for_each(|ca| store.add(ca.der.clone())).map_err(SecurityError::new)?;
+        let names: Vec<String> = all.iter().map(|ca| format!("'{}'", ca.subject)).collect();
+        Ok(Self { trust: trust.clone(), store, names: names.join(" and ") })
+    }
+
+    /// Finds the node that a chain stands for. Each node is a server too, so one usage is checked for both ends of a connection.
+    pub(crate) fn verify(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now_ms: u64,
+    ) -> Result<(Identity, Validity), String> {
+        let leaf = chain.first().and_then(Certificate::parse).ok_or("the certificate can't be read")?;
+        let Some(holder) = leaf.holder(&self.trust) else {
+            return Err(format!(
+                "{leaf} belongs to another cluster than that of trust {}: check the address, and use the files of one \
+                 `security init` on both sides",
+                self.trust
+            ));
+        };
+        leaf.validity.check(now_ms).map_err(|why| format!("{leaf} {why}"))?;
+        let now = UnixTime::since_unix_epoch(Duration::from_millis(now_ms));
+        let algorithms = PROVIDER.signature_verification_algorithms.all;
+        let verified = ParsedCertificate::try_from(&leaf.der).and_then(|parsed| {
+            verify_server_cert_signed_by_trust_anchor(&parsed, &self.store, &chain[1..], now, algorithms)
+        });
+        match verified {
+            Ok(()) => Ok((holder, leaf.validity)),
+            Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Err(format!(
+                "{leaf} is not signed by {}: the side with the older CA has missed a rotation; give it the present security \
+                 directory, or run `ruvector-cluster security refresh` on its access file",
+                self.names
+            )),
+            Err(error) => Err(format!(
+                "{leaf} is not accepted under {} ({error}): give all control nodes the same security directory",
+                self.names
+            )),
+        }
+    }
+}
+
+/// The methods by which both verifiers check that the peer holds the key of its certificate.
+macro_rules! verify_signatures {
+    () => {
+        verify_signatures!(verify_tls12_signature);
+        verify_signatures!(verify_tls13_signature);
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            PROVIDER.signature_verification_algorithms.supported_schemes()
+        }
+    };
+    ($name:ident) => {
+        fn $name(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            $name(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
+        }
+    };
+}
+
+/// Accepts the servers of one kind. Its errors are [`Error::General`].
+#[derive(Debug)]
+pub(crate) struct ServerOfKind(pub(crate) Arc<Roots>, pub(crate) NodeKind);
+
+impl ServerCertVerifier for ServerOfKind {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let chain = [std::slice::from_ref(leaf), intermediates].concat();
+        let (holder, _) =
+            self.0.verify(&chain, now.as_secs().saturating_mul(1_000)).map_err(Error::General)?;
+        match (holder, self.1) {
+            (Identity::Control(_), NodeKind::Control) | (Identity::Node(_), NodeKind::Data) => {
+                Ok(ServerCertVerified::assertion())
+            }
+            (holder, kind) => Err(Error::General(format!(
+                "the certificate is that of {holder}, and a {kind} node is wanted: check the address"
+            ))),
+        }
+    }
+
+    verify_signatures!();
+}
+
+/// Checks only that a client holds the key of the certificate that it shows. [`Roots::verify`] decides afterwards, and again when
+/// the CAs change. So a refusal can say why, and a node whose certificate has expired can still prove its key.
+#[derive(Debug)]
+pub(crate) struct KeyHolder;
+
+impl ClientCertVerifier for KeyHolder {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _leaf: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    verify_signatures!();
+}
