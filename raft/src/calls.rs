@@ -20,6 +20,7 @@ mod message;
 mod serve;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -96,11 +97,13 @@ pub(crate) struct Calls {
     transport: Arc<dyn Transport>,
     scope: Arc<Scope>,
     conversations: Mutex<BTreeMap<(u64, Lane), Arc<Conversation>>>,
+    /// That of the transport when the conversations were opened.
+    credentials_version: AtomicU64,
 }
 
 impl Calls {
     pub(crate) fn new(transport: Arc<dyn Transport>, scope: Arc<Scope>) -> Self {
-        Self { transport, scope, conversations: Mutex::default() }
+        Self { transport, scope, conversations: Mutex::default(), credentials_version: AtomicU64::new(0) }
     }
 
     /// Asks the node `to`, which is at `peer_url`, as [`Transport::rpc`] does.
@@ -148,6 +151,10 @@ impl Calls {
         envelope: &Envelope,
     ) -> Option<(Arc<Conversation>, Begun)> {
         let mut conversations = self.conversations.lock().unwrap_or_else(PoisonError::into_inner);
+        let version = self.transport.credentials_version();
+        if self.credentials_version.swap(version, Ordering::Relaxed) != version {
+            std::mem::take(&mut *conversations).values().for_each(|known| known.retire());
+        }
         if let Some(known) = conversations.get(&(to, lane)) {
             if known.peer_url == peer_url {
                 match known.over() {

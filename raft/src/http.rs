@@ -24,6 +24,8 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use reqwest::dns::Resolve;
 use reqwest::{Client, ClientBuilder, RequestBuilder, Response, StatusCode};
+use ruvector_cluster_process::serving::Tls;
+use ruvector_cluster_security::{Credentials, Https, NodeKind, SendError, send};
 
 use crate::transport::{
     Envelope, Listening, Messages, PeerHandler, Refusal, RpcKind, Transport, TransportError, WIRE_VERSION,
@@ -47,11 +49,24 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// HTTP/2 to other processes.
 pub struct HttpTransport {
     /// Never used for a request that a client caused.
-    urgent: Client,
-    entries: Client,
-    calls: Client,
+    urgent: Pool,
+    entries: Pool,
+    calls: Pool,
     /// Large messages and rare ones; also for requests that a client caused.
-    bulk: Client,
+    bulk: Pool,
+    credentials: Option<Credentials>,
+}
+
+/// One connection to each other node.
+struct Pool {
+    plain: Client,
+    tls: Option<Https>,
+}
+
+impl Pool {
+    async fn send(&self, peer: &str, request: RequestBuilder) -> Result<Response, TransportError> {
+        send(self.tls.as_ref(), request).await.map_err(|error| failed(peer, error))
+    }
 }
 
 impl HttpTransport {
@@ -71,6 +86,19 @@ impl HttpTransport {
         Self::over(|| Client::builder().dns_resolver(resolver.clone()))
     }
 
+    /// The same over TLS. Until security is enforced it speaks plain with nodes that have none.
+    ///
+    /// # Errors
+    /// As [`HttpTransport::new`].
+    pub fn secure(resolver: Arc<dyn Resolve>, credentials: &Credentials) -> Result<Self, reqwest::Error> {
+        let mut secure = Self { credentials: Some(credentials.clone()), ..Self::new()? };
+        for pool in [&mut secure.urgent, &mut secure.entries, &mut secure.calls, &mut secure.bulk] {
+            let tls = Https::new(credentials, NodeKind::Control).between_nodes();
+            pool.tls = Some(tls.connecting(resolver.clone(), CONNECT_TIMEOUT));
+        }
+        Ok(secure)
+    }
+
     fn over(builder: impl Fn() -> ClientBuilder) -> Result<Self, reqwest::Error> {
         let client = || {
             builder()
@@ -82,12 +110,26 @@ impl HttpTransport {
                 .http2_initial_stream_window_size(4 << 20)
                 .http2_initial_connection_window_size(16 << 20)
                 .build()
+                .map(|plain| Pool { plain, tls: None })
         };
-        Ok(Self { urgent: client()?, entries: client()?, calls: client()?, bulk: client()? })
+        Ok(Self {
+            urgent: client()?,
+            entries: client()?,
+            calls: client()?,
+            bulk: client()?,
+            credentials: None,
+        })
     }
 
-    fn request(&self, peer_url: &str, kind: RpcKind, envelope: &Envelope) -> RequestBuilder {
-        let client = match kind {
+    /// Sends a message, and returns once the other node has accepted it.
+    async fn post(
+        &self,
+        peer_url: &str,
+        kind: RpcKind,
+        envelope: &Envelope,
+        body: reqwest::Body,
+    ) -> Result<Response, TransportError> {
+        let pool = match kind {
             RpcKind::AppendStream => &self.entries,
             RpcKind::AppStream => &self.calls,
             RpcKind::Snapshot
@@ -103,7 +145,8 @@ impl HttpTransport {
             | RpcKind::ReadIndex
             | RpcKind::UrgentStream => &self.urgent,
         };
-        let mut request = client
+        let mut request = pool
+            .plain
             .post(format!("{}/peer/v1/{}", peer_url.trim_end_matches('/'), kind.name()))
             .header(HEADER_WIRE, WIRE_VERSION)
             .header(HEADER_FROM, envelope.from);
@@ -113,22 +156,23 @@ impl HttpTransport {
         if let Some(cluster_id) = &envelope.cluster_id {
             request = request.header(HEADER_CLUSTER, cluster_id);
         }
-        request
+        accepted(peer_url, pool.send(peer_url, request.body(body)).await?).await
     }
 }
 
-fn failed(peer: &str, error: &reqwest::Error) -> TransportError {
+fn failed(peer: &str, error: impl Into<SendError>) -> TransportError {
+    let error = error.into();
     let mut why = error.to_string();
-    let mut source = std::error::Error::source(error);
+    let mut source = std::error::Error::source(&error);
     while let Some(cause) = source {
         why = format!("{why}: {cause}");
         source = cause.source();
     }
     let peer = peer.to_owned();
-    if error.is_connect() || error.is_builder() {
-        TransportError::Unreachable { peer, why }
-    } else {
+    if error.may_be_delivered() {
         TransportError::NoAnswer { peer, why }
+    } else {
+        TransportError::Unreachable { peer, why }
     }
 }
 
@@ -140,7 +184,7 @@ async fn accepted(peer: &str, response: Response) -> Result<Response, TransportE
     match response.status() {
         StatusCode::OK => Ok(response),
         StatusCode::CONFLICT => {
-            let body = response.bytes().await.map_err(|error| failed(peer, &error))?;
+            let body = response.bytes().await.map_err(|error| failed(peer, error))?;
             let refusal = serde_json::from_slice(&body)
                 .unwrap_or_else(|_| Refusal::Unable("an unreadable refusal".to_owned()));
             Err(TransportError::Refused { peer: peer.to_owned(), refusal })
@@ -162,10 +206,9 @@ impl Transport for HttpTransport {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, TransportError> {
-        let request = self.request(peer_url, kind, &envelope).body(body);
         let exchange = async {
-            let response = request.send().await.map_err(|error| failed(peer_url, &error))?;
-            accepted(peer_url, response).await?.bytes().await.map_err(|error| failed(peer_url, &error))
+            let response = self.post(peer_url, kind, &envelope, body.into()).await?;
+            response.bytes().await.map_err(|error| failed(peer_url, error))
         };
         tokio::time::timeout(timeout, exchange).await.map_err(|_| too_late(peer_url))?
     }
@@ -180,33 +223,33 @@ impl Transport for HttpTransport {
     ) -> Result<Messages, TransportError> {
         let messages = messages.map(Ok::<_, std::convert::Infallible>).boxed();
         let body = reqwest::Body::wrap_stream(framing::frames(messages));
-        let request = self.request(peer_url, kind, &envelope).body(body);
-        let opening = async {
-            let response = request.send().await.map_err(|error| failed(peer_url, &error))?;
-            accepted(peer_url, response).await
-        };
+        let opening = self.post(peer_url, kind, &envelope, body);
         let response = tokio::time::timeout(timeout, opening).await.map_err(|_| too_late(peer_url))??;
         let peer = peer_url.to_owned();
-        let bytes = response.bytes_stream().map_err(move |error| failed(&peer, &error));
+        let bytes = response.bytes_stream().map_err(move |error| failed(&peer, error));
         Ok(framing::messages(peer_url.to_owned(), bytes.boxed()))
     }
 
     async fn hello(&self, seed: &str, timeout: Duration) -> Result<Bytes, TransportError> {
         // The client listener speaks HTTP/1.1 as well; prior knowledge of HTTP/2 works on both.
         let exchange = async {
-            let request = self.bulk.get(format!("http://{seed}/v1/hello"));
-            let response = request.send().await.map_err(|error| failed(seed, &error))?;
+            let request = self.bulk.plain.get(format!("http://{seed}/v1/hello"));
+            let response = self.bulk.send(seed, request).await?;
             if response.status() == StatusCode::NOT_FOUND {
                 let refusal = Refusal::Unable("it has no such path, so it is no control node".to_owned());
                 return Err(TransportError::Refused { peer: seed.to_owned(), refusal });
             }
-            accepted(seed, response).await?.bytes().await.map_err(|error| failed(seed, &error))
+            accepted(seed, response).await?.bytes().await.map_err(|error| failed(seed, error))
         };
         tokio::time::timeout(timeout, exchange).await.map_err(|_| too_late(seed))?
     }
 
     async fn listen(&self, addr: SocketAddr, handler: Arc<dyn PeerHandler>) -> std::io::Result<Listening> {
-        server::listen(addr, handler).await
+        server::listen(addr, self.credentials.clone().map(Tls::ForControlNodes), handler).await
+    }
+
+    fn credentials_version(&self) -> u64 {
+        self.credentials.as_ref().map_or(0, Credentials::version)
     }
 }
 

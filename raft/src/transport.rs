@@ -203,6 +203,11 @@ pub trait Transport: Send + Sync + 'static {
     /// # Errors
     /// When the address cannot be bound.
     async fn listen(&self, addr: SocketAddr, handler: Arc<dyn PeerHandler>) -> std::io::Result<Listening>;
+
+    /// A number that changes when conversations are to be opened anew, since the certificate of their connections was replaced.
+    fn credentials_version(&self) -> u64 {
+        0
+    }
 }
 
 /// An open listener. Dropping it closes it and drops the requests in flight.

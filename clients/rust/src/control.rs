@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{StatusCode, header};
+use ruvector_cluster_security::{Access, Credentials, SecurityError};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
@@ -178,12 +179,31 @@ impl ControlClient {
         Self::over(options, Arc::new(http))
     }
 
+    /// A client for the secure cluster of an access file. It speaks TLS alone, and follows changes of the file.
+    ///
+    /// # Errors
+    /// If `access` has no certificate or no control node.
+    pub fn with_access(access: &Access) -> Result<Self, SecurityError> {
+        Self::secure(ControlOptions::new(access.urls.clone()), &Credentials::of_client(access)?)
+            .map_err(SecurityError::new)
+    }
+
+    /// As [`ControlClient::new`], over TLS.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn secure(options: ControlOptions, credentials: &Credentials) -> Result<Self, ControlError> {
+        let http = Http::new(options.attempt_timeout_ms)?.secured(credentials);
+        Self::over(options, Arc::new(http))
+    }
+
     /// As [`ControlClient::new`], over another transport.
     ///
     /// # Errors
     /// [`ControlError::NoCoordinators`].
     pub fn over(options: ControlOptions, http: Arc<dyn Exchange>) -> Result<Self, ControlError> {
         let endpoints = Endpoints::new(&options.coordinators).ok_or(ControlError::NoCoordinators)?;
+        let endpoints = if http.is_tls() { endpoints.over_tls() } else { endpoints };
         let retries = Tokens::new(options.retries);
         let allegiance = Allegiance::default();
         Ok(Self { inner: Arc::new(Inner { http, options, endpoints, allegiance, retries }) })
@@ -342,6 +362,8 @@ impl ControlClient {
                 checked.map_err(|stranger| ExchangeError(stranger.to_string()))
             }
             Attempt::Elsewhere { why, .. } | Attempt::Silent { why } => Err(ExchangeError(why)),
+            // For want of rights. The refusal has named the cluster all the same.
+            Attempt::Refused(_) if !self.inner.allegiance.is_unverified(url) => Ok(()),
             Attempt::Refused(problem) => Err(ExchangeError(problem.detail)),
         }
     }
@@ -354,6 +376,9 @@ impl ControlClient {
         }
         if let Some(key) = &call.key {
             request = request.header("Idempotency-Key", key);
+        }
+        if let Some(token) = &call.token {
+            request = request.header(header::AUTHORIZATION, token.header());
         }
         if let Some(tag) = &call.if_none_match {
             request = request.header(header::IF_NONE_MATCH, tag);

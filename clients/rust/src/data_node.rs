@@ -13,3 +13,4 @@ pub mod copies;
 pub mod handler;
 pub mod node;
 pub mod replica;
+pub mod security;

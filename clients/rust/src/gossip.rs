@@ -6,7 +6,7 @@
 //!
 //! Invariants: nothing here decides about ownership, since a sighting is only a hint. It is empty while gossip does not run. The
 //! memory for members is bounded, and no datagram can end the process (`datagram.rs`).
-//! Caveats: nothing is authenticated. A node that restarts begins a new generation by the time of day. The old one counts as
+//! Caveats: datagrams are authenticated only in a secure cluster. A node that restarts begins a new generation by the time of day. The old one counts as
 //! alive until its silence is noticed, which takes some seconds.
 
 mod datagram;
@@ -22,6 +22,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use ruvector_cluster_security::Credentials;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -90,6 +91,7 @@ struct Inner {
 struct Shared {
     cluster_id: watch::Sender<Option<String>>,
     suggested: Mutex<Vec<String>>,
+    credentials: Option<Credentials>,
 }
 
 impl Drop for Inner {
@@ -102,8 +104,17 @@ impl Gossip {
     /// Starts gossip in the background. Must be called within a tokio runtime. If the port can't be opened, that is logged and
     /// retried, since no node depends on gossip.
     pub fn start(config: GossipConfig) -> Self {
+        Self::start_sealed(config, None)
+    }
+
+    /// As [`Gossip::start`], with datagrams that are sealed by the keys of `credentials`, if there are any.
+    pub fn start_sealed(config: GossipConfig, credentials: Option<Credentials>) -> Self {
         let (publish, seen) = watch::channel(Arc::new(Sighting::default()));
-        let shared = Arc::new(Shared { cluster_id: watch::Sender::new(None), suggested: Mutex::default() });
+        let shared = Arc::new(Shared {
+            cluster_id: watch::Sender::new(None),
+            suggested: Mutex::default(),
+            credentials,
+        });
         let stop = CancellationToken::new();
         tokio::spawn(run(config, shared.clone(), publish, stop.clone()));
         Self { inner: Arc::new(Inner { shared, seen, stop }) }

@@ -3,6 +3,7 @@
 //! For every program:
 //! - [`ids`], [`wire`]: the identifiers and JSON types of the control nodes' API.
 //! - [`control`]: the HTTP client to the control nodes.
+//! - [`security`]: access files, tokens and TLS.
 //! - [`map`], [`watch`], [`router`], [`hashing`]: the cached shard map, its updates, and routing by it.
 //! - [`causes`], [`recurring`]: an error with its causes in one sentence, and lasting faults in the log without a line for each.
 //! - [`origin`], [`resolve`]: the check for requests from foreign web pages, and name resolution that survives failing name servers.
@@ -35,6 +36,8 @@ pub mod router;
 pub mod testing;
 pub mod watch;
 pub mod wire;
+
+pub use ruvector_cluster_security as security;
 
 #[cfg(feature = "data-node")]
 pub use data_node::{agent, copies, handler, node, replica};

@@ -10,6 +10,7 @@ mod cluster;
 mod explain;
 mod node;
 mod problem;
+pub mod security;
 mod shard;
 mod trouble;
 mod watch;

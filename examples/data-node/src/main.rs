@@ -76,7 +76,7 @@ async fn receive(State(node): Node, request: Request, next: middleware::Next) ->
     let (head, body) = request.into_parts();
     let body = node.receive(&head, body.into_data_stream()).await?;
     if head.uri.path().starts_with(PEER_PATH) {
-        return Ok(node.answer(head.uri.path(), &body).await.map(Body::from));
+        return Ok(node.answer_peer(&head, &body).await.map(Body::from));
     }
     Ok(next.run(Request::from_parts(head, Body::from(body.clone()))).await)
 }

@@ -3,15 +3,15 @@
 //! Nothing is decided here: what came is checked, handed to the [`DataNode`], and told with a status.
 
 mod body;
-mod peer;
 mod problem;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::body::Bytes;
+use axum::body::{Body, Bytes};
 use axum::extract::rejection::PathRejection;
 use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::http::HeaderMap;
+use axum::http::request::Parts;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -138,12 +138,16 @@ pub fn router(app: App) -> Router {
         .route("/v1/search", post(search))
         .route("/v1/stats", get(stats))
         .route("/livez", get(|| async { "ok" }))
-        .nest("/peer/v1", peer::router())
+        .route("/peer/v1/{*path}", post(answer_peer))
         .fallback(async || ApiError::not_found("such path"))
         .method_not_allowed_fallback(async || ApiError::method_not_allowed())
         .layer(DefaultBodyLimit::disable())
         .layer(from_fn_with_state(app.clone(), body::receive))
         .with_state(app)
+}
+
+async fn answer_peer(State(app): State<App>, head: Parts, body: Bytes) -> Response {
+    app.node.answer_peer(&head, &body).await.map(Body::from)
 }
 
 async fn write_points(State(app): State<App>, headers: HeaderMap, body: Bytes) -> Result<Response, ApiError> {

@@ -2,8 +2,9 @@
 
 use std::net::SocketAddr;
 
-use ruvector_cluster_client::node::{self, DataNode, NodeConfig, NodeGossip};
-use ruvector_cluster_process::data_node::serve;
+use ruvector_cluster_client::node::{self, DataNode, NodeConfig, NodeGossip, OpenError, SecurityConfig};
+use ruvector_cluster_client::security::OwnCertificate;
+use ruvector_cluster_process::data_node::serve_secure;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -60,7 +61,18 @@ pub async fn run_on(
         Gossip::On => Some(NodeGossip::at(options.listen)),
         Gossip::Off => None,
     };
-    let (node, task) = DataNode::open(config, dimensions).await?;
-    let server = serve(listener, api::router(App { node, dimensions }), task.closing());
+    let mut security = options.access.map(SecurityConfig::new).unwrap_or_default();
+    let own = options.tls_cert.zip(options.tls_key);
+    security.own_certificate = own.map(|(certificate, key)| OwnCertificate { certificate, key });
+    // A node may wait long for its first certificate.
+    let (node, task) =
+        match shutdown.run_until_cancelled(DataNode::open_secure(config, security, dimensions)).await {
+            Some(Ok(opened)) => opened,
+            Some(Err(OpenError::Node(error))) => return Err(error.into()),
+            Some(Err(error)) => return Err(NodeError::Options(error.to_string())),
+            None => return Ok(()),
+        };
+    let credentials = node.credentials();
+    let server = serve_secure(listener, api::router(App { node, dimensions }), credentials, task.closing());
     Ok(task.run(shutdown, server).await?)
 }

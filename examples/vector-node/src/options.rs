@@ -19,15 +19,25 @@ pub struct Options {
     /// Its name: 1 to 64 of A-Z a-z 0-9 . _ -
     #[arg(long)]
     pub node_id: NodeId,
-    /// Where it answers clients and other data nodes. Without TLS: keep it on a trusted network.
+    /// Where it answers clients and other data nodes. Without --access it has no TLS: keep it on a trusted network.
     #[arg(long, default_value = "127.0.0.1:7100")]
     pub listen: SocketAddr,
     /// The host:port told to others; required where `listen` is unspecified (0.0.0.0).
     #[arg(long, value_parser = for_others)]
     pub advertise: Option<String>,
     /// Control nodes, host:port, separated by commas. With gossip, one address of any node of the cluster is enough.
-    #[arg(long, value_delimiter = ',', required = true, value_parser = coordinator)]
+    #[arg(long, value_delimiter = ',', required_unless_present = "access", value_parser = coordinator)]
     pub coordinators: Vec<String>,
+    /// An access file with a join token (join.json), for a secure cluster. It names the control nodes too. Once the node has joined,
+    /// it needs no token, and stays secure without this.
+    #[arg(long, value_name = "FILE")]
+    pub access: Option<PathBuf>,
+    /// Your own certificate in PEM, for clients that ask for another server name than the cluster's.
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    pub tls_cert: Option<PathBuf>,
+    /// Its key, in PEM.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    pub tls_key: Option<PathBuf>,
     /// Where its shards are kept; its own.
     #[arg(long)]
     pub data_dir: PathBuf,

@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use ruvector_cluster_process::serving::{self, Bounds};
+use ruvector_cluster_process::serving::{self, Bounds, Tls};
 use tokio_util::sync::CancellationToken;
 
 use super::{HEADER_CLUSTER, HEADER_FROM, HEADER_TO, HEADER_WIRE, MESSAGE_LIMIT_BYTES, framing};
@@ -34,7 +34,11 @@ struct Server {
 }
 
 /// Binds and serves until the answer is dropped.
-pub(super) async fn listen(addr: SocketAddr, handler: Arc<dyn PeerHandler>) -> std::io::Result<Listening> {
+pub(super) async fn listen(
+    addr: SocketAddr,
+    tls: Option<Tls>,
+    handler: Arc<dyn PeerHandler>,
+) -> std::io::Result<Listening> {
     let listener = bind(addr).await?;
     let addr = listener.local_addr()?;
     let closed = CancellationToken::new();
@@ -43,7 +47,7 @@ pub(super) async fn listen(addr: SocketAddr, handler: Arc<dyn PeerHandler>) -> s
         .layer(DefaultBodyLimit::max(MESSAGE_LIMIT_BYTES))
         .with_state(Server { handler, closed: closed.clone() });
     let bounds = Bounds { connections: MAX_CONNECTIONS, streams: MAX_STREAMS, refusal: Bytes::new() };
-    tokio::spawn(serving::serve(listener, router, bounds, closed.clone()));
+    tokio::spawn(serving::serve_with(listener, router, bounds, tls, closed.clone()));
     Ok(Listening::new(addr, closed.drop_guard()))
 }
 

@@ -5,11 +5,12 @@ use std::io;
 use axum::Router;
 use bytes::Bytes;
 use rustix::process::{Resource, getrlimit};
+use ruvector_cluster_security::Credentials;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::log::{Format, Log};
-use crate::serving::{self, Bounds};
+use crate::serving::{self, Bounds, Tls};
 use crate::{filter, signals};
 
 /// Most connections, however many files may be open: as for control nodes.
@@ -63,6 +64,19 @@ impl Drop for Process {
 /// # Errors
 /// None so far. The result is the one that a node's task expects of its server.
 pub async fn serve(listener: TcpListener, router: Router, closing: CancellationToken) -> io::Result<()> {
+    serve_secure(listener, router, None, closing).await
+}
+
+/// As [`serve`], with TLS if the node has credentials.
+///
+/// # Errors
+/// As there.
+pub async fn serve_secure(
+    listener: TcpListener,
+    router: Router,
+    credentials: Option<Credentials>,
+    closing: CancellationToken,
+) -> io::Result<()> {
     let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
     let connections = files.map_or(MAX_CONNECTIONS, |files| (files / 2).min(MAX_CONNECTIONS));
     let refusal = Bytes::from(format!(
@@ -70,6 +84,7 @@ pub async fn serve(listener: TcpListener, router: Router, closing: CancellationT
          connection: close\r\ncontent-length: {}\r\n\r\n{OVERLOADED}",
         OVERLOADED.len()
     ));
-    serving::serve(listener, router, Bounds { connections, streams: MAX_STREAMS, refusal }, closing).await;
+    let bounds = Bounds { connections, streams: MAX_STREAMS, refusal };
+    serving::serve_with(listener, router, bounds, credentials.map(Tls::ForClients), closing).await;
     Ok(())
 }

@@ -13,23 +13,25 @@
 //! Caveat: how long a request may be in progress is for its handler to bound, except that the kernel gives up a peer that is gone
 //! or reads nothing of what is sent (`UNREAD_TIMEOUT`). Handlers must not act on a part of a body.
 
+mod bodies;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::{Body, HttpBody};
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use http::{Request, Response};
-use hyper::body::{Frame, Incoming, SizeHint};
+use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
+use ruvector_cluster_security::{Credentials, Peer, Stream, accept, begins_tls};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -37,6 +39,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
+
+use bodies::{RequestBody, ResponseBody};
 
 /// A request's head, with all of its headers. The longest legitimate ones carry a key of some KiB in the query.
 const HEAD_LIMIT_BYTES: u32 = 64 << 10;
@@ -74,6 +78,16 @@ pub struct Bounds {
     pub streams: u32,
     /// The response for a connection that gets no slot.
     pub refusal: Bytes,
+}
+
+/// The TLS of a listener. Each request then has its [`Peer`] as an extension.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Tls {
+    /// Plain connections are taken too, and the router decides about each request.
+    ForClients(Credentials),
+    /// Connections of others than control nodes are closed before any HTTP is read.
+    ForControlNodes(Credentials),
 }
 
 /// What a connection is doing.
@@ -209,89 +223,19 @@ impl Drop for RequestGuard {
     }
 }
 
-/// The body of a request, which is in progress once all of the body has arrived.
-struct RequestBody {
-    body: Incoming,
-    guard: Arc<RequestGuard>,
-}
-
-impl HttpBody for RequestBody {
-    type Data = Bytes;
-    type Error = hyper::Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let request = self.get_mut();
-        let polled = Pin::new(&mut request.body).poll_frame(context);
-        if matches!(polled, Poll::Ready(None)) || request.body.is_end_stream() {
-            request.guard.begin();
-        }
-        polled
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-/// A chunk of a response. Its request is in progress until hyper has written the chunk and drops it: where the response is one large
-/// chunk, the body is gone long before.
-struct ResponseChunk {
-    bytes: Bytes,
-    _guard: Arc<RequestGuard>,
-}
-
-impl Buf for ResponseChunk {
-    fn remaining(&self) -> usize {
-        self.bytes.len()
-    }
-
-    fn chunk(&self) -> &[u8] {
-        &self.bytes
-    }
-
-    fn advance(&mut self, count: usize) {
-        self.bytes.advance(count);
-    }
-}
-
-/// The body of a response, whose request is in progress until the body and its chunks are gone.
-struct ResponseBody {
-    body: Body,
-    guard: Arc<RequestGuard>,
-}
-
-impl HttpBody for ResponseBody {
-    type Data = ResponseChunk;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<ResponseChunk>, axum::Error>>> {
-        let response = self.get_mut();
-        let polled = Pin::new(&mut response.body).poll_frame(context);
-        let chunk = |bytes| ResponseChunk { bytes, _guard: response.guard.clone() };
-        polled.map_ok(|frame| frame.map_data(chunk))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
 /// Serves until `stop`, then finishes the requests in progress. Dropping the future drops all connections.
 pub async fn serve(listener: TcpListener, router: Router, bounds: Bounds, stop: CancellationToken) {
+    serve_with(listener, router, bounds, None, stop).await;
+}
+
+/// As [`serve`], with TLS if there is any. A handshake takes a slot, and counts as idle.
+pub async fn serve_with(
+    listener: TcpListener,
+    router: Router,
+    bounds: Bounds,
+    tls: Option<Tls>,
+    stop: CancellationToken,
+) {
     let connections = Connections::new(bounds.connections);
     let router: Router = router.with_state(());
     let refusals = Arc::new(Semaphore::new(MAX_REFUSALS));
@@ -322,12 +266,13 @@ pub async fn serve(listener: TcpListener, router: Router, bounds: Bounds, stop: 
             Some(slot) => {
                 configure(&stream);
                 let connection = Connection::new(&connections, id, slot);
-                let running = run(stream, connection, router.clone(), builder.clone(), stop.clone());
+                let running =
+                    run(stream, tls.clone(), connection, router.clone(), builder.clone(), stop.clone());
                 tokio::spawn(dropped.clone().run_until_cancelled_owned(running));
             }
             None => {
                 if let Ok(permit) = refusals.clone().try_acquire_owned() {
-                    tokio::spawn(refuse(stream, bounds.refusal.clone(), permit));
+                    tokio::spawn(refuse(stream, tls.clone(), bounds.refusal.clone(), permit));
                 }
             }
         }
@@ -380,12 +325,33 @@ fn configure(stream: &TcpStream) {
 
 async fn run(
     stream: TcpStream,
+    tls: Option<Tls>,
     connection: Connection,
     router: Router,
     builder: Arc<auto::Builder<TokioExecutor>>,
     stop: CancellationToken,
 ) {
-    let service = service_fn(|request: Request<Incoming>| {
+    let (stream, peer) = match &tls {
+        None => (Stream::Left(stream), None),
+        Some(Tls::ForClients(credentials) | Tls::ForControlNodes(credentials)) => tokio::select! {
+            // Boxed, since each connection would keep the room of a handshake.
+            accepted = Box::pin(accept(stream, credentials)) => match accepted {
+                Ok((stream, peer)) => (stream, Some(peer)),
+                Err(error) => return tracing::trace!(%error, "a connection ended before its first request"),
+            },
+            () = connection.activity.evict.notified() => return,
+        },
+    };
+    let mut unwelcome = pin!(async {
+        match (&tls, &peer) {
+            (Some(Tls::ForControlNodes(_)), Some(peer)) => Box::pin(peer.until_no_control_node()).await,
+            _ => std::future::pending().await,
+        }
+    });
+    let service = service_fn(|mut request: Request<Incoming>| {
+        if let Some(peer) = &peer {
+            request.extensions_mut().insert::<Peer>(peer.clone());
+        }
         let guard = RequestGuard::new(&connection);
         if request.body().is_end_stream() {
             guard.begin();
@@ -403,6 +369,7 @@ async fn run(
     loop {
         tokio::select! {
             biased;
+            () = unwelcome.as_mut() => return,
             ended = serving.as_mut() => {
                 if let Err(error) = ended {
                     tracing::trace!(%error, "a connection broke");
@@ -421,8 +388,12 @@ async fn run(
 
 /// Sends the refusal, and reads on until the client closes: closing over unread bytes would reset the connection before the client has
 /// read the refusal.
-async fn refuse(mut stream: TcpStream, refusal: Bytes, _permit: OwnedSemaphorePermit) {
+async fn refuse(mut stream: TcpStream, tls: Option<Tls>, refusal: Bytes, _permit: OwnedSemaphorePermit) {
     let refusing = async {
+        // A handshake is more than an overloaded node should spend.
+        if tls.is_some() && begins_tls(&stream).await? {
+            return Ok(());
+        }
         stream.write_all(&refusal).await?;
         stream.shutdown().await?;
         let mut rest = [0; 1_024];

@@ -1,4 +1,5 @@
 use http::Method;
+use ruvector_cluster_security::Token;
 use serde::Serialize;
 
 #[cfg(doc)]
@@ -13,6 +14,7 @@ pub struct Call {
     pub(super) query: Vec<(String, String)>,
     pub(super) body: Option<bytes::Bytes>,
     pub(super) key: Option<String>,
+    pub(super) token: Option<Token>,
     pub(super) first: Option<usize>,
     pub(super) attempt_timeout_ms: Option<u64>,
     pub(super) deadline_ms: Option<u64>,
@@ -36,6 +38,7 @@ impl Call {
             query: Vec::new(),
             body: None,
             key: None,
+            token: None,
             first: None,
             attempt_timeout_ms: None,
             deadline_ms: None,
@@ -80,6 +83,19 @@ impl Call {
     pub fn unkeyed(mut self) -> Self {
         self.key = None;
         self
+    }
+
+    /// Sets the idempotency key: to repeat a write of an earlier process.
+    #[must_use]
+    pub fn keyed(mut self, key: impl Into<String>) -> Self {
+        self.key = Some(key.into());
+        self
+    }
+
+    /// Sends a token with this call alone. Only for clients that speak TLS.
+    #[cfg(feature = "data-node")]
+    pub(crate) fn with_token(self, token: Option<Token>) -> Self {
+        Self { token, ..self }
     }
 
     /// Exempts the call from the budget for retries: for calls that a lease depends on. The caller has to bound their rate.

@@ -28,6 +28,8 @@ const MIN_REFRESH_MS: u64 = 1_000;
 pub(super) struct Endpoints {
     /// How many of the URLs are seeds.
     seeds: usize,
+    /// All URLs get the scheme `https`. Members name themselves with `http` in secure clusters too.
+    is_tls: bool,
     state: Mutex<State>,
 }
 
@@ -64,7 +66,21 @@ impl Endpoints {
             is_refreshing: false,
             may_be_outdated: false,
         };
-        Some(Self { seeds, state: Mutex::new(state) })
+        Some(Self { seeds, is_tls: false, state: Mutex::new(state) })
+    }
+
+    /// The same for a client that speaks TLS alone.
+    pub(super) fn over_tls(mut self) -> Self {
+        self.is_tls = true;
+        self.state().urls.iter_mut().for_each(|url| *url = self.normalized(url));
+        self
+    }
+
+    fn normalized(&self, url: &str) -> Arc<str> {
+        let url = base_url(url);
+        url.strip_prefix("http://")
+            .filter(|_| self.is_tls)
+            .map_or(url.clone(), |rest| format!("https://{rest}").into())
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -119,7 +135,7 @@ impl Endpoints {
         let mut state = self.state();
         let preferred = state.at(state.preferred).clone();
         let mut from_gossip: Vec<Arc<str>> = Vec::new();
-        for url in urls.iter().map(|url| base_url(url)) {
+        for url in urls.iter().map(|url| self.normalized(url)) {
             if !state.urls.contains(&url) && !from_gossip.contains(&url) {
                 from_gossip.push(url);
             }
@@ -138,7 +154,7 @@ impl Endpoints {
 
     /// Takes in the leader that a control node names. Returns its index; `None` if there is no room for another URL.
     pub(super) fn set_leader(&self, url: &str) -> Option<usize> {
-        let (url, mut state) = (base_url(url), self.state());
+        let (url, mut state) = (self.normalized(url), self.state());
         let at = state.index_of(&url);
         let at = at.or_else(|| {
             (state.urls.len() < self.seeds + MAX_MEMBERS).then(|| {
@@ -157,8 +173,8 @@ impl Endpoints {
         let mut state = self.state();
         let preferred = state.at(state.preferred).clone();
         state.urls.truncate(self.seeds);
-        let leader = view.leader.as_ref().map(|leader| base_url(&leader.url));
-        let members = view.members.iter().map(|member| base_url(&member.client_url)).take(MAX_MEMBERS);
+        let leader = view.leader.as_ref().map(|leader| self.normalized(&leader.url));
+        let members = view.members.iter().map(|member| self.normalized(&member.client_url)).take(MAX_MEMBERS);
         for url in members {
             if !state.urls.contains(&url) {
                 state.urls.push(url);

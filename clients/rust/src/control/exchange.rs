@@ -21,6 +21,11 @@ pub trait Exchange: Send + Sync + 'static {
     /// # Errors
     /// If there is no answer. The request may have taken effect.
     async fn exchange(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, ExchangeError>;
+
+    /// Whether it speaks TLS whatever the scheme of a URI is.
+    fn is_tls(&self) -> bool {
+        false
+    }
 }
 
 /// Reads a whole body.

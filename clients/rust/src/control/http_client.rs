@@ -6,12 +6,17 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
 use http::{HeaderValue, header};
+use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
 
 use super::exchange::{Body, Exchange, ExchangeError};
 use super::{ControlError, packed};
 
 /// An HTTP client, for HTTP/1.1 and HTTP/2. It asks for JSON to be compressed.
-pub struct Http(reqwest::Client);
+pub struct Http {
+    plain: reqwest::Client,
+    tls: Option<Https>,
+    connect_timeout: Duration,
+}
 
 impl Http {
     /// A client with this timeout for connecting. It ignores configured proxies.
@@ -20,13 +25,26 @@ impl Http {
     /// [`ControlError::Setup`].
     pub fn new(connect_timeout_ms: u64) -> Result<Self, ControlError> {
         let builder = reqwest::Client::builder().no_proxy().dns_resolver(crate::resolve::shared());
-        let builder = builder.connect_timeout(Duration::from_millis(connect_timeout_ms));
-        Ok(Self(builder.build().map_err(ControlError::Setup)?))
+        let connect_timeout = Duration::from_millis(connect_timeout_ms);
+        let plain = builder.connect_timeout(connect_timeout).build().map_err(ControlError::Setup)?;
+        Ok(Self { plain, tls: None, connect_timeout })
+    }
+
+    /// The same over TLS alone.
+    #[must_use]
+    pub fn secured(self, credentials: &Credentials) -> Self {
+        let tls = Https::new(credentials, NodeKind::Control)
+            .connecting(crate::resolve::shared(), self.connect_timeout);
+        Self { tls: Some(tls), ..self }
     }
 }
 
 #[async_trait]
 impl Exchange for Http {
+    fn is_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
     async fn exchange(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, ExchangeError> {
         let failed = |error: reqwest::Error| ExchangeError(chain(&error));
         let (mut parts, body) = request.into_parts();
@@ -34,8 +52,8 @@ impl Exchange for Http {
             parts.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         }
         let url = parts.uri.to_string();
-        let answer = self.0.request(parts.method, url).headers(parts.headers).body(body).send().await;
-        let answer = answer.map_err(failed)?;
+        let request = self.plain.request(parts.method, url).headers(parts.headers).body(body);
+        let answer = send(self.tls.as_ref(), request).await.map_err(|error| ExchangeError(chain(&error)))?;
         let mut response = http::Response::builder().status(answer.status());
         let encoding = answer.headers().get(header::CONTENT_ENCODING).cloned();
         if let Some(headers) = response.headers_mut() {

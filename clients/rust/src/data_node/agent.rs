@@ -326,7 +326,7 @@ impl Agent {
 /// Whether another attempt to register can't succeed. `node_alive` passes with the old lease, and operators can remedy others,
 /// but with 400 and 422 the request itself is wrong.
 fn is_final(error: &ControlError) -> bool {
-    matches!(error.status(), Some(400 | 401 | 403 | 413 | 422)) || error.code() == Some("last_copy")
+    matches!(error.status(), Some(400 | 413 | 422)) || error.code() == Some("last_copy")
 }
 
 /// Whether the control nodes don't know the session's incarnation.

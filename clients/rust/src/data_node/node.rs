@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   clients ---> your server ---> DataNode::write, read, delete, search --.
-//!   other nodes -> your server -> DataNode::answer                        |
+//!   other nodes -> your server -> DataNode::answer_peer                   |
 //!                                                                         v
 //!   control nodes <--- agent ---> copies <--- gateway: here, or to the primary over HTTP/2
 //!                                   |
@@ -12,11 +12,11 @@
 //! [`DataNode::open`] opens the data directory and all copies in it; [`NodeTask::run`] registers the node and keeps its lease
 //! while your server runs. This crate does the rest: routing by a cached map, replication, copying, fencing, and reports.
 //!
-//! Your server must pass `POST /peer/v1/...` on to [`DataNode::answer`], and accept HTTP/2 without TLS (prior knowledge) there,
+//! Your server must pass `POST /peer/v1/...` on to [`DataNode::answer_peer`], and accept HTTP/2 without TLS (prior knowledge) there,
 //! since nodes multiplex their messages over one connection.
 //!
-//! Invariant: every answer from a copy goes through [`Copies`], where the replica has to confirm it.
-//! Caveat: there is no TLS and no authentication between nodes yet; keep their addresses on a trusted network.
+//! Invariant: every answer from a copy goes through [`Copies`](crate::copies::Copies), where the replica has to confirm it.
+//! Caveat: a node of [`DataNode::open`] serves everybody. [`DataNode::open_secure`] adds TLS and roles (docs/security.md).
 
 mod addressing;
 mod admission;
@@ -30,6 +30,7 @@ mod host;
 mod kept;
 mod limits;
 mod moving;
+mod opening;
 mod peer_error;
 mod peers;
 mod reach;
@@ -45,32 +46,31 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
+use ruvector_cluster_security::Credentials;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::{Agent, AgentConfig, AgentError, HostError, LeaseWatch, Outbox};
-use crate::clock::{Clock, SystemClock};
-use crate::control::{ControlClient, ControlError, ControlOptions};
-use crate::copies::{Copies, CopySize, Parts, TokioSpawn};
+use crate::agent::{Agent, AgentError, HostError};
+use crate::control::{ControlClient, ControlError};
+use crate::copies::CopySize;
+use crate::data_node::security::NodeSecurity;
+pub use crate::data_node::security::SecurityConfig;
 use crate::gossip::{Gossip, GossipConfig, Me, Reach, find_control_nodes};
 use crate::ids::{Epoch, NodeId, ShardId, Thousandths};
-use crate::origin::host_of;
 use crate::replica::{Key, Status, Value};
 use crate::router::Router;
 use crate::wire::RegisterRequest;
 
 pub use dir::{DataDir, DataDirError, Identity};
-use directory::{Directory, NodeCopies};
+use directory::NodeCopies;
 pub use directory::{keep_cluster_id, keep_generation};
 use doors::Doors;
 use gateway::Gateway;
 pub use gateway::{HOLD_MS, MAX_VALUE_BYTES};
-use host::NodeHost;
 pub use kept::{CopyError, Kept};
 pub use limits::{ReceivedBody, raise_open_files};
+pub use opening::OpenError;
 use peers::Peers;
-use reach::{Reached, check_others};
 pub use request_error::{GatewayError, Misdirected, RequestError};
 pub use row::{Row, Stamp, StoreFault};
 pub use store::{ShardStore, View};
@@ -150,6 +150,11 @@ impl NodeConfig {
         }
     }
 
+    fn registration(self, store_id: String) -> RegisterRequest {
+        let Self { addr, zone, rack, labels, capacity, capacity_bytes, accept_data_loss, .. } = self;
+        RegisterRequest { addr, store_id, zone, rack, labels, capacity, capacity_bytes, accept_data_loss }
+    }
+
     fn gossip_config(&self, store_id: &str) -> Option<GossipConfig> {
         let NodeGossip { listen, reach } = self.gossip.clone()?;
         let me =
@@ -190,6 +195,7 @@ struct Inner<S: ShardStore> {
     gateway: Gateway<S>,
     router: Router,
     peers: Peers,
+    security: Option<Arc<NodeSecurity>>,
 }
 
 /// A data node, for its HTTP server. Cloning is cheap.
@@ -215,92 +221,6 @@ pub struct HeldCopy {
 }
 
 impl<S: ShardStore> DataNode<S> {
-    /// Opens the node's directory and its copies, and begins to follow the shard map. Nothing is served before
-    /// [`NodeTask::run`].
-    ///
-    /// # Errors
-    /// [`NodeError`]. Its text says what to do about it.
-    pub async fn open(config: NodeConfig, options: S::Options) -> Result<(Self, NodeTask<S>), NodeError> {
-        let control = ControlClient::new(ControlOptions::new(config.coordinators.clone()))?;
-        Self::open_under(control, config, options).await
-    }
-
-    /// As [`DataNode::open`], with a client to the control nodes of the caller's: for tests over another transport.
-    ///
-    /// # Errors
-    /// [`NodeError`].
-    pub async fn open_under(
-        control: ControlClient,
-        config: NodeConfig,
-        options: S::Options,
-    ) -> Result<(Self, NodeTask<S>), NodeError> {
-        raise_open_files();
-        let dir = Arc::new(DataDir::open(&config.data_dir, &config.node_id, &S::layout(&options))?);
-        let store_id = dir.identity().store_id;
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        let lease = LeaseWatch::new(clock.clone());
-        let (reporter, outbox) = Outbox::new();
-        let peers = Peers::new(&S::layout(&options)).map_err(NodeError::Http)?;
-        if let Some(cluster_id) = dir.cluster_id() {
-            control.rebind(&cluster_id);
-            peers.belong_to(&cluster_id);
-        }
-        let parts = Parts {
-            node: config.node_id.clone(),
-            clock: clock.clone(),
-            lease: lease.clone(),
-            reporter,
-            messenger: Arc::new(peers.clone()),
-            spawn: Arc::new(TokioSpawn),
-        };
-        let copies = Copies::open(parts, Directory::new(dir, options)).await.map_err(NodeError::Copies)?;
-        let stop = CancellationToken::new();
-        let router = Router::start(control.clone(), stop.clone());
-        // With connections of its own, so that messages between copies never queue behind clients' requests.
-        let for_clients = peers.with_own_connections().map_err(NodeError::Http)?;
-        let (node_id, reached, doors) = (config.node_id.clone(), Reached::default(), Doors::default());
-        let gateway =
-            Gateway::new(node_id.clone(), router.clone(), copies.clone(), for_clients, doors.clone());
-        let no_threads = |error| NodeError::Copies(HostError(format!("no threads to read them: {error}")));
-        let gateway = gateway.map_err(no_threads)?;
-        let host = NodeHost {
-            copies: copies.clone(),
-            peers: peers.clone(),
-            reached: reached.clone(),
-            doors: doors.clone(),
-        };
-        let gossip = config.gossip_config(&store_id);
-        let own_host = host_of(&format!("http://{}", config.addr)).unwrap_or_default();
-        let registration = RegisterRequest {
-            addr: config.addr,
-            store_id,
-            zone: config.zone,
-            rack: config.rack,
-            labels: config.labels,
-            capacity: config.capacity,
-            capacity_bytes: config.capacity_bytes,
-            accept_data_loss: config.accept_data_loss,
-        };
-        let agent_config = AgentConfig::new(config.node_id, registration);
-        let agent = Agent::new(agent_config, control.clone(), Arc::new(host), clock, lease.clone(), outbox);
-        let reach_checks =
-            check_others(node_id.clone(), router.cache().clone(), peers.clone(), reached, lease);
-        let node =
-            Self { inner: Arc::new(Inner { node_id, host: own_host, copies, gateway, router, peers }) };
-        Ok((
-            node.clone(),
-            NodeTask {
-                node,
-                agent,
-                doors,
-                reach_checks: Mutex::new(Box::pin(reach_checks)),
-                control,
-                gossip,
-                stop,
-            },
-        ))
-    }
-
     /// Writes each key, or deletes it if it has no value. Returns once every in-sync copy has all writes on disk. `epoch` is the
     /// one that the client routed by, if any. If all keys belong to one shard, the epoch of the writes is returned.
     ///
@@ -366,14 +286,9 @@ impl<S: ShardStore> DataNode<S> {
         self.inner.gateway.search(query).await
     }
 
-    /// Answers another data node's `POST`. `path` may or may not begin with [`PEER_PATH`].
-    pub async fn answer(&self, path: &str, body: &[u8]) -> http::Response<Bytes> {
-        let Inner { gateway, .. } = &*self.inner;
-        match gateway.limits.answer(path) {
-            Ok(None) => self.inner.answer(path, body).await,
-            Ok(Some(_place)) => gateway.run_answer(self.inner.answer(path, body)).await,
-            Err(refused) => refused.response(),
-        }
+    /// What the node shows and trusts, for its listener. `None` in an open cluster.
+    pub fn credentials(&self) -> Option<Credentials> {
+        self.inner.security.as_ref().map(|security| security.credentials().clone())
     }
 
     /// The readable copies here, ascending by shard.
@@ -428,10 +343,18 @@ impl<S: ShardStore> NodeTask<S> {
         let Self { node, agent, doors, reach_checks, control, gossip, stop } = self;
         let reach_checks = reach_checks.into_inner().unwrap_or_else(PoisonError::into_inner);
         tokio::spawn(stop.clone().run_until_cancelled_owned(reach_checks));
+        if let Some(security) = node.inner.security.clone() {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(async move { security.run().await }));
+        }
         if let Some(config) = gossip {
             let map = node.inner.router.cache().clone();
             // This task ends when the node has stopped, and gossip ends with it.
-            tokio::spawn(find_control_nodes(Gossip::start(config), control, map, stop.clone()));
+            tokio::spawn(find_control_nodes(
+                Gossip::start_sealed(config, node.credentials()),
+                control,
+                map,
+                stop.clone(),
+            ));
         }
         // Stops the tasks even if this future is dropped early.
         let _stop_on_drop = stop.clone().drop_guard();

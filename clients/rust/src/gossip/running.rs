@@ -76,7 +76,8 @@ pub(super) async fn run(
     let addr = names.first_of(&config.advertise).await?;
     let own = ChitchatId::new(config.me.member_name(), SystemClock.wall_ms(), addr);
     let gate = Arc::new(Gate::new(member_of(&own)));
-    let transport = Gated { gate: gate.clone(), reach: config.reach.clone() };
+    let transport =
+        Gated { gate: gate.clone(), reach: config.reach.clone(), credentials: shared.credentials.clone() };
     let mut cluster_id = shared.cluster_id.subscribe();
     let mut values = config.me.values();
     values.extend(cluster_id.borrow_and_update().clone().map(|id| (CLUSTER_ID.to_owned(), id)));

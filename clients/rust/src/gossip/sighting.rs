@@ -155,6 +155,6 @@ impl Sighting {
 /// The `host:port` of a base URL without TLS. `url` may also be a `host:port` already.
 pub fn host_port_of(url: &str) -> Option<&str> {
     let bare = url.trim_end_matches('/');
-    let bare = bare.strip_prefix("http://").unwrap_or(bare);
+    let bare = bare.strip_prefix("http://").or(bare.strip_prefix("https://")).unwrap_or(bare);
     check_host_port(bare).is_ok().then_some(bare)
 }

@@ -15,6 +15,7 @@ use anyhow::Context;
 use async_trait::async_trait;
 use chitchat::ChitchatEnvelope;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport, UdpSocket};
+use ruvector_cluster_security::Credentials;
 use tokio::time::Instant;
 
 use super::datagram::{MemberId, Own, Refusal, admit};
@@ -80,6 +81,7 @@ impl Gate {
 pub(super) struct Gated {
     pub(super) gate: Arc<Gate>,
     pub(super) reach: Reach,
+    pub(super) credentials: Option<Credentials>,
 }
 
 #[async_trait]
@@ -92,9 +94,19 @@ impl Transport for Gated {
         let relay = tokio::net::UdpSocket::bind(loopback).await?;
         relay.connect(inner.local_addr()?).await?;
         let relay_addr = relay.local_addr()?;
-        let (gate, reach) = (self.gate.clone(), self.reach.clone());
+        let (gate, reach, credentials) = (self.gate.clone(), self.reach.clone(), self.credentials.clone());
         let buffer = vec![0; MAX_DATAGRAM_BYTES];
-        Ok(Box::new(GatedSocket { outside, inner, relay, relay_addr, gate, reach, buffer, under_way: None }))
+        Ok(Box::new(GatedSocket {
+            outside,
+            inner,
+            relay,
+            relay_addr,
+            gate,
+            reach,
+            credentials,
+            buffer,
+            under_way: None,
+        }))
     }
 }
 
@@ -106,6 +118,7 @@ struct GatedSocket {
     relay_addr: SocketAddr,
     gate: Arc<Gate>,
     reach: Reach,
+    credentials: Option<Credentials>,
     buffer: Vec<u8>,
     /// The sender of the datagram that is on its way to `inner`, and the end of the wait for it.
     under_way: Option<(SocketAddr, Instant)>,
@@ -130,8 +143,11 @@ impl GatedSocket {
                 Err(error) if is_passing(&error) => continue,
                 Err(error) => return Err(error).context("gossip can't be received"),
             };
-            if self.gate.lets_in(&self.buffer[..length], from) {
-                self.relay.send(&self.buffer[..length]).await?;
+            let received = &self.buffer[..length];
+            let opened =
+                self.credentials.as_ref().map_or(Some(received.into()), |keys| keys.unseal(received));
+            if let Some(datagram) = opened.filter(|datagram| self.gate.lets_in(datagram, from)) {
+                self.relay.send(&datagram).await?;
                 return Ok((from, Instant::now() + WITHIN));
             }
         }
@@ -161,8 +177,11 @@ impl Socket for GatedSocket {
         self.inner.send(self.relay_addr, envelope).await?;
         let length = tokio::time::timeout(WITHIN, self.relay.recv(&mut self.buffer)).await;
         let length = length.context("a datagram was lost within this process")??;
+        let plain = &self.buffer[..length];
         if self.reach.reaches(to)
-            && let Err(error) = self.outside.send_to(&self.buffer[..length], self.mapped(to)).await
+            && let Some(datagram) =
+                self.credentials.as_ref().map_or(Some(plain.into()), |keys| keys.seal(plain))
+            && let Err(error) = self.outside.send_to(&datagram, self.mapped(to)).await
         {
             // No route, a firewall, or another address family. The other node will count as dead if it stays unreachable.
             tracing::debug!(%to, %error, "a gossip datagram can't be sent");

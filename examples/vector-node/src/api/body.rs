@@ -8,6 +8,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, header};
 use axum::middleware::Next;
 use axum::response::Response;
+use ruvector_cluster_client::security::Need;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_ignored::Path;
@@ -38,7 +39,12 @@ pub(super) async fn receive(
     next: Next,
 ) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
-    let received = app.node.receive(&parts, body.into_data_stream()).await?;
+    let received = match parts.uri.path() {
+        // Anybody may ask, so it gets no room for a body.
+        "/livez" => return Ok(next.run(Request::from_parts(parts, Body::empty())).await),
+        "/v1/search" => app.node.receive_from(Need::Reader, &parts, body.into_data_stream()).await?,
+        _ => app.node.receive(&parts, body.into_data_stream()).await?,
+    };
     Ok(next.run(Request::from_parts(parts, Body::from(received.clone()))).await)
 }
 

@@ -78,6 +78,8 @@ impl From<RequestError> for ApiError {
             StatusCode::TOO_MANY_REQUESTS => "overloaded",
             StatusCode::REQUEST_TIMEOUT => "too_slow",
             StatusCode::MISDIRECTED_REQUEST => "misdirected",
+            StatusCode::UNAUTHORIZED => "unauthenticated",
+            StatusCode::FORBIDDEN if matches!(error, RequestError::Denied(_)) => "forbidden",
             StatusCode::FORBIDDEN => "foreign_page",
             _ => "malformed",
         };
@@ -109,6 +111,9 @@ impl IntoResponse for ApiError {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         if retryable {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        if self.status == StatusCode::UNAUTHORIZED {
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         if let Some(epoch) = self.epoch {
             headers.insert(SHARD_EPOCH, epoch.0.into());

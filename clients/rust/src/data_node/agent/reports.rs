@@ -114,7 +114,7 @@ impl Session<'_> {
                     return Ok(None);
                 }
                 Err(error) if is_unknown(&error) => return Ok(Some(SessionEnd::Unknown)),
-                Err(error) if error.status().is_some() => {
+                Err(error) if error.status().is_some_and(|status| !matches!(status, 401 | 403)) => {
                     tracing::error!(%error, "reports were refused as a whole, and are dropped");
                     return Ok(None);
                 }

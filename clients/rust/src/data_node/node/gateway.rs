@@ -412,9 +412,9 @@ fn bytes_of(points: &[(Key, Option<Value>)]) -> Result<usize, RequestError> {
     Ok(all)
 }
 
-/// Whether the status shows that the request had no effect. A node checks its limits before anything else.
+/// Whether the status shows that the request had no effect. A node checks rights and limits before anything else.
 fn is_refusal(status: StatusCode) -> bool {
-    matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::PAYLOAD_TOO_LARGE)
+    matches!(status.as_u16(), 401 | 403 | 413 | 429)
 }
 
 #[cfg(test)]

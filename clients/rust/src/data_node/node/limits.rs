@@ -22,7 +22,7 @@ use super::PEER_PATH;
 use super::request_error::RequestError;
 pub use bodies::ReceivedBody;
 use bodies::Rooms;
-pub(super) use bodies::receive;
+pub(super) use bodies::{discard, receive};
 pub use open_files::raise_open_files;
 pub(super) use open_files::room_for_a_copy;
 pub(super) use threads::StoreThreads;

@@ -10,6 +10,9 @@ pub(super) enum Cause {
     /// HTTP failed.
     #[error(transparent)]
     Http(#[from] reqwest::Error),
+    /// The call got no response.
+    #[error(transparent)]
+    Send(#[from] ruvector_cluster_security::SendError),
     /// The call can't be written as JSON, or the answer can't be read as such.
     #[error(transparent)]
     Json(#[from] serde_json::Error),

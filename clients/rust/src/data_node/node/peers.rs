@@ -21,6 +21,7 @@ use crate::replica::wire::{Answer, Request, Write};
 use crate::wire::NodeAddr;
 use async_trait::async_trait;
 use http::{StatusCode, header};
+use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -110,6 +111,7 @@ impl Timeouts {
 #[derive(Clone, Debug)]
 pub(super) struct Peers {
     http: reqwest::Client,
+    tls: Option<Https>,
     addressing: Arc<Addressing>,
     layout: Arc<str>,
 }
@@ -120,7 +122,7 @@ impl Peers {
     /// # Errors
     /// If HTTP can't be set up.
     pub(super) fn new(layout: &str) -> Result<Self, reqwest::Error> {
-        Ok(Self { http: Self::connections()?, addressing: Arc::default(), layout: layout.into() })
+        Ok(Self { http: Self::connections()?, tls: None, addressing: Arc::default(), layout: layout.into() })
     }
 
     /// The same client with connections of its own.
@@ -128,7 +130,21 @@ impl Peers {
     /// # Errors
     /// If HTTP can't be set up.
     pub(super) fn with_own_connections(&self) -> Result<Self, reqwest::Error> {
-        Ok(Self { http: Self::connections()?, ..self.clone() })
+        Ok(Self {
+            http: Self::connections()?,
+            tls: self.tls.clone().map(Self::tls_connections),
+            ..self.clone()
+        })
+    }
+
+    /// The same over TLS, if there are credentials.
+    pub(super) fn secured(self, credentials: Option<&Credentials>) -> Self {
+        let tls = credentials.map(|credentials| Https::new(credentials, NodeKind::Data));
+        Self { tls: tls.map(Self::tls_connections), ..self }
+    }
+
+    fn tls_connections(tls: Https) -> Https {
+        tls.between_nodes().connecting(crate::resolve::shared(), Duration::from_millis(CONNECT_TIMEOUT_MS))
     }
 
     fn connections() -> Result<reqwest::Client, reqwest::Error> {
@@ -288,9 +304,9 @@ impl Peers {
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::CONTENT_LENGTH, body.len())
             .body(moving.body(body.clone()));
-        match moving.wait_for(request.send()).await {
+        match moving.wait_for(send(self.tls.as_ref(), request)).await {
             Some(Ok(answer)) => Ok(answer),
-            Some(Err(error)) if error.is_connect() => Err(PeerError::NotReached(error.into())),
+            Some(Err(error)) if !error.may_be_delivered() => Err(PeerError::NotReached(error.into())),
             Some(Err(error)) => Err(PeerError::NoAnswer(error.into())),
             None => Err(PeerError::NoAnswer(Cause::Idle)),
         }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use ruvector_cluster_security::Denied;
 
 use crate::ids::{Epoch, NodeId};
 use crate::origin::ForeignPage;
@@ -72,6 +73,9 @@ pub enum RequestError {
     /// A web page of another origin asked for a change: 403.
     #[error(transparent)]
     ForeignPage(#[from] ForeignPage),
+    /// The caller has not proved who it is (401), or has too few rights (403).
+    #[error(transparent)]
+    Denied(#[from] Denied),
     /// The request was tried, and failed.
     #[error(transparent)]
     Failed(#[from] GatewayError),
@@ -88,6 +92,7 @@ impl RequestError {
             Self::BrokenOff => StatusCode::BAD_REQUEST,
             Self::Misdirected(_) => StatusCode::MISDIRECTED_REQUEST,
             Self::ForeignPage(_) => StatusCode::FORBIDDEN,
+            Self::Denied(denied) => denied.status(),
             Self::Failed(error) => <(StatusCode, String)>::from(error.clone()).0,
         }
     }
@@ -97,7 +102,11 @@ impl RequestError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Overloaded(_) | Self::TooSlow(_) => true,
-            Self::TooLarge { .. } | Self::BrokenOff | Self::Misdirected(_) | Self::ForeignPage(_) => false,
+            Self::TooLarge { .. }
+            | Self::BrokenOff
+            | Self::Misdirected(_)
+            | Self::ForeignPage(_)
+            | Self::Denied(_) => false,
             Self::Failed(error) => !matches!(error, GatewayError::StaleEpoch(_)),
         }
     }
@@ -121,6 +130,9 @@ impl From<RequestError> for (StatusCode, HeaderMap, String) {
         let mut headers = HeaderMap::new();
         if error.is_retryable() {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        if error.status() == StatusCode::UNAUTHORIZED {
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         (error.status(), headers, error.to_string())
     }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
+use ruvector_cluster_security::Identity;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -9,7 +10,7 @@ use super::directory;
 use super::peers::{Hello, LayoutHash, Message, ReadCall, SearchCall, WriteCall};
 use super::store::ShardStore;
 use super::{Inner, PEER_PATH};
-use crate::ids::ShardId;
+use crate::ids::{NodeId, ShardId};
 
 /// The response to a request that can't be handled.
 struct BadRequest {
@@ -19,8 +20,8 @@ struct BadRequest {
 
 impl<S: ShardStore> Inner<S> {
     /// Answers `POST path` with `body`.
-    pub(super) async fn answer(&self, path: &str, body: &[u8]) -> Response<Bytes> {
-        match self.handle(path, body).await {
+    pub(super) async fn answer(&self, sender: Option<&Identity>, path: &str, body: &[u8]) -> Response<Bytes> {
+        match self.handle(sender, path, body).await {
             Ok(json) => respond(StatusCode::OK, "application/json", json),
             Err(BadRequest { status, why }) => {
                 tracing::debug!(path, why, "another node's request can't be handled");
@@ -29,7 +30,12 @@ impl<S: ShardStore> Inner<S> {
         }
     }
 
-    async fn handle(&self, path: &str, body: &[u8]) -> Result<Vec<u8>, BadRequest> {
+    async fn handle(
+        &self,
+        sender: Option<&Identity>,
+        path: &str,
+        body: &[u8],
+    ) -> Result<Vec<u8>, BadRequest> {
         let unknown = || BadRequest { status: StatusCode::NOT_FOUND, why: format!("no {path} here") };
         let rest = path.trim_start_matches('/');
         let rest = rest.strip_prefix(PEER_PATH.trim_start_matches('/')).unwrap_or(rest);
@@ -49,6 +55,7 @@ impl<S: ShardStore> Inner<S> {
                 match what {
                     "messages" => {
                         let Message { from, layout, request } = read(body)?;
+                        check_sender(sender, &from)?;
                         self.check_layout(layout)?;
                         to_json(&self.copies.message(shard, from, request).await)
                     }
@@ -88,6 +95,19 @@ impl<S: ShardStore> Inner<S> {
         let why =
             format!("this is data node {} of {own}, and the call is for {node} of {cluster}", self.node_id);
         BadRequest { status: StatusCode::MISDIRECTED_REQUEST, why }
+    }
+}
+
+/// A copy trusts a message by its sender, so a node must not name another one.
+fn check_sender(sender: Option<&Identity>, named: &NodeId) -> Result<(), BadRequest> {
+    match sender {
+        Some(Identity::Node(name)) if name != named.as_str() => {
+            let why =
+                format!("the message names {named} as its sender, and the certificate is that of {name}");
+            tracing::warn!(target: "audit", who = format!("node:{name}"), why, "refused");
+            Err(BadRequest { status: StatusCode::FORBIDDEN, why })
+        }
+        Some(_) | None => Ok(()),
     }
 }
 

@@ -147,16 +147,25 @@ pub(in crate::data_node::node) async fn receive<E>(
             kept => return kept,
         };
         part.held = None;
-        while seen < DRAINED_BYTES
-            && let Some(Ok(piece)) = body.next().await
-        {
-            seen += piece.len() as u64;
-        }
+        discard(&mut body, seen).await;
         Err(refused)
     };
     let too_slow = |_| RequestError::TooSlow(BODY_WITHIN.as_secs());
     let bytes = tokio::time::timeout(BODY_WITHIN, receiving).await.map_err(too_slow)??;
     Ok(ReceivedBody { bytes, _room: part.held })
+}
+
+/// Reads the rest of a refused body, of which `seen` bytes were read, so that the client can read the response. Within bounds.
+pub(in crate::data_node::node) async fn discard<E>(
+    body: impl Stream<Item = Result<Bytes, E>>,
+    mut seen: u64,
+) {
+    let (mut body, deadline) = (pin!(body), tokio::time::Instant::now() + BODY_WITHIN);
+    while seen < DRAINED_BYTES
+        && let Ok(Some(Ok(piece))) = tokio::time::timeout_at(deadline, body.next()).await
+    {
+        seen += piece.len() as u64;
+    }
 }
 
 /// Reads a body to its end, or until it exceeds a limit. `seen` counts the bytes that were read.

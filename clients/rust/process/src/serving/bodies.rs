@@ -1,0 +1,92 @@
+//! Bodies that keep their request in progress.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::body::{Body, HttpBody};
+use bytes::{Buf, Bytes};
+use hyper::body::{Frame, Incoming, SizeHint};
+
+use super::RequestGuard;
+
+/// The body of a request, which is in progress once all of the body has arrived.
+pub(super) struct RequestBody {
+    pub(super) body: Incoming,
+    pub(super) guard: Arc<RequestGuard>,
+}
+
+impl HttpBody for RequestBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let request = self.get_mut();
+        let polled = Pin::new(&mut request.body).poll_frame(context);
+        if matches!(polled, Poll::Ready(None)) || request.body.is_end_stream() {
+            request.guard.begin();
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// A chunk of a response. Its request is in progress until hyper has written the chunk and drops it: where the response is one large
+/// chunk, the body is gone long before.
+pub(super) struct ResponseChunk {
+    bytes: Bytes,
+    _guard: Arc<RequestGuard>,
+}
+
+impl Buf for ResponseChunk {
+    fn remaining(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.bytes.advance(count);
+    }
+}
+
+/// The body of a response, whose request is in progress until the body and its chunks are gone.
+pub(super) struct ResponseBody {
+    pub(super) body: Body,
+    pub(super) guard: Arc<RequestGuard>,
+}
+
+impl HttpBody for ResponseBody {
+    type Data = ResponseChunk;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<ResponseChunk>, axum::Error>>> {
+        let response = self.get_mut();
+        let polled = Pin::new(&mut response.body).poll_frame(context);
+        let chunk = |bytes| ResponseChunk { bytes, _guard: response.guard.clone() };
+        polled.map_ok(|frame| frame.map_data(chunk))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

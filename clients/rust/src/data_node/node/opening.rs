@@ -1,0 +1,156 @@
+//! Opens a data node: its directory, its security, its copies, and the parts between them.
+
+use std::sync::{Arc, Mutex};
+
+use ruvector_cluster_security::SecurityError;
+use tokio_util::sync::CancellationToken;
+
+use super::directory::Directory;
+use super::doors::Doors;
+use super::gateway::Gateway;
+use super::host::NodeHost;
+use super::peers::Peers;
+use super::reach::{Reached, check_others};
+use super::{DataDir, DataNode, Inner, NodeConfig, NodeError, NodeTask, ShardStore, raise_open_files};
+use crate::agent::{Agent, AgentConfig, HostError, LeaseWatch, Outbox};
+use crate::clock::{Clock, SystemClock};
+use crate::control::{ControlClient, ControlOptions};
+use crate::copies::{Copies, Parts, TokioSpawn};
+use crate::data_node::security::{NodeSecurity, SecurityConfig};
+use crate::origin::host_of;
+use crate::router::Router;
+
+/// Why [`DataNode::open_secure`] has failed.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenError {
+    /// As for an open node.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    /// An access file, a key or a certificate can't be used.
+    #[error(transparent)]
+    Security(#[from] SecurityError),
+}
+
+crate::debug_with_causes!(OpenError);
+
+impl<S: ShardStore> DataNode<S> {
+    /// Opens the node's directory and its copies, and begins to follow the shard map. Nothing is served before
+    /// [`NodeTask::run`].
+    ///
+    /// # Errors
+    /// [`NodeError`]. Its text says what to do about it.
+    pub async fn open(config: NodeConfig, options: S::Options) -> Result<(Self, NodeTask<S>), NodeError> {
+        let control = ControlClient::new(ControlOptions::new(config.coordinators.clone()))?;
+        Self::open_under(control, config, options).await
+    }
+
+    /// As [`DataNode::open`], with a client to the control nodes of the caller's: for tests over another transport.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn open_under(
+        control: ControlClient,
+        config: NodeConfig,
+        options: S::Options,
+    ) -> Result<(Self, NodeTask<S>), NodeError> {
+        let dir = DataDir::open(&config.data_dir, &config.node_id, &S::layout(&options))?;
+        NodeSecurity::check_open(&config.data_dir)
+            .map_err(|error| NodeError::Copies(HostError(error.to_string())))?;
+        Self::assemble(Arc::new(dir), control, None, config, options).await
+    }
+
+    /// As [`DataNode::open`], in a secure cluster. At the node's first start it waits until its key is signed. A node without an
+    /// access file that has never joined is open. Without `config.coordinators` those of the access file count.
+    ///
+    /// Serve it with [`DataNode::credentials`], and pass each request to [`DataNode::receive`].
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub async fn open_secure(
+        mut config: NodeConfig,
+        security: SecurityConfig,
+        options: S::Options,
+    ) -> Result<(Self, NodeTask<S>), OpenError> {
+        let dir = DataDir::open(&config.data_dir, &config.node_id, &S::layout(&options))
+            .map_err(NodeError::from)?;
+        let security = NodeSecurity::open(security, &config.node_id, &config.data_dir, &config.coordinators)?;
+        let control = match &security {
+            Some(security) => {
+                let control = security.control();
+                config.coordinators = (0..control.coordinators()).map(|at| control.url_of(at)).collect();
+                dir.cluster_id().iter().for_each(|cluster_id| control.rebind(cluster_id));
+                security.join().await;
+                control.clone()
+            }
+            None => ControlClient::new(ControlOptions::new(config.coordinators.clone()))
+                .map_err(NodeError::from)?,
+        };
+        Ok(Self::assemble(Arc::new(dir), control, security.map(Arc::new), config, options).await?)
+    }
+
+    async fn assemble(
+        dir: Arc<DataDir>,
+        control: ControlClient,
+        security: Option<Arc<NodeSecurity>>,
+        config: NodeConfig,
+        options: S::Options,
+    ) -> Result<(Self, NodeTask<S>), NodeError> {
+        raise_open_files();
+        let store_id = dir.identity().store_id;
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        let lease = LeaseWatch::new(clock.clone());
+        let (reporter, outbox) = Outbox::new();
+        let peers = Peers::new(&S::layout(&options)).map_err(NodeError::Http)?;
+        let peers = peers.secured(security.as_deref().map(NodeSecurity::credentials));
+        if let Some(cluster_id) = dir.cluster_id() {
+            control.rebind(&cluster_id);
+            peers.belong_to(&cluster_id);
+        }
+        let parts = Parts {
+            node: config.node_id.clone(),
+            clock: clock.clone(),
+            lease: lease.clone(),
+            reporter,
+            messenger: Arc::new(peers.clone()),
+            spawn: Arc::new(TokioSpawn),
+        };
+        let copies = Copies::open(parts, Directory::new(dir, options)).await.map_err(NodeError::Copies)?;
+        let stop = CancellationToken::new();
+        let router = Router::start(control.clone(), stop.clone());
+        // With connections of its own, so that messages between copies never queue behind clients' requests.
+        let for_clients = peers.with_own_connections().map_err(NodeError::Http)?;
+        let (node_id, reached, doors) = (config.node_id.clone(), Reached::default(), Doors::default());
+        let gateway =
+            Gateway::new(node_id.clone(), router.clone(), copies.clone(), for_clients, doors.clone());
+        let no_threads = |error| NodeError::Copies(HostError(format!("no threads to read them: {error}")));
+        let gateway = gateway.map_err(no_threads)?;
+        let host = NodeHost {
+            copies: copies.clone(),
+            peers: peers.clone(),
+            reached: reached.clone(),
+            doors: doors.clone(),
+        };
+        let gossip = config.gossip_config(&store_id);
+        let own_host = host_of(&format!("http://{}", config.addr)).unwrap_or_default();
+        let agent_config = AgentConfig::new(node_id.clone(), config.registration(store_id));
+        let agent = Agent::new(agent_config, control.clone(), Arc::new(host), clock, lease.clone(), outbox);
+        let reach_checks =
+            check_others(node_id.clone(), router.cache().clone(), peers.clone(), reached, lease);
+        let node = Self {
+            inner: Arc::new(Inner { node_id, host: own_host, copies, gateway, router, peers, security }),
+        };
+        Ok((
+            node.clone(),
+            NodeTask {
+                node,
+                agent,
+                doors,
+                reach_checks: Mutex::new(Box::pin(reach_checks)),
+                control,
+                gossip,
+                stop,
+            },
+        ))
+    }
+}

@@ -1,0 +1,88 @@
+//! `security.json` in a data node's directory: its key, its certificate and the roster, replaced as a whole.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use ruvector_cluster_security::{Access, Credentials, Issued, NodeKey, Roster, SecurityError, files};
+use serde::{Deserialize, Serialize};
+
+const FILE: &str = "security.json";
+const FORMAT: u32 = 1;
+const REMEDY: &str =
+    "delete it, run `ruvector-cluster nodes rekey` for this node, and start it with a join token";
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Stored {
+    #[serde(skip)]
+    path: PathBuf,
+    format: u32,
+    /// The control nodes of the last access file.
+    pub(super) urls: Vec<String>,
+    /// The key that is signed, with its certificate.
+    pub(super) current: Option<(NodeKey, Issued)>,
+    /// The key that is to be signed by a join token. The cluster may have recorded it.
+    pub(super) next_key: Option<NodeKey>,
+    pub(super) roster: Option<Arc<Roster>>,
+}
+
+impl Stored {
+    /// An empty one where there is no file.
+    pub(super) fn read(dir: &Path) -> Result<Self, SecurityError> {
+        let path = dir.join(FILE);
+        if !path.try_exists().map_err(|error| SecurityError::of_file(&path, error))? {
+            return Ok(Self { path, format: FORMAT, ..Self::default() });
+        }
+        match serde_json::from_str::<Self>(&files::read_private(&path)?) {
+            Ok(stored) if stored.format == FORMAT => Ok(Self { path, ..stored }),
+            // serde's error could quote the key.
+            Ok(_) | Err(_) => {
+                Err(SecurityError::of_file(&path, format!("is damaged, or of a newer version: {REMEDY}")))
+            }
+        }
+    }
+
+    pub(super) async fn write(&self) -> Result<(), SecurityError> {
+        let (path, text) = (self.path.clone(), serde_json::to_string(self).map_err(SecurityError::new)?);
+        tokio::task::spawn_blocking(move || files::write_private(&path, &text))
+            .await
+            .map_err(SecurityError::new)?
+    }
+
+    /// Reads the access file. A node that has joined does without one that was deleted.
+    pub(super) fn access(&self, path: Option<&Path>) -> Result<Option<Access>, SecurityError> {
+        let Some(path) = path.filter(|path| self.current.is_none() || path.exists()) else { return Ok(None) };
+        let access = Access::read(path)?;
+        match &self.current {
+            Some((_, issued)) if issued.trust != access.trust => Err(SecurityError::of_file(
+                path,
+                format!(
+                    "is of another cluster (trust {}) than this node (trust {}): give the node's own access file, or delete {} to \
+                     join anew",
+                    access.trust,
+                    issued.trust,
+                    self.path.display()
+                ),
+            )),
+            Some(_) | None => Ok(Some(access)),
+        }
+    }
+
+    /// The credentials to begin with. They hold no token: only the request to join carries one.
+    pub(super) fn credentials(
+        &mut self,
+        access: Option<&Path>,
+    ) -> Result<Option<Credentials>, SecurityError> {
+        let access = self.access(access)?;
+        access.iter().for_each(|access| self.urls.clone_from(&access.urls));
+        let credentials = match (&self.current, access) {
+            (Some((key, issued)), _) => Credentials::of_node(key, issued)
+                .map_err(|error| SecurityError::of_file(&self.path, format!("{error}: {REMEDY}")))?,
+            (None, Some(access)) => {
+                Credentials::of_client(&Access::new(&[], access.ca_pem, access.trust, None))?
+            }
+            (None, None) => return Ok(None),
+        };
+        self.roster.iter().for_each(|roster| credentials.set_roster(roster.clone()));
+        Ok(Some(credentials))
+    }
+}
