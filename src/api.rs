@@ -1,7 +1,8 @@
 //! The client API (docs/api.md), over HTTP.
 //!
 //! A request passes `observe` (its id, problems, metrics) and `pages` (web pages of other origins change nothing), then the layers that its
-//! row in the table of `routes` asks for: its query is checked, and where only the leader can answer `to_leader` passes it on. Then its
+//! row in the table of `routes` asks for: `guard` checks its caller, its query is checked,
+//! and where only the leader can answer `to_leader` passes it on. Then its
 //! handler extracts and checks, reads the published state or proposes, and answers. Handlers hold no state of their own and decide
 //! nothing: what may be is decided by the replicated state, what should be by the coordinator. HTTP statuses stand in `error` alone.
 
@@ -9,12 +10,14 @@ mod answer;
 mod app;
 mod assignments;
 mod backup;
+mod certificates;
 mod cluster;
 mod drain;
 mod error;
 mod explain;
 mod extract;
 mod forward;
+mod guard;
 mod health;
 mod hotspots;
 mod leader_reads;
@@ -32,11 +35,14 @@ mod read_queue;
 mod rebalance;
 mod reports;
 mod resume;
+mod route;
 mod routes;
 mod rows;
+mod security;
 mod shards;
 mod strangers;
 mod to_leader;
+mod tokens;
 mod troubles;
 mod unread;
 mod wakeups;
@@ -52,7 +58,8 @@ pub use app::App;
 pub use error::{ApiError, Code, no_place};
 pub use forward::{answer_forwarded, is_urgent};
 pub use limits::{Limits, Place};
-pub use routes::{AnsweredBy, Events, File, Metrics, Page, Query, ROUTES, Route};
+pub use route::{AnsweredBy, Events, File, Metrics, Page, Query, Route};
+pub use routes::ROUTES;
 pub use wakeups::wakeups;
 #[doc(hidden)]
 pub use wakeups::wakeups as news;

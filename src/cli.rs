@@ -56,6 +56,8 @@ Three control nodes on one machine:
   curl -s --retry 9 --retry-delay 1 --retry-connrefused http://127.0.0.1:7001/v1/cluster
 One control node to try things out:
   ruvector-cluster dev
+TLS, tokens and roles (docs/security.md):
+  ruvector-cluster security init --out sec --url 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003
 A backup, and a new cluster from it after all control nodes were lost (docs/operations.md):
   curl -fsS -o backup.snapshot http://127.0.0.1:7001/v1/snapshot
   ruvector-cluster snapshot inspect --from backup.snapshot
@@ -97,6 +99,7 @@ pub fn command() -> Command {
         .subcommand(server)
         .subcommand(dev)
         .subcommand(snapshot())
+        .subcommands(crate::admin::commands())
 }
 
 fn snapshot() -> Command {
@@ -142,7 +145,7 @@ fn value(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Understands a command line, with the environment given.
+/// Understands a command line, with the environment given. The commands of [`crate::admin`] are not taken here.
 ///
 /// # Errors
 /// [`CliError`] for whatever is wrong; asking for help or the version is a [`CliError::Usage`] too.
@@ -185,11 +188,11 @@ pub fn parse_all(
             Some((_, given)) => Ok((Action::Inspect { from: from(given) }, Extras::default())),
             None => Err(missing("inspect or restore?")),
         },
-        Some((_, given)) => {
+        Some(("server", given)) => {
             let sources = sources(given, environment, BTreeMap::new())?;
             Ok((Action::Server(Box::new(Config::from_sources(&sources)?)), Extras::from_sources(&sources)?))
         }
-        None => Err(missing("server, dev or snapshot?")),
+        Some(_) | None => Err(missing("server, dev or snapshot?")),
     }
 }
 

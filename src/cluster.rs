@@ -18,7 +18,7 @@
 //! ends the control node ends that Cluster, never the process; from then on its methods say [`ClusterError::Failed`].
 //!
 //! Caveats: the tasks live on the runtime in which `start` was called. When that ends first, the node ends as by a crash, for
-//! which its files are made. There is no TLS: listen on a trusted network.
+//! which its files are made. Only [`Cluster::secure`] has TLS and roles.
 
 mod config;
 mod embedded;
@@ -45,6 +45,7 @@ use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
+use crate::config::SecurityOptions;
 use config::Checked;
 pub use config::ClusterConfig;
 pub use error::{ClusterError, Result};
@@ -96,7 +97,21 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::Config`], which names the field and what would be right; [`ClusterError::Listen`] when the address is taken.
     pub async fn new(config: ClusterConfig) -> Result<Self> {
-        let (checked, listener) = Checked::of(config).await?;
+        Self::with(config, None).await
+    }
+
+    /// As [`Cluster::new`], with TLS, tokens and roles (docs/security.md). Each process has the security directory, and so all rights.
+    ///
+    /// # Errors
+    /// As there; [`ClusterError::Config`] also if a file of `security` can't be used.
+    pub async fn secure(config: ClusterConfig, security: SecurityOptions) -> Result<Self> {
+        Self::with(config, Some(security)).await
+    }
+
+    async fn with(config: ClusterConfig, security: Option<SecurityOptions>) -> Result<Self> {
+        let (mut checked, listener) = Checked::of(config).await?;
+        checked.security = security;
+        checked.open_security()?;
         Ok(Self {
             checked: Arc::new(checked),
             stage: Mutex::new(Stage::Idle(Some(listener))),

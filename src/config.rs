@@ -22,7 +22,7 @@ use crate::metadata::Settings;
 
 pub use environment::{environment, unknown_variables};
 pub use error::ConfigError;
-pub use extras::Extras;
+pub use extras::{Extras, SecurityOptions};
 pub use options::{ENV_PREFIX, OPTIONS, OptionSpec};
 pub use values::{Origin, Sources, Values, parse_duration_ms};
 
@@ -84,12 +84,12 @@ impl Config {
         let peer_listen = peer_listen(&values, listen)?;
         let advertise = told_address(&values, "advertise", "listen", listen)?;
         let peer_advertise = peer_advertise(&values, peer_listen, advertise.as_deref())?;
-        let insecure = values.switch("insecure-listen")?;
+        let may_be_reached = values.switch("insecure-listen")? || values.text("security-dir").is_some();
         for (key, addr) in [("listen", listen), ("peer-listen", peer_listen)] {
-            if !addr.ip().is_loopback() && !insecure {
+            if !addr.ip().is_loopback() && !may_be_reached {
                 return Err(values.refuse(
                     key,
-                    format!("{addr} is not loopback, and there is no TLS: give --insecure-listen if the network is trusted"),
+                    format!("{addr} is not loopback, and there is no TLS: give --security-dir (see `security init`), or --insecure-listen if the network is trusted"),
                 ));
             }
         }

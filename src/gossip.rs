@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use ruvector_cluster_client::gossip::{Gossip, GossipConfig, Me, Reach, host_port_of};
+use ruvector_cluster_client::security::Credentials;
 use ruvector_cluster_raft::Node;
 use tokio_util::sync::CancellationToken;
 
@@ -19,17 +20,18 @@ use crate::coordinator::{Coordinator, HeardOf};
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Begins to gossip for a control node that has started.
-pub(crate) fn start(config: &Config, node: &Node, reach: Reach) -> Gossip {
+pub(crate) fn start(config: &Config, node: &Node, reach: Reach, credentials: Option<Credentials>) -> Gossip {
     let info = node.info();
     let advertise = host_port_of(&info.peer_url).map_or_else(|| node.peer_addr().to_string(), str::to_owned);
     let (client_url, peer_url) = (info.client_url, info.peer_url);
-    Gossip::start(GossipConfig {
+    let config = GossipConfig {
         me: Me::Control { name: config.node_id.clone(), client_url, peer_url },
         listen: node.peer_addr(),
         advertise,
         seeds: GossipConfig::seeds_of(config.seeds.iter().map(String::as_str)),
         reach,
-    })
+    };
+    Gossip::start_sealed(config, credentials)
 }
 
 /// Passes on what is heard until `ending`; then gossip ends.

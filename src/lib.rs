@@ -78,9 +78,11 @@
 //!
 //! # What is not guaranteed
 //!
-//! There is no TLS and no authentication yet: listen on a trusted network. Without a quorum of control nodes for longer than a lease, all
+//! [`Cluster::new`] serves everybody who reaches its ports; [`Cluster::secure`] adds TLS, tokens and roles.
+//! Without a quorum of control nodes for longer than a lease, all
 //! primaries stop. Clocks may run apart by up to 5 %.
 
+pub mod admin;
 pub mod api;
 pub mod backup;
 pub mod cli;
@@ -97,6 +99,7 @@ pub mod migration;
 pub mod placement;
 pub mod proposer;
 pub mod restore;
+pub mod security;
 pub mod server;
 pub mod state_machine;
 
@@ -104,6 +107,7 @@ pub mod state_machine;
 pub use {leader_view as soft, state_machine as machine};
 
 pub use cluster::{Cluster, ClusterConfig, ClusterError, ClusterWatch, Node, NodeId, Shard};
+pub use config::SecurityOptions;
 pub use ruvector_cluster_client as client;
 pub use ruvector_cluster_client::handler::ShardHandler;
 pub use ruvector_cluster_client::ids::ShardId;

@@ -6,12 +6,15 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use anyhow::Context;
+use ruvector_cluster::admin;
 use ruvector_cluster::backup::{self, Backup};
 use ruvector_cluster::cli::{self, Action, CliError};
 use ruvector_cluster::config::{self, Config, Extras, LogFormat};
 use ruvector_cluster::restore::{self, Restored};
+use ruvector_cluster::security::Security;
 use ruvector_cluster::server::{self, Parts};
 use ruvector_cluster_client::node::raise_open_files;
 use ruvector_cluster_process::{Format, Log, filter, signals};
@@ -33,12 +36,20 @@ fn main() -> ExitCode {
     use_small_pages();
     // Without a thread or a file for its log nothing else would work either, and there is nowhere to say so.
     let Ok(log) = Log::on_stderr() else { return ExitCode::FAILURE };
-    let ended = act(&log);
+    let args: Vec<OsString> = std::env::args_os().collect();
+    let ended = match admin::run(cli::command(), &args) {
+        Some(ended) => ended.map_err(Failure::Admin),
+        None => act(args, &log),
+    };
     let code = match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failure::Usage(why)) => {
             log.line(&format!("error: {why}"));
             ExitCode::from(EXIT_USAGE)
+        }
+        Err(Failure::Admin(failure)) => {
+            log.line(&format!("error: {failure}"));
+            ExitCode::from(failure.exit_code())
         }
         Err(Failure::Run(error)) => {
             log.line(&format!("error: {error:#}"));
@@ -57,7 +68,7 @@ fn use_small_pages() {
     rustix::thread::disable_transparent_huge_pages(true).ok();
 }
 
-fn act(log: &Log) -> Result<(), Failure> {
+fn act(args: Vec<OsString>, log: &Log) -> Result<(), Failure> {
     #[cfg(feature = "mutants")]
     if let Ok(name) = std::env::var("RUVECTOR_CLUSTER_MUTANT") {
         let mutant = mutants::Mutant::named(&name);
@@ -66,7 +77,6 @@ fn act(log: &Log) -> Result<(), Failure> {
     }
     let environment = config::environment(std::env::vars_os()).map_err(|e| Failure::Usage(e.to_string()))?;
     let unknown = config::unknown_variables(&environment);
-    let args: Vec<OsString> = std::env::args_os().collect();
     let (action, extras) = match cli::parse_all(args, environment) {
         Ok(action) => action,
         Err(CliError::Usage(error)) => error.exit(),
@@ -83,6 +93,7 @@ fn act(log: &Log) -> Result<(), Failure> {
 enum Failure {
     Usage(String),
     Run(anyhow::Error),
+    Admin(admin::Failure),
 }
 
 impl From<anyhow::Error> for Failure {
@@ -160,11 +171,13 @@ fn start(
     if !unknown.is_empty() {
         tracing::info!(?unknown, "variables of the environment that are no options are ignored");
     }
+    let security = options.1.security.as_ref().map(|security| Security::open(&options.0.node_id, security));
+    let security = security.transpose().map_err(|error| Failure::Usage(error.to_string()))?.map(Arc::new);
     raise_open_files();
     let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     let own = runtime("control", cores.min(MAX_OWN_THREADS))?;
     let clients = runtime("clients", cores)?;
-    let ran = own.block_on(run(options, announce, log.clone(), clients.handle().clone()));
+    let ran = own.block_on(run(options, security, announce, log.clone(), clients.handle().clone()));
     // Whoever is still being answered was waited for.
     clients.shutdown_background();
     Ok(ran?)
@@ -189,6 +202,7 @@ fn install(log: &Log, config: &Config) -> Result<(), Failure> {
 
 async fn run(
     (config, extras): (Config, Extras),
+    security: Option<Arc<Security>>,
     announce: Announce,
     log: Log,
     clients: Handle,
@@ -198,12 +212,13 @@ async fn run(
     let socket = bind(config.listen).with_context(|| {
         format!("cannot listen on {}: stop what listens there or choose another --listen", config.listen)
     })?;
-    let parts = Parts { clients: Some(clients), ..Parts::of_this_machine(&config)? };
+    let parts = Parts { clients: Some(clients), ..Parts::with_security(&config, security.as_deref())? };
+    let scheme = if security.is_some() { "https" } else { "http" };
     let listening = |addr| match announce {
         Announce::Log => Ok(()),
-        Announce::Print => print_url(addr, log),
+        Announce::Print => print_url(format!("{scheme}://{addr}"), log),
     };
-    server::run_with((config, extras), socket, parts, listening, shutdown).await?;
+    server::run_with((config, extras), security, socket, parts, listening, shutdown).await?;
     Ok(())
 }
 
@@ -216,11 +231,11 @@ fn bind(addr: SocketAddr) -> std::io::Result<TcpSocket> {
 }
 
 /// Below what was logged before. On a thread of its own, since nobody may read standard output.
-fn print_url(addr: SocketAddr, log: Log) -> std::io::Result<()> {
+fn print_url(url: String, log: Log) -> std::io::Result<()> {
     let print = move || {
         log.drain();
         let mut stdout = std::io::stdout();
-        if let Err(error) = writeln!(stdout, "http://{addr}").and_then(|()| stdout.flush()) {
+        if let Err(error) = writeln!(stdout, "{url}").and_then(|()| stdout.flush()) {
             tracing::warn!(%error, "the URL cannot be printed");
         }
     };

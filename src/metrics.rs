@@ -42,6 +42,7 @@ struct Kind {
 }
 
 type Count = Gauge<u64, AtomicU64>;
+type CertificateEnds = Family<[(&'static str, String); 1], Gauge>;
 
 /// What is read off the state when metrics are asked for.
 #[derive(Clone, Copy, Debug, Default)]
@@ -98,6 +99,7 @@ pub struct Metrics {
     gossip_members: Family<Kind, Count>,
     shards: Family<Status, Count>,
     migrations: Count,
+    certificate_ends: CertificateEnds,
 }
 
 /// What is wrong with data nodes that are alive.
@@ -140,6 +142,14 @@ fn request_seconds(registry: &mut Registry) -> Family<Route, Histogram, fn() -> 
         seconds.clone(),
     );
     seconds
+}
+
+fn certificate_ends(registry: &mut Registry) -> CertificateEnds {
+    let ends = CertificateEnds::default();
+    let help =
+        "When a certificate ends, by kind: node, ca, own, and on the leader the earliest of the data_nodes";
+    registry.register_with_unit("certificate_end_timestamp", help, Unit::Seconds, ends.clone());
+    ends
 }
 
 impl Default for Metrics {
@@ -190,6 +200,7 @@ impl Default for Metrics {
         let shards = Family::default();
         registry.register("shards", "Shards by status", shards.clone());
         Self {
+            certificate_ends: certificate_ends(&mut registry),
             registry,
             requests,
             request_seconds,
@@ -225,6 +236,14 @@ impl Metrics {
             .observe(seconds);
         let request = Request { method, route, status: u64::from(status.as_u16()) };
         self.requests.get_or_create(&request).inc();
+    }
+
+    /// Sets when each kind of certificate ends, in seconds since 1970.
+    pub(crate) fn observe_certificates(&self, ends: Vec<(String, i64)>) {
+        self.certificate_ends.clear();
+        for (kind, at_s) in ends {
+            self.certificate_ends.get_or_create(&[("kind", kind)]).set(at_s);
+        }
     }
 
     /// Sets how many data nodes can't be reached, and how many copies fail, as the leader heard.

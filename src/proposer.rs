@@ -1,7 +1,8 @@
 //! From a command to its outcome.
 //!
 //! The one way into the log, and so the one gate: a command with something of a newer version is refused until the rules of that
-//! version hold, since control nodes that don't know it would stop. Only [`propose_upgrade`] raises the version.
+//! version hold, since control nodes that don't know it would stop. Only [`propose_upgrade`] and the founding of a secure
+//! cluster raise the version.
 
 use bytes::Bytes;
 use ruvector_cluster_client::ids::Revision;
@@ -56,7 +57,9 @@ fn too_new(envelope: &Envelope, in_force: u32) -> Option<Outcome> {
              the newer one: upgrade them, and ask again"
         )
     };
-    (needed > in_force).then(|| Outcome {
+    // Its founders have met over TLS alone, which no build does that lacks the command.
+    let is_known = matches!(envelope.command, Command::FoundSecure { .. });
+    (needed > in_force && !is_known).then(|| Outcome {
         revision: Revision(0),
         result: Err(Rejection { code: RejectionCode::Conflict, detail: detail() }),
     })

@@ -4,8 +4,10 @@
 //! disk, transport and clock. [`run`] ends when it is told to, or when the node can no longer be relied on.
 
 mod daytime;
+mod error;
 mod forwarding;
 mod founder;
+mod parts;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -16,17 +18,15 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::Router;
-use ruvector_cluster_client::clock::{Clock, SystemClock};
-use ruvector_cluster_client::gossip::{Gossip, Reach};
-use ruvector_cluster_client::resolve;
-use ruvector_cluster_process::serving;
-use ruvector_cluster_raft::http::HttpTransport;
-use ruvector_cluster_raft::transport::Transport;
+use futures::FutureExt;
+use futures::future::OptionFuture;
+use ruvector_cluster_client::clock::Clock;
+use ruvector_cluster_client::gossip::Gossip;
+use ruvector_cluster_process::serving::{self, Tls};
 use ruvector_cluster_raft::{
-    Compaction, FatalError, Leadership, LeadershipState, Node, NodeConfig, ProposeError, ReadError,
-    StartError,
+    FatalError, Leadership, LeadershipState, Node, NodeConfig, ProposeError, ReadError,
 };
-use ruvector_cluster_storage::{Disk, OpenError, OpenOptions, RealDisk, Rows, SledRows, Storage};
+use ruvector_cluster_storage::Storage;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -40,8 +40,13 @@ use crate::gossip;
 use crate::metadata::{COMMAND_VERSION, Envelope, Metadata, Outcome, Settings};
 use crate::metrics::Metrics;
 use crate::proposer;
-use crate::state_machine::{self, LogClock, Machine, Observer};
+use crate::security::Security;
+use crate::security::enforcement::{self, Marker};
+use crate::state_machine::{self, LogClock, Machine};
+pub use error::ServerError;
 use forwarding::Forwarding;
+pub use parts::Parts;
+pub(crate) use parts::transport;
 
 /// How long a stopping node waits for requests to finish.
 const FINISH_WAIT: Duration = Duration::from_secs(10);
@@ -56,89 +61,6 @@ const MAX_CONNECTIONS: usize = 40_000;
 const MAX_STREAMS: u32 = 200;
 /// File descriptors for other control nodes, the log, the rows, and what is sent to others.
 const OWN_DESCRIPTORS: usize = 1_024;
-
-/// What a control node reaches the outside through.
-pub struct Parts {
-    /// Its files.
-    pub disk: Arc<dyn Disk>,
-    /// Its stored rows.
-    pub rows: Arc<dyn Rows>,
-    /// Its way to other control nodes.
-    pub transport: Arc<dyn Transport>,
-    /// Its clocks.
-    pub clock: Arc<dyn Clock>,
-    /// Whom it gossips with; none: it does not gossip.
-    pub gossip: Option<Reach>,
-    /// How its files are opened.
-    pub open: OpenOptions,
-    /// When snapshots are made and how much log stays.
-    pub compaction: Compaction,
-    /// For everything random in Raft; None draws from the system.
-    pub seed: Option<u64>,
-    /// Tells this process's request ids from others'.
-    pub request_prefix: u64,
-    /// Is told each entry that is applied: for simulations.
-    pub observer: Option<Observer>,
-    /// Where clients are answered; none: where everything else runs. Apart, consensus and the count of leases don't stand in line
-    /// behind requests.
-    pub clients: Option<Handle>,
-}
-
-impl Parts {
-    /// The machine's own.
-    ///
-    /// # Errors
-    /// When the HTTP client or the system's random source cannot be had.
-    pub fn of_this_machine(config: &Config) -> Result<Self, ServerError> {
-        let setup = |e: Box<dyn std::error::Error + Send + Sync>| ServerError::Setup(e);
-        let transport = HttpTransport::resolving(resolve::shared()).map_err(|e| setup(e.into()))?;
-        Ok(Self {
-            disk: Arc::new(RealDisk::new(config.data_dir.clone())),
-            rows: Arc::new(SledRows::new(config.data_dir.join("rows"))),
-            transport: Arc::new(transport),
-            clock: Arc::new(SystemClock),
-            gossip: config.gossip.then(Reach::default),
-            open: OpenOptions::new(config.node_id.as_str()),
-            compaction: Compaction::default(),
-            seed: None,
-            request_prefix: getrandom::u64().map_err(|e| setup(e.to_string().into()))?,
-            observer: None,
-            clients: None,
-        })
-    }
-}
-
-/// Why a control node did not start, or stopped.
-#[derive(thiserror::Error)]
-pub enum ServerError {
-    /// The process lacks something.
-    #[error("cannot set up this control node")]
-    Setup(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The data directory.
-    #[error("cannot open the data directory")]
-    Open(#[from] OpenError),
-    /// Consensus.
-    #[error("cannot start consensus")]
-    Start(#[from] StartError),
-    /// It can no longer be relied on, or its cluster refuses it.
-    #[error("this control node stopped{}", remedy(.0))]
-    Fatal(#[from] FatalError),
-    /// The client listener.
-    #[error("the client listener failed")]
-    Serve(#[source] std::io::Error),
-}
-
-ruvector_cluster_client::debug_with_causes!(ServerError);
-
-fn remedy(stopped: &FatalError) -> &'static str {
-    match stopped {
-        FatalError::Core(_) | FatalError::Storage(_) => {
-            ": start it again, and if it stops again see what its log says before"
-        }
-        // What it says itself.
-        FatalError::Refused(_) => "",
-    }
-}
 
 /// The node as the coordinator sees it.
 struct ControlledNode(Node);
@@ -173,6 +95,7 @@ pub struct Running {
     ending: CancellationToken,
     forwarding: Arc<Forwarding>,
     clients: Handle,
+    security: Option<Arc<Security>>,
     tasks: Vec<(JoinHandle<()>, &'static str)>,
 }
 
@@ -181,12 +104,18 @@ pub struct Running {
 /// # Errors
 /// [`ServerError`]; nothing keeps running then.
 pub async fn start(config: &Config, client_addr: SocketAddr, parts: Parts) -> Result<Running, ServerError> {
-    start_with(config, Extras::default(), client_addr, parts).await
+    start_with(config, Extras::default(), None, client_addr, parts).await
 }
 
-async fn start_with(
+/// The same with all options. The transport of `parts` has to admit control nodes alone if there is `security`, as that of
+/// [`Parts::with_security`] does.
+///
+/// # Errors
+/// As there, and without `security` where the cluster enforces it.
+pub async fn start_with(
     config: &Config,
     extras: Extras,
+    security: Option<Arc<Security>>,
     client_addr: SocketAddr,
     parts: Parts,
 ) -> Result<Running, ServerError> {
@@ -195,14 +124,21 @@ async fn start_with(
     let clock: Arc<dyn Clock> = log_clock.clone();
     let node_config = node_config(config, client_addr, &parts, clock.clone(), state.clone())?;
     let storage = Storage::open(parts.disk, parts.rows, parts.open).await?;
+    let marker = open_marker(&storage, security.as_deref()).await?;
     let forwarding = Arc::new(Forwarding::new(parts.clients.clone()));
     let node =
         Node::start(node_config, storage, Box::new(state_machine), parts.transport, forwarding.clone())
             .await?;
+    // A restored directory has no marker yet.
+    if security.is_none() && state.borrow().security().is_enforced() {
+        node.shutdown().await;
+        return Err(ServerError::Setup(enforcement::required().into()));
+    }
     let ending = CancellationToken::new();
     let control = Arc::new(ControlledNode(node.clone()));
     let (coordinator, coordinating) = Coordinator::new(control, state.clone(), clock.clone(), ending.clone());
-    let founding = founder::run(node.clone(), state.clone(), config.settings.clone(), ending.clone());
+    let first = security.as_deref().filter(|_| marker.is_set).map(Security::first_tokens);
+    let founding = founder::run(node.clone(), state.clone(), config.settings.clone(), first, ending.clone());
     let upgrading = upgrade::run(node.clone(), state.clone(), ending.clone());
     let mut tasks = vec![
         (node.spawn(coordinating), "the coordinator"),
@@ -210,7 +146,12 @@ async fn start_with(
         (node.spawn(upgrading), "the upgrade"),
         (node.spawn(daytime::run(node.clone(), log_clock, ending.clone())), "the time of day"),
     ];
-    let gossip = parts.gossip.map(|reach| gossip::start(config, &node, reach));
+    if let Some(security) = &security {
+        let enforcing = enforcement::begin(security.clone(), marker, node.clone(), state.clone());
+        tasks.push((node.spawn(ending.clone().run_until_cancelled_owned(enforcing).map(drop)), "security"));
+    }
+    let credentials = security.as_ref().map(|security| security.credentials().clone());
+    let gossip = parts.gossip.map(|reach| gossip::start(config, &node, reach, credentials));
     let sightings = gossip.as_ref().map(Gossip::sightings);
     if let Some(gossip) = gossip {
         let passing_on = gossip::pass_on(gossip, node.clone(), coordinator.clone(), ending.clone());
@@ -234,10 +175,25 @@ async fn start_with(
         Limits::new(max_connections()),
         parts.request_prefix,
     );
-    let router = api::router_allowing(app, extras.allowed_origins);
+    let router = api::router_allowing(app.secured(security.clone()), extras.allowed_origins);
     forwarding.set(Some(router.clone()));
     let clients = parts.clients.unwrap_or_else(Handle::current);
-    Ok(Running { node, router, state, ending, forwarding, clients, tasks })
+    Ok(Running { node, router, state, ending, forwarding, clients, security, tasks })
+}
+
+/// Refuses a node without `security` whose cluster enforces it, before it listens to anybody.
+async fn open_marker(storage: &Storage, security: Option<&Security>) -> Result<Marker, ServerError> {
+    let error = match Marker::open(storage, security).await {
+        Ok(marker) if marker.is_set && security.is_none() => {
+            ServerError::Setup(enforcement::required().into())
+        }
+        Ok(marker) => return Ok(marker),
+        Err(error) => error.into(),
+    };
+    if let Err(error) = storage.wal.close().await {
+        tracing::warn!(%error, "the log was not closed");
+    }
+    Err(error)
 }
 
 impl Running {
@@ -287,12 +243,16 @@ impl Running {
     /// [`ServerError`] when the node can no longer be relied on, or the listener failed.
     pub async fn serve(self, listener: TcpListener, shutdown: CancellationToken) -> Result<(), ServerError> {
         let node = self.node.clone();
-        tracing::info!(node = node.name(), url = %node.info().client_url, peers = %node.peer_addr(), "listening");
+        tracing::info!(node = node.name(), url = %node.info().client_url, peers = %node.peer_addr(), tls = self.security.is_some(), "listening");
         let serving = CancellationToken::new();
-        let accepting = serving::serve(listener, self.router.clone(), client_bounds(), serving.clone());
+        let tls = self.security.as_ref().map(|security| Tls::ForClients(security.credentials().clone()));
+        let files = OptionFuture::from(self.security.clone().map(Security::follow_files));
+        let accepting =
+            serving::serve_with(listener, self.router.clone(), client_bounds(), tls, serving.clone());
         let server = self.clients.spawn(accepting);
         let fatal = tokio::select! {
             error = node.fatal() => Some(error),
+            Some(()) = files => None,
             () = shutdown.cancelled() => None,
         };
         if fatal.is_none() {
@@ -335,22 +295,23 @@ pub async fn run(
     listening: impl FnOnce(SocketAddr) -> std::io::Result<()>,
     shutdown: CancellationToken,
 ) -> Result<(), ServerError> {
-    run_with((config, Extras::default()), socket, parts, listening, shutdown).await
+    run_with((config, Extras::default()), None, socket, parts, listening, shutdown).await
 }
 
-/// The same with all options.
+/// The same with all options, as for [`start_with`].
 ///
 /// # Errors
 /// As there.
 pub async fn run_with(
     (config, extras): (Config, Extras),
+    security: Option<Arc<Security>>,
     socket: TcpSocket,
     parts: Parts,
     listening: impl FnOnce(SocketAddr) -> std::io::Result<()>,
     shutdown: CancellationToken,
 ) -> Result<(), ServerError> {
     let bound = socket.local_addr().map_err(ServerError::Serve)?;
-    let running = start_with(&config, extras, bound, parts).await?;
+    let running = start_with(&config, extras, security, bound, parts).await?;
     tokio::select! {
         () = settled(&running.node) => {}
         () = shutdown.cancelled() => {}

@@ -24,6 +24,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("examples/vector-node", &["ruvector-cluster-check", "ruvector-cluster-client", "axum", "ruvector-core"]),
     ("verify/mutants", &[]),
     ("clients/rust/process", &["axum"]),
+    ("clients/rust/security", &[]),
     ("bench/processes", &[]),
     ("bench/control", &["axum"]),
     ("verify/checkers", &["ruvector-cluster-client"]),
@@ -84,7 +85,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("metrics", &[]),
     ("proposer", &["metadata", "state_machine"]),
     ("config", &["metadata"]),
-    ("cli", &["config"]),
+    ("security", &["metadata", "config", "proposer"]),
+    ("admin", &["config"]),
+    ("cli", &["config", "admin"]),
     (
         "api",
         &[
@@ -97,13 +100,24 @@ const ARROWS: &[(&str, &[&str])] = &[
             "backup",
             "metrics",
             "proposer",
+            "security",
         ],
     ),
-    ("cluster", &["metadata", "config", "server"]),
+    ("cluster", &["metadata", "config", "security", "server"]),
     ("gossip", &["config", "coordinator"]),
     (
         "server",
-        &["metadata", "config", "coordinator", "gossip", "state_machine", "metrics", "proposer", "api"],
+        &[
+            "metadata",
+            "config",
+            "coordinator",
+            "gossip",
+            "state_machine",
+            "metrics",
+            "proposer",
+            "security",
+            "api",
+        ],
     ),
 ];
 

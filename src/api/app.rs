@@ -1,12 +1,13 @@
 //! What handlers share: the node, the published state, the coordinator, limits.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ruvector_cluster_client::clock::Clock;
 use ruvector_cluster_client::gossip::Sighting;
 use ruvector_cluster_client::ids::Revision;
+use ruvector_cluster_client::security::{Identity, Proof};
 use ruvector_cluster_raft::{Leadership, Node, ReadError};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -23,7 +24,17 @@ use crate::leader_view::LeaderView;
 use crate::metadata::{Answer, Command, Envelope, Metadata, Outcome, Rejection, RequestKey};
 use crate::metrics::Metrics;
 use crate::proposer;
+use crate::security::Security;
 use crate::state_machine::ChangeLog;
+
+tokio::task_local! {
+    /// The caller of the request that this task handles, if it has proved who it is.
+    pub(super) static CALLER: Option<Identity>;
+}
+
+pub(super) fn caller() -> Option<Identity> {
+    CALLER.try_get().ok().flatten()
+}
 
 /// What handlers share.
 pub struct App {
@@ -54,6 +65,8 @@ pub struct App {
     pub(super) leader_reads: Queue,
     /// Data nodes of other clusters that ask here.
     pub(super) strangers: Strangers,
+    /// Unset on an open node.
+    pub(super) security: OnceLock<Arc<Security>>,
 }
 
 impl App {
@@ -89,7 +102,49 @@ impl App {
             maps: Maps::default(),
             leader_reads: Queue::default(),
             strangers: Strangers::default(),
+            security: OnceLock::new(),
         })
+    }
+
+    /// The same with security, if there is any.
+    pub(crate) fn secured(self: Arc<Self>, security: Option<Arc<Security>>) -> Arc<Self> {
+        if let Some(security) = security {
+            self.security.get_or_init(|| security);
+        }
+        self
+    }
+
+    /// # Errors
+    /// 409 on an open node.
+    pub(super) fn security(&self) -> Result<&Security, ApiError> {
+        self.security.get().map(Arc::as_ref).ok_or_else(|| {
+            let detail =
+                format!("control node {} has no security: restart it with --security-dir", self.node.name());
+            ApiError::new(Code::Conflict, detail)
+        })
+    }
+
+    /// As [`App::read_linearizable`], in a cluster that has security.
+    ///
+    /// # Errors
+    /// As there and as [`App::security`]; 503 until the leader has taken its security directory in.
+    pub(super) async fn read_secure(&self) -> Result<(Arc<Metadata>, &Security), ApiError> {
+        let (security, state) = (self.security()?, self.read_linearizable().await?);
+        if state.security().trust().is_none() {
+            let detail = "the cluster has no tokens yet: all control nodes have to run this build, and the leader with --security-dir";
+            return Err(ApiError::new(Code::Unready, detail));
+        }
+        Ok((state, security))
+    }
+
+    /// Begins a request of this control node itself.
+    pub(super) fn own_request(&self) -> http::request::Builder {
+        let request = http::Request::builder();
+        if self.security.get().is_some() {
+            request.extension(Proof::of_control(self.node.name()))
+        } else {
+            request
+        }
     }
 
     /// A new request's id.
@@ -228,7 +283,7 @@ impl App {
         self.propose_as("client".to_owned(), key, None, command).await
     }
 
-    /// As [`App::propose`], for the actor named; with a fence, only while this node leads in that very term.
+    /// As [`App::propose`], for the actor named unless the caller has proved its name. With a fence, only while this node leads in that very term.
     ///
     /// # Errors
     /// As there.
@@ -240,7 +295,7 @@ impl App {
         command: Command,
     ) -> Result<(Revision, Answer), ApiError> {
         let has_key = key.is_some();
-        let envelope = Envelope::new(actor, key, command);
+        let envelope = Envelope::new(caller().map_or(actor, |caller| caller.to_string()), key, command);
         let begun = Instant::now();
         let proposed = match fence {
             Some(leadership) => proposer::propose_fenced(&self.node, leadership, &envelope).await,

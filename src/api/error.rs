@@ -6,6 +6,7 @@
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
+use ruvector_cluster_client::security::Denied;
 use ruvector_cluster_client::wire::Problem;
 use ruvector_cluster_raft::{MembershipError, ProposeError, ReadError};
 
@@ -239,12 +240,20 @@ pub(super) struct LaterError {
 
 /// All codes of [`LaterError`].
 #[cfg(test)]
-const LATER: [Row; 3] = [FOREIGN_PAGE, NOT_YET, OTHER_CLUSTER];
+const LATER: [Row; 5] = [FORBIDDEN, FOREIGN_PAGE, NOT_YET, OTHER_CLUSTER, UNAUTHENTICATED];
+const UNAUTHENTICATED: Row = (StatusCode::UNAUTHORIZED, "unauthenticated", "Not authenticated", false);
+const FORBIDDEN: Row = (StatusCode::FORBIDDEN, "forbidden", "Too few rights", false);
 const OTHER_CLUSTER: Row = (StatusCode::MISDIRECTED_REQUEST, "other_cluster", "Another cluster", false);
 const NOT_YET: Row = (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Not possible yet", true);
 const FOREIGN_PAGE: Row = (StatusCode::FORBIDDEN, "foreign_page", "A web page of another origin", false);
 
 impl LaterError {
+    /// 401 or 403.
+    pub(super) fn denied(denied: &Denied) -> Self {
+        let row = if denied.status() == StatusCode::FORBIDDEN { FORBIDDEN } else { UNAUTHENTICATED };
+        Self { row, detail: denied.to_string() }
+    }
+
     /// 403 to a browser.
     pub(super) fn foreign_page(detail: &str) -> Self {
         Self { row: FOREIGN_PAGE, detail: detail.to_owned() }
@@ -264,7 +273,8 @@ impl LaterError {
     pub(super) fn response(&self, request_id: &str) -> Response {
         let problem = problem_of(self.row, &self.detail, request_id);
         let body = serde_json::to_vec(&problem).unwrap_or_default();
-        (self.row.0, [(header::CONTENT_TYPE, PROBLEM_JSON)], body).into_response()
+        let challenge = (self.row == UNAUTHENTICATED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+        (self.row.0, challenge, [(header::CONTENT_TYPE, PROBLEM_JSON)], body).into_response()
     }
 }
 

@@ -9,6 +9,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
+use ruvector_cluster_client::security::Proof;
 use ruvector_cluster_client::wire::Problem;
 use ruvector_cluster_raft::{CallError, LeadershipState, MemberInfo};
 use serde::{Deserialize, Serialize};
@@ -62,6 +63,18 @@ pub(super) async fn pass_on(
         Err(CallError::UnknownMember { .. } | CallError::Unreachable(_)) => Ok(None),
         Err(CallError::NoAnswer(_)) => Err(no_answer(place)),
     }
+}
+
+/// Sends a `POST` without a body to another control node, as this one. `None` without an answer.
+pub(super) async fn ask_member(
+    app: &App,
+    raft_id: u64,
+    path: &str,
+    timeout: Duration,
+) -> Option<Response<Bytes>> {
+    let (parts, body) = app.own_request().method("POST").uri(path).body(Bytes::new()).ok()?.into_parts();
+    let answer = app.node.call(raft_id, encode_request(&parts, &body).ok()?, timeout).await;
+    decode_response(answer.ok()?).ok()
 }
 
 /// What an answer that did not come says of the request.
@@ -121,6 +134,9 @@ pub async fn answer_forwarded(router: Router, message: Bytes) -> Bytes {
 struct RequestHead {
     method: String,
     uri: String,
+    /// What the caller has shown. Older builds neither send nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    proof: Option<Proof>,
     headers: Vec<(String, String)>,
 }
 
@@ -144,7 +160,12 @@ fn encode_request(parts: &http::request::Parts, body: &Bytes) -> Result<Bytes, A
         }
     }
     let uri = parts.uri.path_and_query().map_or("/", |p| p.as_str()).to_owned();
-    let head = RequestHead { method: parts.method.as_str().to_owned(), uri, headers };
+    let head = RequestHead {
+        method: parts.method.as_str().to_owned(),
+        uri,
+        proof: parts.extensions.get().cloned(),
+        headers,
+    };
     frame(&head, body)
 }
 
@@ -172,6 +193,9 @@ fn decode_request(message: Bytes) -> Result<Request<Body>, ApiError> {
         |e: http::Error| ApiError::new(Code::Internal, format!("a forwarded request is not understood: {e}"));
     let (head, body): (RequestHead, Bytes) = unframe(message)?;
     let mut builder = Request::builder().method(head.method.as_str()).uri(head.uri).extension(Forwarded);
+    if let Some(proof) = head.proof {
+        builder = builder.extension(proof);
+    }
     for (name, value) in head.headers {
         builder = builder.header(name, value);
     }

@@ -17,7 +17,7 @@ use super::answer::{self, Answer};
 use super::app::App;
 use super::error::{ApiError, Code};
 use super::parameters::{Consistency, Params};
-use super::{members, troubles};
+use super::{members, security, troubles};
 use crate::leader_view::HeardOf;
 use crate::metadata::{Metadata, NodeRow};
 use crate::metrics::Levels;
@@ -50,6 +50,7 @@ pub(super) async fn health(State(app): State<Arc<App>>, params: Params) -> Answe
     loop {
         let (revision, mut health) = look(&app, consistency).await?;
         health.reasons.extend(app.strangers.reason());
+        health.reasons.extend(security::own_reasons(&app));
         let met = wanted.is_none_or(|wanted| health.status <= wanted);
         if met || Instant::now() >= deadline || app.shutdown.is_cancelled() {
             return answer::ok(revision, &health);
@@ -259,6 +260,7 @@ pub(super) async fn version(State(app): State<Arc<App>>) -> Answer {
 pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let (unreachable, failing) = troubles::counts(&app);
     app.metrics.observe_troubles(unreachable, failing);
+    app.metrics.observe_certificates(security::certificate_ends(&app));
     let text = app.metrics.encode(&levels(&app)).map_err(|e| ApiError::new(Code::Internal, e.to_string()))?;
     let mut response = Body::from(text).into_response();
     let content_type = HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");

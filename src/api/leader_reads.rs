@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use bytes::Bytes;
-use http::{Request, StatusCode};
+use http::StatusCode;
 use ruvector_cluster_client::ids::Revision;
 use ruvector_cluster_client::wire::Problem;
 use ruvector_cluster_raft::ReadError;
@@ -124,8 +124,13 @@ async fn ask_leader(app: &Arc<App>, rows: Vec<Row>) -> Result<Option<Vec<RowView
     let Some(leader) = leader.filter(|leader| leader.raft_id != app.node.raft_id()) else { return Ok(None) };
     let internal = |why: String| ApiError::new(Code::Internal, why);
     let body = serde_json::to_vec(&ReadRequest { rows }).map_err(|e| internal(e.to_string()))?;
-    let (parts, ()) =
-        Request::post(LEADER_READS_PATH).body(()).map_err(|e| internal(e.to_string()))?.into_parts();
+    let (parts, ()) = app
+        .own_request()
+        .method("POST")
+        .uri(LEADER_READS_PATH)
+        .body(())
+        .map_err(|e| internal(e.to_string()))?
+        .into_parts();
     let answer = forward::pass_on(app, Place::LeaderRead, &leader, &parts, &Bytes::from(body)).await?;
     let Some(answer) = answer else { return Ok(None) };
     if answer.status() == StatusCode::NOT_FOUND {

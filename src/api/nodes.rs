@@ -282,7 +282,7 @@ pub(super) async fn heartbeat(
         // So it knows that this build understood: nobody waits for its lease any more.
         response.lease_ms = 0;
     }
-    answer::ok(response.revision, &response)
+    answer::ok(response.revision, &response).map(|response| super::certificates::with_version(&app, response))
 }
 
 #[cfg(test)]

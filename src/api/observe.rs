@@ -5,8 +5,9 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{MatchedPath, State};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
+use ruvector_cluster_client::security::Peer;
 
 use super::answer::CLUSTER_REVISION;
 use super::app::App;
@@ -35,7 +36,9 @@ pub(super) async fn observe(State(app): State<Arc<App>>, mut request: Request<Bo
 
     let unread = Unread::of(&mut request);
     let own = Own::of(&app.published());
-    let mut response = match app.strangers.check(request.headers(), own.as_ref()) {
+    let hides_details = matches!(&*route, "/livez" | READY_ROUTE) && is_anonymous(&app, &request);
+    let checked = app.strangers.check(request.headers(), own.as_ref(), || !is_anonymous(&app, &request));
+    let mut response = match checked {
         Ok(()) => next.run(request).await,
         Err(refused) => refused.response(&id),
     };
@@ -54,6 +57,11 @@ pub(super) async fn observe(State(app): State<Arc<App>>, mut request: Request<Bo
         headers.insert(CLUSTER_REVISION, HeaderValue::from(app.published().revision().0));
     }
 
+    if hides_details {
+        let status = response.status();
+        response = (status, status.canonical_reason().unwrap_or_default()).into_response();
+    }
+
     let (status, elapsed) = (response.status(), started.elapsed());
     app.metrics.observe_request(&route, &method, status, elapsed);
     // Probes ask several times a second, and each cause of a 503 has a line of its own.
@@ -63,6 +71,17 @@ pub(super) async fn observe(State(app): State<Arc<App>>, mut request: Request<Bo
         tracing::debug!(request_id = %id, %method, %path, status = status.as_u16(), elapsed_ms = elapsed.as_millis(), "request");
     }
     response
+}
+
+/// Whether security is enforced, and the caller has neither a valid token nor a certificate of the cluster's CA.
+fn is_anonymous(app: &App, request: &Request<Body>) -> bool {
+    app.security.get().is_some_and(|security| {
+        let (roster, proof) =
+            (security.roster(&app.published()), Peer::proof(request.headers(), request.extensions()));
+        roster.enforced
+            && !matches!(proof.certificate, Some(Ok(_)))
+            && roster.identify(&proof, security.now_ms()).is_err()
+    })
 }
 
 /// The id of a request that has passed this layer.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use ruvector_cluster_client::ids::{NodeId, Revision};
+use ruvector_cluster_client::wire::security::TokenInfo;
 use ruvector_cluster_client::wire::{ResumeRequest, ResumeResponse};
 
 use super::answer::{self, Answer};
@@ -16,6 +17,15 @@ use crate::metadata::{Choice, Command, Metadata, Rejection, RejectionCode, Resum
 
 /// Shards that are named in an answer.
 const NAMED: usize = 100;
+
+/// The answer, and the tokens that hold: those from the backup may have been revoked after it was made.
+#[derive(serde::Serialize)]
+struct WithTokens {
+    #[serde(flatten)]
+    body: ResumeResponse,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tokens: Vec<TokenInfo>,
+}
 
 /// Decides who leads what by what the data nodes told, and ends the suspension. Of a cluster that serves it changes nothing.
 ///
@@ -92,5 +102,8 @@ fn told(state: &Metadata, revision: Revision, plan: &ResumePlan) -> Answer {
         unheld: plan.unheld.iter().take(NAMED).copied().collect(),
         unheld_total: plan.unheld.len() as u64,
     };
-    answer::ok(revision, &body)
+    answer::ok(
+        revision,
+        &WithTokens { body, tokens: state.security().tokens().map(super::tokens::info).collect() },
+    )
 }

@@ -65,11 +65,16 @@ impl Strangers {
         remembered
     }
 
-    /// Lets a request pass that names this cluster, or none.
+    /// Lets a request pass that names this cluster, or none. Only a credible stranger is named in health.
     ///
     /// # Errors
     /// 421 for one that is meant for another.
-    pub(super) fn check(&self, headers: &HeaderMap, own: Option<&Own>) -> Result<(), LaterError> {
+    pub(super) fn check(
+        &self,
+        headers: &HeaderMap,
+        own: Option<&Own>,
+        is_credible: impl FnOnce() -> bool,
+    ) -> Result<(), LaterError> {
         let (Some(theirs), Some(own)) = (headers.get(CLUSTER_ID), own) else { return Ok(()) };
         if theirs == own.id || Some(theirs) == own.restored_from.as_ref() {
             return Ok(());
@@ -77,7 +82,7 @@ impl Strangers {
         let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         let (theirs, own) = (text(theirs), text(&own.id));
         let node = headers.get(NODE_ID).and_then(|name| NodeId::new(name.to_str().ok()?).ok());
-        if let Some(node) = node {
+        if let Some(node) = node.filter(|_| is_credible()) {
             let mut remembered = self.remembered();
             if remembered.len() < MAX_REMEMBERED || remembered.contains_key(&node) {
                 let stranger = Stranger { cluster: theirs.clone(), seen: Instant::now() };
@@ -121,13 +126,13 @@ mod tests {
     async fn a_data_node_of_another_cluster_is_refused_and_named_while_it_asks() {
         let own = |restored_from| Own { id: HeaderValue::from_static("c2"), restored_from };
         let (strangers, restored) = (Strangers::default(), own(Some(HeaderValue::from_static("c1"))));
-        strangers.check(&request("c1", "d1"), Some(&restored)).unwrap();
+        strangers.check(&request("c1", "d1"), Some(&restored), || true).unwrap();
         let own = own(None);
-        strangers.check(&HeaderMap::new(), Some(&own)).unwrap();
-        strangers.check(&request("c2", "d1"), Some(&own)).unwrap();
-        strangers.check(&request("c1", "d1"), None).unwrap();
+        strangers.check(&HeaderMap::new(), Some(&own), || true).unwrap();
+        strangers.check(&request("c2", "d1"), Some(&own), || true).unwrap();
+        strangers.check(&request("c1", "d1"), None, || true).unwrap();
         assert_eq!(strangers.reason(), None);
-        let refused = strangers.check(&request("c1", "d1"), Some(&own)).unwrap_err();
+        let refused = strangers.check(&request("c1", "d1"), Some(&own), || true).unwrap_err();
         assert_eq!(refused.response("r").status(), 421);
         assert!(format!("{refused:?}").contains("other_cluster"), "{refused:?}");
         let reason = strangers.reason().unwrap().detail;

@@ -122,7 +122,7 @@ async fn at_leader(
 /// 500 where `uri` is none: a bug.
 pub(super) async fn ask_leader(app: &Arc<App>, uri: &str) -> Result<Response, ApiError> {
     let refuse = |e: http::Error| ApiError::new(Code::Internal, e.to_string());
-    let request = Request::builder().method(Method::GET).uri(uri).body(Body::empty()).map_err(refuse)?;
+    let request = app.own_request().method(Method::GET).uri(uri).body(Body::empty()).map_err(refuse)?;
     match super::router(app.clone()).oneshot(request).await {
         Ok(response) => Ok(response),
         Err(never) => match never {},

@@ -47,8 +47,10 @@ pub(super) async fn list(State(app): State<Arc<App>>, params: Params) -> Answer 
 
 /// What this control node knows: nothing where it does not lead.
 pub(super) fn leader_report(app: &App, state: &Metadata) -> LeaderReport {
+    let of_security = super::security::reasons_of_data_nodes(app, state).into_iter();
+    let of_security = of_security.map(|reason| Trouble { status: HealthStatus::Healthy, reason });
     let known = |leader_view: Arc<LeaderView>| LeaderReport {
-        troubles: troubles(state, &leader_view),
+        troubles: troubles(state, &leader_view).into_iter().chain(of_security).collect(),
         stopped: stopped(state, &leader_view),
     };
     app.leader_view().map(known).unwrap_or_default()

@@ -18,6 +18,7 @@ use super::places::RESOLVE_TIMEOUT;
 use super::{ClusterError, Result, millis};
 use crate::config::{Config, LogFormat, PEER_PORT_OFFSET};
 use crate::metadata::Settings;
+use crate::security::{Security, SecurityOptions};
 use crate::server::ServerError;
 
 /// The folder, in the working directory, that data directories are made in.
@@ -67,8 +68,8 @@ pub struct ClusterConfig {
     /// Where this process keeps its part of the cluster's state; its own, and kept: an empty one makes it another node. None:
     /// `ruvector-cluster-data/<node_id>` in the working directory.
     pub data_dir: Option<PathBuf>,
-    /// Whether processes find each other by gossip too, and hear of each other: UDP, on the ports of `listen_addr` and `peer_addr`. It
-    /// trusts the network (docs/gossip.md). true.
+    /// Whether processes find each other by gossip too, and hear of each other: UDP, on the ports of `listen_addr` and `peer_addr`. In an
+    /// open cluster it trusts the network (docs/gossip.md). true.
     pub gossip: bool,
     /// How many processes found the cluster. None: the number of seeds, this process included; all of them have to be there then.
     pub bootstrap_expect: Option<usize>,
@@ -140,6 +141,7 @@ pub(super) struct Checked {
     pub(super) stable_timeout: Duration,
     /// What this process keeps as a data node; the control node has a folder beside it.
     pub(super) data_node_dir: PathBuf,
+    pub(super) security: Option<SecurityOptions>,
     advertised: String,
     registration: RegisterRequest,
 }
@@ -221,7 +223,16 @@ impl Checked {
         };
         let (handler, stable_timeout) = (config.shard_handler, config.stable_timeout.min(MAX_STABLE_TIMEOUT));
         let data_node_dir = folder.join("data-node");
-        Ok((Self { server, handler, stable_timeout, data_node_dir, advertised, registration }, listener))
+        Ok((
+            Self { server, handler, stable_timeout, data_node_dir, security: None, advertised, registration },
+            listener,
+        ))
+    }
+
+    /// Reads the files of security, anew for each start.
+    pub(super) fn open_security(&self) -> Result<Option<Arc<Security>>> {
+        let open = |options| Security::open(&self.server.node_id, options).map(Arc::new);
+        self.security.as_ref().map(open).transpose().or_else(|error| refuse("security", error))
     }
 
     /// `host:port` told to others.

@@ -4,16 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::OptionFuture;
 use ruvector_cluster_client::agent::{
     Agent, AgentConfig, AgentError, AssignmentUpdate, HostError, LeaseWatch, Outbox, ShardHost,
 };
 use ruvector_cluster_client::clock::SystemClock;
-use ruvector_cluster_client::control::ControlClient;
+use ruvector_cluster_client::control::{Call, ControlClient};
 use ruvector_cluster_client::copies::TokioSpawn;
 use ruvector_cluster_client::gossip::{Gossip, GossipConfig, Me, Reach};
 use ruvector_cluster_client::handler::{HandlerHost, HandlerOptions, ShardHandler};
 use ruvector_cluster_client::ids::{Incarnation, NodeId};
 use ruvector_cluster_client::node::{DataDir, keep_cluster_id, keep_generation};
+use ruvector_cluster_client::security::{Credentials, REREAD_EVERY};
+use ruvector_cluster_client::wire::security::CertificateRequest;
 use ruvector_cluster_client::wire::{HeldShard, RegisterRequest, Report, ReportResult, Trouble};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -21,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::Result;
 use super::config::Checked;
 use crate::metadata::Metadata;
+use crate::security::NO_KEY_PEM;
 
 /// What the directory says of what is in it; the handler's own copies are its own affair.
 const LAYOUT: &str = "embedded";
@@ -35,15 +39,16 @@ pub(super) struct DataPart {
     dir: Arc<DataDir>,
     handler: Arc<dyn ShardHandler>,
     gossip: Option<GossipConfig>,
+    credentials: Option<Credentials>,
 }
 
 impl DataPart {
-    pub(super) fn open(checked: &Checked) -> Result<Self> {
+    pub(super) fn open(checked: &Checked, credentials: Option<Credentials>) -> Result<Self> {
         let node = checked.server.node_id.clone();
         let dir = Arc::new(DataDir::open(&checked.data_node_dir, &node, LAYOUT)?);
         let registration = checked.registration(dir.identity().store_id);
         let gossip = checked.server.gossip.then(|| gossip_of(checked, &registration));
-        Ok(Self { node, registration, dir, handler: checked.handler.clone(), gossip })
+        Ok(Self { node, registration, dir, handler: checked.handler.clone(), gossip, credentials })
     }
 
     /// Registers and serves until `shutdown`, then lets duties end.
@@ -61,22 +66,43 @@ impl DataPart {
         let handled =
             HandlerHost::start(self.node.clone(), self.handler, lease.clone(), reporter, spawn, options);
         let host = Arc::new(KeptHost { handled: handled.clone(), dir: self.dir });
+        let reserving = self
+            .credentials
+            .as_ref()
+            .map(|_| reserve_name(self.node.clone(), control.clone(), state.clone()));
         let config = AgentConfig::new(self.node, self.registration);
         let agent = Agent::new(config, control, host, clock, lease, outbox);
         let gossiping = async {
             match self.gossip {
-                Some(config) => gossip(config, state).await,
+                Some(config) => gossip(config, self.credentials, state).await,
                 None => std::future::pending().await,
             }
         };
         let ended = tokio::select! {
             ended = agent.run(shutdown) => ended,
             () = gossiping => Ok(()),
+            Some(()) = OptionFuture::from(reserving) => Ok(()),
         };
         if tokio::time::timeout(CLOSE_WAIT, handled.close()).await.is_err() {
             tracing::warn!("some duties did not end in {} s; they are left", CLOSE_WAIT.as_secs());
         }
         ended
+    }
+}
+
+/// Keeps [`NO_KEY_PEM`] recorded for this process's name. Never returns.
+async fn reserve_name(node: NodeId, control: ControlClient, state: watch::Receiver<Arc<Metadata>>) {
+    let request = CertificateRequest { public_key_pem: NO_KEY_PEM.to_owned() };
+    let reserve = async || {
+        let call = Call::write(http::Method::POST, format!("/v1/nodes/{node}/certificate"), &request)?;
+        control.send::<serde::de::IgnoredAny>(&call.unkeyed().urgent()).await
+    };
+    loop {
+        let is_free = state.borrow().security().key_of(&node).is_none();
+        if is_free && let Err(error) = reserve().await {
+            tracing::debug!(%node, %error, "the name is not reserved yet");
+        }
+        tokio::time::sleep(REREAD_EVERY).await;
     }
 }
 
@@ -93,8 +119,12 @@ fn gossip_of(checked: &Checked, registration: &RegisterRequest) -> GossipConfig 
 }
 
 /// Gossips until it is dropped, and tells the cluster once that is known.
-async fn gossip(config: GossipConfig, mut state: watch::Receiver<Arc<Metadata>>) {
-    let gossip = Gossip::start(config);
+async fn gossip(
+    config: GossipConfig,
+    credentials: Option<Credentials>,
+    mut state: watch::Receiver<Arc<Metadata>>,
+) {
+    let gossip = Gossip::start_sealed(config, credentials);
     let founded = state.wait_for(|state| state.founded().is_some()).await;
     let cluster_id = founded.ok().and_then(|state| Some(state.founded()?.cluster_id.clone()));
     if let Some(cluster_id) = cluster_id {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ruvector_cluster_client::control::{Call, ControlClient, ControlOptions, Http};
 use ruvector_cluster_client::ids::NodeId;
+use ruvector_cluster_client::security::Proof;
 use ruvector_cluster_raft::{LeadershipState, Phase};
 use serde::de::DeserializeOwned;
 use tokio::net::TcpListener;
@@ -14,6 +15,7 @@ use super::config::Checked;
 use super::embedded::DataPart;
 use super::own::{Held, OwnFirst, OwnRouter};
 use super::{ClusterError, Result};
+use crate::config::Extras;
 use crate::metadata::{Metadata, Settings};
 use crate::server::{self, Parts, Running, ServerError};
 use ruvector_cluster_client::causes::with_causes;
@@ -156,14 +158,17 @@ async fn begin(
     met: Option<&str>,
     stage: watch::Receiver<Stage>,
 ) -> Result<(Live, Begun)> {
-    let part = DataPart::open(checked)?;
-    let parts = Parts::of_this_machine(&checked.server).map_err(ClusterError::Start)?;
+    let security = checked.open_security()?;
+    let credentials = security.as_ref().map(|security| security.credentials().clone());
+    let part = DataPart::open(checked, credentials.clone())?;
+    let parts = Parts::with_security(&checked.server, security.as_deref()).map_err(ClusterError::Start)?;
     let bound = listener.local_addr().map_err(|e| ClusterError::Start(ServerError::Serve(e)))?;
     let own = checked.advertised().to_owned();
     let coordinators = std::iter::once(own.clone()).chain(checked.server.seeds.iter().cloned());
     let options = ControlOptions::new(coordinators.collect());
-    let others = Http::new(options.attempt_timeout_ms)?;
-    let running = server::start(&checked.server, bound, parts).await;
+    let others = credentials.iter().fold(Http::new(options.attempt_timeout_ms)?, Http::secured);
+    let proof = credentials.map(|_| Proof::of_control(checked.server.node_id.as_str()));
+    let running = server::start_with(&checked.server, Extras::default(), security, bound, parts).await;
     let running = running.map_err(|error| checked.explained(error))?;
     if let Err(error) = is_of(&running, met) {
         running.stop().await;
@@ -171,7 +176,7 @@ async fn begin(
     }
     let router = OwnRouter::of(&running);
     let held = router.until_dropped();
-    let control = ControlClient::over(options, Arc::new(OwnFirst { own, router, others }))?;
+    let control = ControlClient::over(options, Arc::new(OwnFirst { own, router, proof, others }))?;
     let (refused_by, refused) = watch::channel(None);
     let live = Live {
         name: checked.server.node_id.clone(),

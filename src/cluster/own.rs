@@ -7,6 +7,7 @@ use axum::Router;
 use bytes::Bytes;
 use futures::StreamExt;
 use ruvector_cluster_client::control::{Body, Exchange, ExchangeError, Http};
+use ruvector_cluster_client::security::Proof;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
@@ -17,6 +18,8 @@ pub(super) struct OwnFirst {
     /// `host:port`.
     pub(super) own: String,
     pub(super) router: OwnRouter,
+    /// In a secure cluster: that the requests come from within the process.
+    pub(super) proof: Option<Proof>,
     pub(super) others: Http,
 }
 
@@ -56,12 +59,22 @@ impl Drop for Held {
 
 #[async_trait]
 impl Exchange for OwnFirst {
-    async fn exchange(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, ExchangeError> {
+    fn is_tls(&self) -> bool {
+        self.others.is_tls()
+    }
+
+    async fn exchange(
+        &self,
+        mut request: http::Request<Bytes>,
+    ) -> Result<http::Response<Body>, ExchangeError> {
         if request.uri().authority().is_none_or(|authority| authority.as_str() != self.own) {
             return self.others.exchange(request).await;
         }
         let ended = || ExchangeError("this process's control node does not run any more".to_owned());
         let router = self.router.get().ok_or_else(ended)?;
+        if let Some(proof) = &self.proof {
+            request.extensions_mut().insert(proof.clone());
+        }
         let answered = router.oneshot(request.map(axum::body::Body::from)).await;
         let (parts, body) = match answered {
             Ok(response) => response.into_parts(),

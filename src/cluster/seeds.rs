@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use ruvector_cluster_raft::http::HttpTransport;
 use ruvector_cluster_raft::transport::TransportError;
 use ruvector_cluster_raft::{GreetError, greet};
 
 use super::config::Checked;
 use super::{ClusterError, Result};
-use crate::server::ServerError;
+use crate::server;
 
 /// A seed that does not answer for so long is silent.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,8 +20,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// # Errors
 /// [`ClusterError::Config`] when they belong to several, or when something else than a control node answers.
 pub(super) async fn greet_all(checked: &Checked) -> Result<Option<String>> {
-    let transport = HttpTransport::new();
-    let transport = transport.map_err(|error| ClusterError::Start(ServerError::Setup(error.into())))?;
+    let transport = server::transport(checked.open_security()?.as_deref()).map_err(ClusterError::Start)?;
     let others = checked.server.seeds.iter().filter(|seed| *seed != checked.advertised());
     let transport = &transport;
     let asked = others.map(|seed| async move { (seed, greet(transport, seed, ASK_TIMEOUT).await) });

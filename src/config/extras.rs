@@ -1,6 +1,9 @@
 //! Options that came after [`Config`](super::Config), which programs build field by field: it can't grow.
 
+use std::path::PathBuf;
+
 use ruvector_cluster_client::origin::AllowedOrigins;
+use ruvector_cluster_client::security::OwnCertificate;
 
 use super::{ConfigError, Sources, Values};
 
@@ -10,6 +13,44 @@ use super::{ConfigError, Sources, Values};
 pub struct Extras {
     /// Origins whose web pages may change things, beside the cluster's own.
     pub allowed_origins: AllowedOrigins,
+    /// `None` for an open node.
+    pub security: Option<SecurityOptions>,
+}
+
+/// The files of a control node's security.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SecurityOptions {
+    /// The folder `control` of `security init`.
+    pub dir: PathBuf,
+    /// The certificate for clients that ask for another server name than the cluster's.
+    pub own_certificate: Option<OwnCertificate>,
+    /// Serves `/metrics` without a token.
+    pub open_metrics: bool,
+}
+
+impl SecurityOptions {
+    /// With this security directory.
+    pub fn new(dir: impl Into<PathBuf>) -> Self {
+        Self { dir: dir.into(), own_certificate: None, open_metrics: false }
+    }
+
+    fn from_values(values: &Values) -> Result<Option<Self>, ConfigError> {
+        let own_certificate = match (values.text("tls-cert"), values.text("tls-key")) {
+            (Some(certificate), Some(key)) => {
+                Some(OwnCertificate { certificate: certificate.into(), key: key.into() })
+            }
+            (Some(_), None) => return Err(values.refuse("tls-cert", "needs --tls-key")),
+            (None, Some(_)) => return Err(values.refuse("tls-key", "needs --tls-cert")),
+            (None, None) => None,
+        };
+        let open_metrics = values.switch("open-metrics")?;
+        match values.text("security-dir") {
+            Some(dir) => Ok(Some(Self { dir: dir.into(), own_certificate, open_metrics })),
+            None if own_certificate.is_some() => Err(values.refuse("tls-cert", "needs --security-dir")),
+            None => Ok(None),
+        }
+    }
 }
 
 impl Extras {
@@ -20,6 +61,7 @@ impl Extras {
     pub fn from_sources(sources: &Sources) -> Result<Self, ConfigError> {
         let values = Values::resolve(sources)?;
         let origins = AllowedOrigins::parse(values.text("allow-origin").unwrap_or_default());
-        Ok(Self { allowed_origins: origins.map_err(|why| values.refuse("allow-origin", why))? })
+        let allowed_origins = origins.map_err(|why| values.refuse("allow-origin", why))?;
+        Ok(Self { allowed_origins, security: SecurityOptions::from_values(&values)? })
     }
 }

@@ -75,6 +75,25 @@ pub const OPTIONS: &[OptionSpec] = &[
         "A leader unheard for so long is replaced; at least three raft heartbeats",
     ),
     option("raft-heartbeat", "DURATION", Some("30ms"), "How often the leading control node is heard"),
+    option(
+        "security-dir",
+        "DIR",
+        None,
+        "The folder `control` of `security init`: switches TLS, tokens and roles on",
+    ),
+    option(
+        "tls-cert",
+        "FILE",
+        None,
+        "Your own certificate in PEM, for clients that ask for another server name than the cluster's",
+    ),
+    option("tls-key", "FILE", None, "Its key, in PEM"),
+    OptionSpec {
+        key: "open-metrics",
+        value: None,
+        default: None,
+        help: "Serves /metrics without a token, also without TLS",
+    },
     OptionSpec {
         key: "insecure-listen",
         value: None,

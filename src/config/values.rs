@@ -165,7 +165,7 @@ impl Values {
 /// # Errors
 /// A sentence saying what was expected.
 pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
-    let refuse = || format!("{text:?} is not a duration such as 500ms, 5s, 2m or 1h");
+    let refuse = || format!("{text:?} is not a duration such as 500ms, 5s, 2m, 1h or 90d");
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let number: u64 = number.parse().map_err(|_| refuse())?;
@@ -174,6 +174,7 @@ pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
         "s" => 1_000,
         "m" => 60_000,
         "h" => 3_600_000,
+        "d" => 86_400_000,
         _ => return Err(refuse()),
     };
     number.checked_mul(scale).ok_or_else(refuse)

@@ -14,6 +14,7 @@ mod remember;
 mod reports;
 mod resume;
 mod seats;
+mod security;
 mod shards;
 mod tx;
 
@@ -35,7 +36,7 @@ pub const MAX_BATCH: usize = 1_000;
 /// The highest version of an [`Envelope`] that this build applies.
 ///
 /// From 2 on no verdict alone ends a move of the primary that hands over, and a node that is being emptied is not put in
-/// maintenance. From 3 on the state has what time of day log time stands for, events say of a node that changed its zone or
+/// maintenance. From 3 on the state has security, and what time of day log time stands for, events say of a node that changed its zone or
 /// rack from where to where, and a dead node is drained once it holds nothing but what it was to delete.
 pub const COMMAND_VERSION: u32 = 3;
 
@@ -112,7 +113,9 @@ impl Tx<'_> {
     }
 
     fn run(&mut self, envelope: &Envelope) -> Result<Answer, Rejection> {
-        if self.state.founded.is_none() && !matches!(envelope.command, Command::Found { .. }) {
+        if self.state.founded.is_none()
+            && !matches!(envelope.command, Command::Found { .. } | Command::FoundSecure { .. })
+        {
             return Err(reject(RejectionCode::Founding, "the cluster has not been founded yet"));
         }
         self.check_not_suspended(&envelope.command)?;
@@ -152,6 +155,15 @@ impl Tx<'_> {
             }
             Command::Resume(ask) => self.resume(ask).map(done),
             Command::SetDay(offset) => self.set_day(*offset).map(done),
+            Command::FoundSecure { cluster_id, settings, first } => {
+                self.found(cluster_id, settings)?;
+                if self.founded {
+                    self.begin_security(first)?;
+                    self.enforce(true);
+                }
+                Ok(Answer::Done)
+            }
+            Command::Secure { change } => self.secure(change).map(done),
             Command::Refuse { rejection } => Err(rejection.clone()),
         }
     }

@@ -14,6 +14,7 @@ use super::daytime::DayOffset;
 use super::logged::{self, List, Maybe};
 pub use super::migration::Step;
 use super::outcome::Rejection;
+use super::security::{FirstTokens, SecurityChange};
 use super::settings::Settings;
 
 /// The version of commands that any build understands.
@@ -26,7 +27,7 @@ pub struct Envelope {
     /// A control node that does not know it stops rather than apply the command. From the first command of a higher version on, the
     /// rules of that version hold for all, so one is written only once all control nodes know it (`server/upgrade.rs`).
     pub version: u32,
-    /// `coordinator`, `node:<id>` or `client`.
+    /// `coordinator`, `node:<id>`, `token:<name>`, `control:<id>` or `client`.
     pub actor: String,
     /// Idempotency-Key of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -146,6 +147,20 @@ pub enum Command {
     Resume(Resume),
     /// The leader's time of day differs from what log time stands for. From version 3 on.
     SetDay(DayOffset),
+    /// The first command of a cluster that enforces security from its start. From version 3 on.
+    FoundSecure {
+        /// Random, fixed.
+        cluster_id: String,
+        /// What was agreed at bootstrap.
+        settings: Settings,
+        /// From the founder's security directory.
+        first: FirstTokens,
+    },
+    /// Changes tokens, keys or enforcement. From version 3 on.
+    Secure {
+        /// What.
+        change: SecurityChange,
+    },
     /// The proposer, by what it alone knows, finds the request impossible: refused, so that a repeat of it is told the same.
     Refuse {
         /// Why.

@@ -7,6 +7,7 @@ use super::command::FIRST_VERSION;
 use super::daytime::DayOffset;
 use super::migration::MigrationRow;
 use super::node::{DEAD_ARE_DRAINED, NodeRow};
+use super::security::SecurityState;
 use super::shard::{RetiringRow, ShardRow};
 use super::state::{EventRow, Founded, Holdings, Metadata, Restored};
 
@@ -23,6 +24,16 @@ impl Holdings {
 }
 
 impl Metadata {
+    /// Tokens, keys, and whether they are enforced.
+    pub fn security(&self) -> &SecurityState {
+        &self.security
+    }
+
+    /// Whether a security directory of a new trust id is taken in. A wrong one must not cost a serving cluster its tokens.
+    pub fn takes_other_trust(&self) -> bool {
+        !self.security.is_enforced() || self.is_suspended()
+    }
+
     /// The time of day that a log time stands for. Both in milliseconds since 1970.
     pub fn day_ms(&self, log_ms: u64) -> u64 {
         let held = self.day.iter().rev().find(|offset| offset.from_ms <= log_ms);

@@ -63,6 +63,7 @@ impl Metadata {
             backup_revision: self.head.revision,
         }));
         state.command_version = self.command_version;
+        state.security = self.security.restored(now);
         state.day = self.day.clone();
         state.policy =
             Arc::new(PolicyRow { revision: later(self.policy.revision), ..self.policy.as_ref().clone() });

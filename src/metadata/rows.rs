@@ -6,6 +6,7 @@
 //! | `restored` | that it began from a backup, if it did |
 //! | `command_version` | from 2 on: by which rules commands are applied; from 3 on with a format tag of its own |
 //! | `day` | from command version 3 on: where log time differs from the time of day |
+//! | `security`, `t/` name, `p/` id | from command version 3 on: trust id and enforcement, a token, the hash of a node's public key |
 //! | `n/` id | a node |
 //! | `s/` number (4 bytes) | a shard; those never assigned have none |
 //! | `r/` number, id | a copy to be deleted |
@@ -117,6 +118,9 @@ impl Metadata {
             }
             RowKey::Day => (!self.day.is_empty()).then(|| value(&*self.day)),
             RowKey::Policy => self.founded().map(|_| value(&*self.policy)),
+            RowKey::Security => self.security.row.as_ref().map(value),
+            RowKey::Token(name) => self.security.tokens.get(&name).map(value),
+            RowKey::NodeKey(id) => self.security.key_of(&id).map(|key| value(&(&id, key))),
             RowKey::Node(id) => self.node(&id).map(value),
             RowKey::Shard(id) => self.shard(id).filter(|row| self.was_assigned(row)).map(value),
             RowKey::Retiring(shard, node) => self.retiring_row(shard, &node).map(value),
@@ -145,6 +149,7 @@ impl Metadata {
             RowKey::CommandVersion,
             RowKey::Day,
             RowKey::Policy,
+            RowKey::Security,
         ]
         .into_iter();
         let once = once.map(|key| key.bytes()).filter_map(|key| self.stored_row(&key).map(|row| (key, row)));
@@ -152,6 +157,10 @@ impl Metadata {
         let never_assigned = self.founded().map(|founded| founded.revision);
         let shards = self.shards.owned().filter(move |(_, entry)| Some(entry.row.revision) != never_assigned);
         once.into_iter()
+            .chain(self.security.tokens.owned().map(|(name, row)| (RowKey::Token(name).bytes(), value(&row))))
+            .chain(
+                self.security.keys.owned().map(|row| (RowKey::NodeKey(row.0.clone()).bytes(), value(&row))),
+            )
             .chain(self.nodes.owned().map(|(id, row)| (RowKey::Node(id).bytes(), value(&*row))))
             .chain(shards.map(|(id, entry)| (RowKey::Shard(id).bytes(), value(&*entry.row))))
             .chain(

@@ -8,6 +8,7 @@ use super::command::{
     Change, Choice, Command, Envelope, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
 };
 use super::daytime::{DayOffset, KNOWS_DAYTIME};
+use super::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
 
 impl Envelope {
     /// Whether it says a version that has all of it. An entry that does not is no build's of ours.
@@ -35,6 +36,8 @@ impl Command {
             Self::Migrate { migrations, plan: _ } => newest(migrations.iter().map(of_migration)),
             Self::Resume(resume) => of_resume(resume),
             Self::SetDay(DayOffset { from_ms: _, ahead_ms: _, uncounted: _ }) => KNOWS_DAYTIME,
+            Self::FoundSecure { cluster_id: _, settings: _, first: _ } => KNOWS_SECURITY,
+            Self::Secure { change } => of_security(change),
         }
     }
 }
@@ -75,6 +78,17 @@ fn of_register(register: &Register) -> u32 {
         if_match: _,
     } = register;
     FIRST_VERSION
+}
+
+fn of_security(change: &SecurityChange) -> u32 {
+    match change {
+        SecurityChange::Begin(FirstTokens { trust: _, tokens: _ })
+        | SecurityChange::CreateToken(TokenRow { name: _, role: _, sha256: _, expires_ms: _ })
+        | SecurityChange::RevokeToken(_)
+        | SecurityChange::RecordKey(_, _)
+        | SecurityChange::ClearKey(_)
+        | SecurityChange::Enforce(_) => KNOWS_SECURITY,
+    }
 }
 
 fn of_wish(wish: &Wish) -> u32 {

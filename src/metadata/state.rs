@@ -12,6 +12,7 @@ use super::logged;
 use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::outcome::Outcome;
+use super::security::SecurityState;
 use super::settings::Settings;
 use super::shard::{RetiringRow, ShardRow};
 
@@ -26,6 +27,7 @@ pub struct Metadata {
     pub(super) policy: Arc<PolicyRow>,
     /// Ascending; empty where log time always was the time of day.
     pub(super) day: Arc<Vec<DayOffset>>,
+    pub(super) security: SecurityState,
     pub(super) nodes: CowMap<NodeId, Arc<NodeRow>>,
     pub(super) shards: CowMap<ShardId, ShardEntry>,
     pub(super) retiring: CowMap<(ShardId, NodeId), Arc<RetiringRow>>,
@@ -137,7 +139,7 @@ pub struct EventRow {
     pub migration: Option<MigrationId>,
     /// A sentence.
     pub detail: String,
-    /// `coordinator`, `node:<id>` or `client`.
+    /// `coordinator`, `node:<id>`, `token:<name>`, `control:<id>` or `client`.
     pub actor: String,
 }
 

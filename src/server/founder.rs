@@ -7,17 +7,19 @@ use ruvector_cluster_raft::Node;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::metadata::{Command, Envelope, Metadata, Settings};
+use crate::metadata::{Command, Envelope, FirstTokens, Metadata, Settings};
 use crate::proposer;
 
 /// Between two looks at whether it is this node's turn, where nothing tells of a change.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// Proposes to found the cluster whenever this node leads and it is not founded; ends once it is. Twice is harmless.
+/// With `first` the cluster enforces security from its start.
 pub(super) async fn run(
     node: Node,
     mut state: watch::Receiver<Arc<Metadata>>,
     settings: Settings,
+    first: Option<FirstTokens>,
     ending: CancellationToken,
 ) {
     let mut leadership = node.leadership();
@@ -31,7 +33,10 @@ pub(super) async fn run(
         }
         let mine = leadership.borrow_and_update().mine;
         if let (Some(mine), Some(cluster_id)) = (mine, node.cluster_id()) {
-            let command = Command::Found { cluster_id, settings: settings.clone() };
+            let command = match first.clone() {
+                Some(first) => Command::FoundSecure { cluster_id, settings: settings.clone(), first },
+                None => Command::Found { cluster_id, settings: settings.clone() },
+            };
             let envelope = Envelope::new("coordinator", None, command);
             match proposer::propose_fenced(&node, mine, &envelope).await.map(|outcome| outcome.result) {
                 Ok(Ok(_)) => tracing::info!("the cluster is founded"),

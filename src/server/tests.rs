@@ -2,7 +2,10 @@
 
 use axum::body::{Body, to_bytes};
 use http::{Request, StatusCode, header};
+use ruvector_cluster_client::clock::SystemClock;
+use ruvector_cluster_raft::Compaction;
 use ruvector_cluster_raft::memory::MemoryNetwork;
+use ruvector_cluster_storage::OpenOptions;
 use ruvector_cluster_storage::{MemRows, SimDisk};
 use serde_json::{Value, json};
 use tokio::time::Instant;

@@ -10,7 +10,8 @@ use tokio::net::TcpStream;
 use crate::{Served, call};
 
 /// Bodies of data nodes: what a newer one adds to them is passed over (docs/api.md, "Conventions").
-const LENIENT: [&str; 3] = ["RegisterRequest", "Heartbeat", "ReportsRequest"];
+const LENIENT: [&str; 5] =
+    ["CertificateRequest", "SecurityReport", "RegisterRequest", "Heartbeat", "ReportsRequest"];
 
 /// The route's path with a name that nothing bears.
 fn path(route: &Route) -> String {

@@ -88,6 +88,7 @@ impl Tx<'_> {
             || self.day_set
             || self.upgraded
             || self.resumed
+            || !self.secured.is_empty()
             || !(self.before.nodes.is_empty() && self.before.shards.is_empty())
             || !(self.before.retiring.is_empty() && self.before.migrations.is_empty());
         if !changed {
@@ -134,7 +135,7 @@ impl Tx<'_> {
         self.before.migrations.retain(|id, before| state.migrations.get(id) != before.as_ref());
     }
 
-    /// Whether nothing changed but labels.
+    /// Whether nothing changed but labels and security, which no decision rests on.
     fn only_labels(&self) -> bool {
         let Before { nodes, shards, retiring, migrations } = &self.before;
         let only_nodes = shards.is_empty() && retiring.is_empty() && migrations.is_empty();
@@ -313,6 +314,7 @@ impl Tx<'_> {
         if self.founded || self.policy_changed {
             stored.push(RowKey::Policy);
         }
+        stored.extend(self.secured.iter().cloned());
         stored.extend(self.before.nodes.keys().cloned().map(RowKey::Node));
         stored.extend(self.before.shards.keys().copied().map(RowKey::Shard));
         let retiring = self.before.retiring.keys().cloned();

@@ -251,6 +251,7 @@ impl Tx<'_> {
         *floor = (*floor).max(row.incarnation);
         self.remove_node(id);
         self.event("node_deleted", About { node: Some(id), ..About::default() }, format!("{id} was deleted"));
+        self.clear_key(id);
         Ok(())
     }
 

@@ -33,6 +33,8 @@ impl Tx<'_> {
             | Command::SetPaused { .. }
             | Command::Resume(_)
             | Command::SetDay(_)
+            | Command::FoundSecure { .. }
+            | Command::Secure { .. }
             | Command::Refuse { .. } => false,
             Command::DeleteNode { .. }
             | Command::Coordinate { .. }

@@ -1,6 +1,6 @@
 //! A command at work: reads see what it wrote; what rows were before is kept for `commit`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ruvector_cluster_client::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
@@ -9,6 +9,7 @@ use super::reject;
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::NodeRow;
 use crate::metadata::outcome::{Rejection, RejectionCode};
+use crate::metadata::rows::RowKey;
 use crate::metadata::shard::{RetiringRow, ShardRow};
 use crate::metadata::state::{EventRow, Metadata};
 
@@ -40,6 +41,8 @@ pub(super) struct Tx<'a> {
     pub(super) upgraded: bool,
     /// The suspension ends: all assignments are news.
     pub(super) resumed: bool,
+    /// Rows of security that have changed.
+    pub(super) secured: BTreeSet<RowKey>,
 }
 
 /// What an event is about.
@@ -55,7 +58,19 @@ impl<'a> Tx<'a> {
         let (before, events) = (Before::default(), Vec::new());
         let (founded, policy_changed, day_set) = (false, false, false);
         let (upgraded, resumed) = (false, false);
-        Self { state, revision, actor, before, events, founded, policy_changed, day_set, upgraded, resumed }
+        Self {
+            state,
+            revision,
+            actor,
+            before,
+            events,
+            founded,
+            policy_changed,
+            day_set,
+            upgraded,
+            resumed,
+            secured: BTreeSet::new(),
+        }
     }
 
     /// Log time.

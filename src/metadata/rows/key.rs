@@ -42,6 +42,12 @@ pub enum RowKey {
     Events(u64),
     /// A remembered request, by its log index.
     Request(Revision),
+    /// The trust id, and whether security is enforced.
+    Security,
+    /// A token, by its name.
+    Token(String),
+    /// The recorded key of a data node.
+    NodeKey(NodeId),
 }
 
 impl RowKey {
@@ -59,6 +65,9 @@ impl RowKey {
             Self::CommandVersion => b"command_version".to_vec(),
             Self::Day => b"day".to_vec(),
             Self::Policy => b"policy".to_vec(),
+            Self::Security => b"security".to_vec(),
+            Self::Token(name) => [b"t/", name.as_bytes()].concat(),
+            Self::NodeKey(id) => [b"p/", id.as_str().as_bytes()].concat(),
             Self::Node(id) => [b"n/", id.as_str().as_bytes()].concat(),
             Self::Shard(id) => [b"s/".as_slice(), &id.0.to_be_bytes()].concat(),
             Self::Retiring(shard, node) => {
@@ -79,6 +88,9 @@ impl RowKey {
             b"command_version" => Some(Self::CommandVersion),
             b"day" => Some(Self::Day),
             b"policy" => Some(Self::Policy),
+            b"security" => Some(Self::Security),
+            [b't', b'/', name @ ..] => Some(Self::Token(String::from_utf8(name.to_vec()).ok()?)),
+            [b'p', b'/', id @ ..] => Some(Self::NodeKey(node(id)?)),
             [b'n', b'/', id @ ..] => Some(Self::Node(node(id)?)),
             [b's', b'/', id @ ..] => Some(Self::Shard(ShardId(u32::from_be_bytes(id.try_into().ok()?)))),
             [b'r', b'/', rest @ ..] => {

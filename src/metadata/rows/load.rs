@@ -11,6 +11,7 @@ use super::super::apply::COMMAND_VERSION;
 use super::super::daytime::DayOffset;
 use super::super::migration::MigrationRow;
 use super::super::node::NodeRow;
+use super::super::security::TokenRow;
 use super::super::shard::{RetiringRow, ShardRow};
 use super::super::state::{
     EventRow, Founded, Head, Holdings, Metadata, PolicyRow, Remembered, Restored, ShardEntry, counts_of,
@@ -90,6 +91,15 @@ impl Metadata {
             b"command_version" => self.command_version = known_version(key, parse(key, json)?)?,
             b"day" => self.day = Arc::new(parse::<Vec<DayOffset>>(key, json)?),
             b"policy" => self.policy = Arc::new(parse::<PolicyRow>(key, json)?),
+            b"security" => self.security.row = Some(parse(key, json)?),
+            [b't', b'/', ..] => {
+                let row: TokenRow = parse(key, json)?;
+                self.security.tokens.insert(row.name.clone(), Arc::new(row));
+            }
+            [b'p', b'/', ..] => {
+                let (node, hash) = parse(key, json)?;
+                self.security.keys.insert(node, hash);
+            }
             [b'n', b'/', ..] => {
                 let row: NodeRow = parse(key, json)?;
                 self.nodes.insert(row.id.clone(), Arc::new(row));

@@ -1,0 +1,71 @@
+//! How a command fails, and its exit code.
+
+use std::fmt::Display;
+
+use ruvector_cluster_client::control::ControlError;
+use ruvector_cluster_client::security::SecurityError;
+
+pub(super) const EXIT_CODES: &str = "\
+Exit codes: 0 done; 1 refused, or failed; 2 usage; 3 unhealthy, or not finished; 4 nobody reachable, or no
+leader; 5 TLS or permission; 6 outcome unknown (the error has the line to repeat).";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Exit {
+    Failed = 1,
+    Usage = 2,
+    Unhealthy = 3,
+    Unreachable = 4,
+    Denied = 5,
+    OutcomeUnknown = 6,
+}
+
+/// Why a command has not succeeded.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct Failure {
+    pub(super) exit: Exit,
+    text: String,
+}
+
+impl Failure {
+    pub(super) fn new(exit: Exit, text: impl Display) -> Self {
+        Self { exit, text: text.to_string().lines().map(printable).collect::<Vec<_>>().join("\n  ") }
+    }
+
+    pub(super) fn failed(text: impl Display) -> Self {
+        Self::new(Exit::Failed, text)
+    }
+
+    /// The exit code of the process.
+    pub fn exit_code(&self) -> u8 {
+        self.exit as u8
+    }
+}
+
+/// Text that others have chosen, without the characters that would steer a terminal.
+pub(super) fn printable(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { c.escape_default().collect() } else { c.to_string() }).collect()
+}
+
+impl From<SecurityError> for Failure {
+    fn from(error: SecurityError) -> Self {
+        Self::new(Exit::Denied, error)
+    }
+}
+
+impl From<ControlError> for Failure {
+    fn from(error: ControlError) -> Self {
+        match error {
+            ControlError::Refused(problem) if matches!(problem.status, 401 | 403) => {
+                Self::new(Exit::Denied, problem.detail)
+            }
+            ControlError::Refused(problem) => Self::failed(problem.detail),
+            ControlError::Unavailable { .. } | ControlError::RetriesExhausted { .. } => {
+                Self::new(Exit::Unreachable, error)
+            }
+            ControlError::NoCoordinators | ControlError::Setup(_) | ControlError::Malformed { .. } => {
+                Self::failed(error)
+            }
+        }
+    }
+}

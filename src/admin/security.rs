@@ -1,0 +1,212 @@
+//! `security init | status | enforce | rotate | refresh`.
+
+use std::path::{Path, PathBuf};
+
+use http::Method;
+use ruvector_cluster_client::security::{Access, Authority, SecurityDir, files, now_ms};
+use ruvector_cluster_client::wire::security::{EnforceRequest, NodeSecurityStatus, SecurityStatus};
+use serde_json::json;
+
+use super::failure::{Exit, Failure};
+use super::output::{View, time};
+use super::target::{Target, quoted};
+
+const ROTATION: &str = "\
+A rotation, in one copy of the security directory:
+  1. security rotate --security-dir DIR, and copy DIR to each control node. Nothing needs a restart.
+  2. security refresh FILE... --security-dir DIR, for each access file.
+  3. security rotate --finish --security-dir DIR, and copy DIR to each control node again.";
+
+#[derive(clap::Subcommand)]
+pub(super) enum Verb {
+    /// Make a CA, and the access files join.json and admin.json for the control nodes of --url
+    Init {
+        /// Where they are written; nothing is overwritten
+        #[arg(long, value_name = "DIR")]
+        out: PathBuf,
+    },
+    /// Show each node's certificates, and who was or would have been refused in the last minute
+    Status,
+    /// Refuse callers without TLS or rights from now on
+    Enforce {
+        /// Only log them again
+        #[arg(long)]
+        off: bool,
+        /// Also while `security status` has findings
+        #[arg(long, conflicts_with = "off")]
+        anyway: bool,
+    },
+    /// Add a new CA to --security-dir, or drop the old one
+    #[command(after_help = ROTATION)]
+    Rotate {
+        /// Drop the old CA; access files that were not refreshed stop working
+        #[arg(long)]
+        finish: bool,
+        /// Don't check that all nodes have the new CA
+        #[arg(long, requires = "finish")]
+        anyway: bool,
+    },
+    /// Put the newest CA of --security-dir into access files; their tokens stay
+    #[command(after_help = ROTATION)]
+    Refresh {
+        /// The access files
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+        /// Don't check that all nodes have the new CA
+        #[arg(long)]
+        anyway: bool,
+    },
+}
+
+impl Verb {
+    pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
+        if let Self::Rotate { finish: true, anyway: false } | Self::Refresh { anyway: false, .. } = self {
+            check_rotated(target).await?;
+        }
+        match self {
+            Self::Init { out } => init(target, &out),
+            Self::Status => status(target).await,
+            Self::Enforce { off, anyway } => {
+                let request = EnforceRequest { off, anyway };
+                let json =
+                    target.connect().await?.write(Method::POST, "/v1/security/enforce", &request).await?;
+                let text = if off {
+                    "Security is not enforced: everybody is served."
+                } else {
+                    "Security is enforced."
+                };
+                target.output.print(&json, &View::text(text))
+            }
+            Self::Rotate { finish: false, .. } => {
+                let stage = SecurityDir::rotate(target.security_dir()?, now_ms()).map_err(Failure::failed)?;
+                let text = format!(
+                    "The directory has CA {} now. Go on with the copying of step 1.\n{ROTATION}",
+                    stage.generation
+                );
+                target.output.print(&json!(stage), &View::text(&text))
+            }
+            Self::Rotate { finish: true, .. } => {
+                let stage = SecurityDir::finish_rotation(target.security_dir()?, now_ms())
+                    .map_err(Failure::failed)?;
+                let text = format!("The directory has CA {stage} alone. Copy it to each control node.");
+                target.output.print(&json!(stage), &View::text(&text))
+            }
+            Self::Refresh { files, .. } => refresh(target, &files),
+        }
+    }
+}
+
+fn init(target: &Target, out: &Path) -> Result<(), Failure> {
+    let addresses = target.addresses(None)?;
+    let made = SecurityDir::init(out, &addresses, now_ms()).map_err(Failure::failed)?;
+    let paths =
+        ["control", "join.json", "admin.json"].map(|name| out.join(name).to_string_lossy().into_owned());
+    let [control, join, admin] = paths.each_ref().map(|path| quoted(path));
+    let uses = [
+        ("control nodes alone", format!("ruvector-cluster server ... --security-dir {control}")),
+        ("new data nodes, for 24 h", format!("vector-node ... --access {join}")),
+        ("you", format!("ruvector-cluster security status --access {admin}")),
+    ];
+    let trust = made.authority.trust();
+    let view = View {
+        columns: &["FILE", "FOR", "USE"],
+        rows: paths
+            .iter()
+            .zip(uses)
+            .map(|(path, (who, how))| vec![path.clone(), who.to_owned(), how])
+            .collect(),
+        ..View::text(&format!("Trust {trust}, for the control nodes at {}.", addresses.join(", ")))
+    };
+    target.output.print(&json!({ "trust": trust, "files": paths }), &view)
+}
+
+async fn status(target: &Target) -> Result<(), Failure> {
+    let (json, status) = target.connect().await?.get::<SecurityStatus>("/v1/security").await?;
+    let fault = |node: &NodeSecurityStatus| {
+        Some(format!("{} node {}: {}", node.kind, node.id, node.report.as_ref()?.fault.as_ref()?))
+    };
+    let state = match (status.enforced, status.findings.is_empty()) {
+        (true, _) => "is enforced",
+        (false, true) => {
+            "is NOT enforced, and nobody would be refused: run `ruvector-cluster security enforce`"
+        }
+        (false, false) => "is NOT enforced, and those below would be refused",
+    };
+    let view = View {
+        above: vec![format!("Security {state}. Trust {}.", status.trust)],
+        columns: &["NODE", "KIND", "ENFORCES", "CA", "CERTIFICATE ENDS"],
+        wide_columns: &["ROSTER", "CA KEY"],
+        rows: status.nodes.iter().map(row).collect(),
+        below: status.nodes.iter().filter_map(fault).chain(status.findings).collect(),
+    };
+    target.output.print(&json, &view)?;
+    match status.nodes.iter().filter(|node| node.report.is_none() || fault(node).is_some()).count() {
+        0 => Ok(()),
+        count => {
+            Err(Failure::new(Exit::Unhealthy, format!("nodes without a report, or with bad files: {count}")))
+        }
+    }
+}
+
+fn row(node: &NodeSecurityStatus) -> Vec<String> {
+    let cells = node.report.as_ref().map_or(["-"; 5].map(str::to_owned), |report| {
+        [
+            if report.enforced { "yes" } else { "no" }.to_owned(),
+            report.stage.to_string(),
+            report.certificates.iter().map(|end| end.expires_at).min().map(time).unwrap_or_default(),
+            report.roster_revision.to_string(),
+            String::from(report.ca_sha256)[..12].to_owned(),
+        ]
+    });
+    [node.id.to_string(), node.kind.clone()].into_iter().chain(cells).collect()
+}
+
+fn authority(target: &Target) -> Result<Authority, Failure> {
+    Ok(SecurityDir::read(target.security_dir()?, now_ms())?.authority)
+}
+
+/// Fails during a rotation until each node has a certificate of the new CA: whoever trusts that one alone would refuse the others.
+async fn check_rotated(target: &Target) -> Result<(), Failure> {
+    let authority = authority(target)?;
+    if authority.stage().finished {
+        return Ok(());
+    }
+    let (_, status) = target.connect().await?.get::<SecurityStatus>("/v1/security").await?;
+    let is_behind = |node: &&NodeSecurityStatus| {
+        node.report.as_ref().is_none_or(|report| report.ca_sha256 != authority.sha256())
+    };
+    let behind: Vec<&str> = status.nodes.iter().filter(is_behind).map(|node| node.id.as_str()).collect();
+    if behind.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "nothing was changed, since these nodes don't have the new CA of this directory yet: {}\nCopy the directory to each control \
+         node, and repeat this in some seconds. --anyway goes on without them.",
+        behind.join(", ")
+    );
+    Err(Failure::new(Exit::Unhealthy, text))
+}
+
+fn refresh(target: &Target, paths: &[PathBuf]) -> Result<(), Failure> {
+    let (authority, mut texts) = (authority(target)?, Vec::new());
+    for path in paths {
+        let mut access = Access::read_file(path)?;
+        if access.trust != *authority.trust() || access.generation() > Some(authority.stage().generation) {
+            let why = "is of another cluster, or newer than the directory: give its present --security-dir";
+            return Err(Failure::failed(format!("{}: {why}; nothing was changed", path.display())));
+        }
+        access.ca_pem = authority.ca_pem();
+        texts.push(access.to_json());
+    }
+    paths
+        .iter()
+        .zip(texts)
+        .try_for_each(|(path, text)| files::write_private(path, &text))
+        .map_err(Failure::failed)?;
+    let names: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
+    let rows =
+        names.iter().map(|name| vec![name.clone(), authority.stage().generation.to_string()]).collect();
+    target
+        .output
+        .print(&json!({ "files": names }), &View { columns: &["FILE", "CA"], rows, ..View::default() })
+}

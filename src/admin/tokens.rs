@@ -1,0 +1,124 @@
+//! `tokens create | list | revoke`.
+
+use std::io::{self, Write};
+
+use http::Method;
+use rustix::fs::{FileType, Mode, fchmod, fstat};
+use ruvector_cluster_client::ids::NodeId;
+use ruvector_cluster_client::security::{Access, Role, Token, now_ms};
+use ruvector_cluster_client::wire::security::{CreateTokenRequest, SecurityStatus, TokenInfo};
+use serde_json::json;
+
+use super::failure::{Exit, Failure};
+use super::output::{View, time};
+use super::target::Target;
+use crate::config::parse_duration_ms;
+
+#[derive(clap::Subcommand)]
+pub(super) enum Verb {
+    /// Make a token, and print an access file with it; the token can't be shown again
+    #[command(after_help = "\
+Examples:
+  ruvector-cluster tokens create app --role writer --expires 90d --access sec/admin.json > app.json
+  ruvector-cluster tokens create admin2 --role admin --security-dir sec/control > admin2.json   # the admin token is lost")]
+    Create {
+        /// Its name in events and logs: 1 to 64 of A-Z a-z 0-9 . _ -
+        name: String,
+        /// join (new data nodes), reader, writer (also writes vectors), operator (also drains and moves) or admin
+        #[arg(long)]
+        role: Role,
+        /// How long it lasts, such as 24h or 90d [default: until it is revoked]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
+        expires: Option<u64>,
+    },
+    /// List the tokens
+    List,
+    /// Make a token void, and end its watches
+    Revoke {
+        /// Its name
+        name: String,
+    },
+}
+
+/// An answer that lists tokens. All tokens of a cluster fit on one page.
+#[derive(serde::Deserialize)]
+pub(super) struct Tokens {
+    #[serde(default)]
+    pub(super) tokens: Vec<TokenInfo>,
+}
+
+impl Verb {
+    pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
+        // Not checked by clap, whose error would quote a token that was pasted in place of its name.
+        if let Self::Create { name, .. } | Self::Revoke { name } = &self {
+            NodeId::new(name)
+                .map_err(|_| Failure::new(Exit::Usage, "a token's name is 1 to 64 of A-Z a-z 0-9 . _ -"))?;
+        }
+        let cluster = target.connect().await?;
+        match self {
+            Self::Create { name, role, expires } => {
+                let ((_, status), token) =
+                    (cluster.get::<SecurityStatus>("/v1/security").await?, Token::generate()?);
+                let again = format!("run `ruvector-cluster tokens revoke {name}`, and create it again");
+                let request =
+                    CreateTokenRequest { name, role, sha256: token.digest(), expires_in_ms: expires };
+                cluster.write(Method::POST, "/v1/tokens", &request).await.map_err(|failure| match failure
+                    .exit
+                {
+                    // A repeat would draw another token.
+                    Exit::OutcomeUnknown => Failure::new(
+                        failure.exit,
+                        format!("no answer came, and the token may exist: {again}"),
+                    ),
+                    _ => failure,
+                })?;
+                print_secret(&Access::new(&cluster.urls, status.ca_pem, status.trust, Some(token)).to_json())
+                    .map_err(|error| {
+                        Failure::failed(format!("the token can't be printed ({error}): {again}"))
+                    })
+            }
+            Self::List => {
+                let (json, tokens) = cluster.get::<Tokens>("/v1/tokens").await?;
+                target.output.print(&json, &tokens.view())
+            }
+            Self::Revoke { name } => {
+                let json = cluster.write(Method::DELETE, &format!("/v1/tokens/{name}"), &json!({})).await?;
+                target.output.print(&json, &View::text(&format!("Token {name} is revoked.")))
+            }
+        }
+    }
+}
+
+impl Tokens {
+    pub(super) fn view(&self) -> View {
+        let row = |token: &TokenInfo| {
+            let end = match token.expires_at {
+                Some(end) if end.timestamp_millis().unsigned_abs() <= now_ms() => {
+                    format!("{} (expired)", time(end))
+                }
+                Some(end) => time(end),
+                None => "never".to_owned(),
+            };
+            vec![token.name.clone(), token.role.to_string(), end]
+        };
+        View {
+            columns: &["NAME", "ROLE", "EXPIRES"],
+            rows: self.tokens.iter().map(row).collect(),
+            ..View::default()
+        }
+    }
+}
+
+/// A file that the shell has made for `>` is readable by all: it becomes its owner's alone first.
+fn print_secret(text: &str) -> io::Result<()> {
+    let mut stdout = io::stdout();
+    let stat = fstat(&stdout)?;
+    if FileType::from_raw_mode(stat.st_mode).is_file()
+        && Mode::from_raw_mode(stat.st_mode).contains(Mode::ROTH)
+    {
+        // Some file systems have no modes.
+        fchmod(&stdout, Mode::RUSR | Mode::WUSR).ok();
+    }
+    stdout.write_all(text.as_bytes())?;
+    stdout.flush()
+}

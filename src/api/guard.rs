@@ -1,0 +1,148 @@
+//! The layer that holds each request against the need of its route, before its body is read or it is passed on.
+//!
+//! Invariants:
+//! - A follower passes the caller's [`Proof`] on, and the leader judges it again on its own state.
+//! - An unknown token or key is refused only after this node has caught up with the leader.
+//! - A read is judged again when its answer is ready, and while it waits or streams. A write is never cut off half way.
+//! - The routes of security itself are guarded before security is enforced. Otherwise anybody could make a token for later.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::RequestExt;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use futures::StreamExt;
+use http::{Request, header};
+use ruvector_cluster_client::security::{Denied, Identity, Need, Peer, Proof};
+
+use super::app::{App, CALLER};
+use super::error::{ApiError, Code, LaterError};
+use super::forward::Forwarded;
+use super::observe::request_id;
+use super::route::{AnsweredBy, Route};
+use crate::security::{Security, enforcement};
+
+/// How often an open stream is checked for the end of its token.
+const RECHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// One request and its caller.
+struct Case {
+    app: Arc<App>,
+    security: Arc<Security>,
+    route: &'static Route,
+    proof: Proof,
+    /// The connection, whose certificate may cease to count.
+    peer: Option<Peer>,
+    /// The data node that the path names, where the need depends on it.
+    node: Option<String>,
+    is_forwarded: bool,
+}
+
+/// The layer.
+pub(super) async fn guard(
+    State((app, route)): State<(Arc<App>, &'static Route)>,
+    mut request: Request<Body>,
+    next: Next,
+) -> Response {
+    let Some(security) = app.security.get().cloned() else {
+        if route.need != Need::Anyone && app.published().security().is_enforced() {
+            let detail = format!("this control node answers nobody, since {}", enforcement::required());
+            return ApiError::new(Code::Unready, detail).into_response();
+        }
+        return next.run(request).await;
+    };
+    if route.need == Need::Anyone || (route.path == "/metrics" && security.has_open_metrics()) {
+        return next.run(request).await;
+    }
+    let node = match route.need {
+        Need::OwnNode | Need::Joiner => request.extract_parts().await.ok().map(|Path(id)| id),
+        _ => None,
+    };
+    let extensions = request.extensions();
+    let (peer, is_forwarded) = (extensions.get().cloned(), extensions.get::<Forwarded>().is_some());
+    let proof = Peer::proof(request.headers(), extensions);
+    let id = request_id(request.headers());
+    let served = Case { app, security, route, proof, peer, node, is_forwarded }.serve(request, next).await;
+    served.unwrap_or_else(|denied| LaterError::denied(&denied).response(&id))
+}
+
+impl Case {
+    async fn serve(mut self, mut request: Request<Body>, next: Next) -> Result<Response, Denied> {
+        let mut verdict = self.judge();
+        if verdict.as_ref().is_err_and(Denied::may_be_outdated) && self.is_applied() {
+            if let Err(error) = self.app.read_secure().await {
+                return Ok(error.into_response());
+            }
+            verdict = self.judge();
+        }
+        let caller = self.apply(verdict)?;
+        if let (Some(who), Need::Admin, false) = (&caller, self.route.need, self.is_forwarded) {
+            let address = self.proof.address.map(tracing::field::display);
+            tracing::info!(target: "audit", %who, address, method = self.route.method, path = request.uri().path(), "allowed");
+        }
+        let is_read = self.route.answered_by == AnsweredBy::Any || self.route.method == "GET";
+        request.extensions_mut().insert(self.proof.clone());
+        let answering = CALLER.scope(caller, next.run(request));
+        if !is_read {
+            return Ok(answering.await);
+        }
+        let response = tokio::select! {
+            biased;
+            response = answering => response,
+            denied = self.until_refused() => return Err(denied),
+        };
+        // A linearizable read may have brought the revocation.
+        if let Err(denied) = self.judge()
+            && self.is_applied()
+        {
+            self.apply(Err(denied))?;
+        }
+        if response.headers().get(header::CONTENT_TYPE).is_none_or(|kind| kind != "text/event-stream") {
+            return Ok(response);
+        }
+        let refused = async move { self.until_refused().await };
+        Ok(response.map(|body| Body::from_stream(body.into_data_stream().take_until(refused))))
+    }
+
+    fn judge(&self) -> Result<Identity, Denied> {
+        let roster = self.security.roster(&self.app.published());
+        roster.judge(&self.proof, self.route.need, self.node.as_deref(), self.security.now_ms())
+    }
+
+    fn is_applied(&self) -> bool {
+        self.security.credentials().roster().enforced || self.route.is_of_security()
+    }
+
+    /// Records a denial, and returns it if it is applied.
+    fn apply(&self, verdict: Result<Identity, Denied>) -> Result<Option<Identity>, Denied> {
+        let Err(denied) = verdict else { return verdict.map(Some) };
+        let (audit, request) =
+            (self.security.credentials().audit(), format!("{} {}", self.route.method, self.route.path));
+        if self.is_applied() {
+            audit.refused(&self.proof, &request, &denied);
+            return Err(denied);
+        }
+        // The follower has recorded it, or is listed itself for having no security.
+        if !self.is_forwarded {
+            audit.tolerated(&self.proof, &request, &denied);
+        }
+        Ok(None)
+    }
+
+    async fn until_refused(&mut self) -> Denied {
+        loop {
+            tokio::time::timeout(RECHECK_EVERY, self.security.credentials().changed())
+                .await
+                .unwrap_or_default();
+            if let Some(peer) = &self.peer {
+                self.proof = peer.proof_with(self.proof.token);
+            }
+            if let Err(denied) = self.apply(self.judge()) {
+                return denied;
+            }
+        }
+    }
+}

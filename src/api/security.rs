@@ -1,0 +1,174 @@
+//! The state of security on all nodes, its part in health, and the switch that enforces it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use futures::future::join_all;
+use http::StatusCode;
+use ruvector_cluster_client::ids::NodeId;
+use ruvector_cluster_client::wire::security::{
+    EnforceRequest, NodeSecurityStatus, SecurityReport, SecurityStatus,
+};
+use ruvector_cluster_client::wire::{HealthReason, Member};
+use serde_json::json;
+
+use super::answer::{self, Answer};
+use super::app::App;
+use super::error::{ApiError, Code};
+use super::extract::Write;
+use super::{forward, members};
+use crate::metadata::{Command, Metadata, SecurityChange};
+use crate::security::{Security, no_key};
+
+/// How long the leader waits for the report of another control node.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Certificates that end within this time are named in health.
+const ENDS_SOON_MS: u64 = 14 * 86_400_000;
+/// Most findings in a refusal, and most reasons about data nodes in health.
+const MAX_NAMED: usize = 8;
+
+/// `GET /v1/security`.
+pub(super) async fn status(State(app): State<Arc<App>>) -> Answer {
+    let (state, security) = app.read_secure().await?;
+    answer::ok(state.revision(), &gather(&app, &state, security).await)
+}
+
+/// `POST /v1/security/report`, from the leader.
+pub(super) async fn report(State(app): State<Arc<App>>) -> Answer {
+    let state = app.published();
+    answer::ok(state.revision(), &app.security()?.report(&state))
+}
+
+/// `POST /v1/security/enforce`. A refusal is not remembered under the request's key, since its findings pass.
+pub(super) async fn enforce(State(app): State<Arc<App>>, write: Write<EnforceRequest>) -> Answer {
+    let EnforceRequest { off, anyway } = write.body;
+    let (state, security) = app.read_secure().await?;
+    let is_repeat = App::earlier(&state, write.key.as_ref())?.is_some();
+    if !(off || anyway || is_repeat || state.security().is_enforced()) {
+        let findings = gather(&app, &state, security).await.findings;
+        if !findings.is_empty() {
+            let detail = format!(
+                "security is not enforced, since `security status` has findings ({}). Mend them and wait a minute, or use \
+                 --anyway.\n{}",
+                findings.len(),
+                findings[..findings.len().min(MAX_NAMED)].join("\n")
+            );
+            return Err(ApiError::new(Code::Conflict, detail));
+        }
+    }
+    let (revision, _) =
+        app.propose(write.key, Command::Secure { change: SecurityChange::Enforce(!off) }).await?;
+    answer::ok(revision, &json!({ "enforced": !off, "revision": revision }))
+}
+
+async fn gather(app: &App, state: &Metadata, security: &Security) -> SecurityStatus {
+    let row = |kind: &str, id: &NodeId, report: Result<SecurityReport, &str>| NodeSecurityStatus {
+        id: id.clone(),
+        kind: kind.to_owned(),
+        missing: report.as_ref().err().map(|why| (*why).to_owned()),
+        report: report.ok(),
+    };
+    let members = members::members(app);
+    let reports = join_all(members.iter().map(|member| ask(app, state, security, member))).await;
+    let mut nodes: Vec<_> =
+        members.iter().zip(reports).map(|(member, report)| row("control", &member.id, report)).collect();
+    let embedded = no_key();
+    for id in state.nodes().map(|node| &node.id) {
+        let report = match state.security().key_of(id) {
+            None => Err("has no recorded key: start it with --access join.json"),
+            // The data node of an embedded cluster has the credentials of its control node.
+            Some(key) if Some(*key) == embedded => continue,
+            Some(_) => security.report_of(id).ok_or("has not reported lately: start it, or remove it"),
+        };
+        nodes.push(row("data", id, report));
+    }
+    let authority = &security.dir().authority;
+    SecurityStatus {
+        trust: authority.trust().clone(),
+        ca_pem: authority.ca_pem(),
+        enforced: state.security().is_enforced(),
+        findings: nodes.iter().flat_map(findings).collect(),
+        nodes,
+    }
+}
+
+async fn ask(
+    app: &App,
+    state: &Metadata,
+    security: &Security,
+    member: &Member,
+) -> Result<SecurityReport, &'static str> {
+    if member.raft_id == app.node.raft_id() {
+        return Ok(security.report(state));
+    }
+    let answer = forward::ask_member(app, member.raft_id, "/v1/security/report", ASK_TIMEOUT).await;
+    if answer.as_ref().is_some_and(|answer| answer.status() == StatusCode::CONFLICT) {
+        return Err("has no security: restart it with --security-dir");
+    }
+    let report = answer.and_then(|answer| serde_json::from_slice(answer.body()).ok());
+    report.ok_or("does not answer: start it with the present security directory, or remove it")
+}
+
+fn findings(node: &NodeSecurityStatus) -> Vec<String> {
+    let name = format!("{} node {}", node.kind, node.id);
+    let refused = node.report.iter().flat_map(|report| &report.refused).map(|refused| {
+        format!(
+            "{}, at {name}, {} s ago, {}: {}",
+            refused.who,
+            refused.ago_ms / 1_000,
+            refused.request,
+            refused.why
+        )
+    });
+    node.missing.iter().map(|why| format!("{name} {why}")).chain(refused).collect()
+}
+
+/// The reasons in health about this control node.
+pub(super) fn own_reasons(app: &App) -> Vec<HealthReason> {
+    let Some(security) = app.security.get() else { return Vec::new() };
+    let state = app.published();
+    let mut reasons =
+        reasons(&format!("control node {}", app.node.name()), &security.report(&state), security.now_ms());
+    if !security.roster(&state).enforced {
+        let detail =
+            "callers without rights are still served: run `ruvector-cluster security enforce`".to_owned();
+        reasons.push(HealthReason { code: "security_not_enforced".to_owned(), detail });
+    }
+    reasons
+}
+
+/// The reasons in health about data nodes, on the leader.
+pub(super) fn reasons_of_data_nodes(app: &App, state: &Metadata) -> Vec<HealthReason> {
+    let Some(security) = app.security.get() else { return Vec::new() };
+    let of = |id| Some(reasons(&format!("data node {id}"), &security.report_of(id)?, security.now_ms()));
+    state.nodes().filter_map(|node| of(&node.id)).flatten().take(MAX_NAMED).collect()
+}
+
+fn reasons(node: &str, report: &SecurityReport, now_ms: u64) -> Vec<HealthReason> {
+    let soon_ms = i64::try_from(now_ms + ENDS_SOON_MS).unwrap_or(i64::MAX);
+    let ending =
+        report.certificates.iter().filter(|end| end.expires_at.timestamp_millis() < soon_ms).map(|end| {
+            let (what, remedy) = match end.kind.as_str() {
+                "ca" => ("the CA", "run `ruvector-cluster security rotate`"),
+                "own" => ("your own certificate", "replace the files of --tls-cert and --tls-key"),
+                _ => ("the certificate", "check the node's clock; its log says why the renewal fails"),
+            };
+            (
+                "certificate_ends",
+                format!("{what} of {node} ends at {}: {remedy}", end.expires_at.to_rfc3339()),
+            )
+        });
+    let fault = report.fault.iter().map(|fault| ("security_files", format!("{node}: {fault}")));
+    ending.chain(fault).map(|(code, detail)| HealthReason { code: code.to_owned(), detail }).collect()
+}
+
+/// The end of each kind of certificate, in seconds since 1970. Of the data nodes' the leader has the earliest.
+pub(super) fn certificate_ends(app: &App) -> Vec<(String, i64)> {
+    let (Some(security), state) = (app.security.get(), app.published()) else { return Vec::new() };
+    let of_nodes =
+        state.nodes().filter_map(|node| security.report_of(&node.id)).flat_map(|report| report.certificates);
+    let earliest = of_nodes.map(|end| ("data_nodes".to_owned(), end.expires_at)).min();
+    let own = security.report(&state).certificates.into_iter().map(|end| (end.kind, end.expires_at));
+    own.chain(earliest).map(|(kind, at)| (kind, at.timestamp())).collect()
+}

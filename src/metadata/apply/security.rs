@@ -1,0 +1,151 @@
+//! Changes of tokens, keys and enforcement. Events name them, and show no hash.
+
+use std::sync::Arc;
+
+use ruvector_cluster_client::ids::NodeId;
+use ruvector_cluster_client::security::Digest;
+
+use super::reject;
+use super::tx::{About, Tx};
+use crate::metadata::outcome::Rejection;
+use crate::metadata::outcome::RejectionCode::{Conflict, Invalid, NotFound};
+use crate::metadata::rows::RowKey;
+use crate::metadata::security::{FirstTokens, SecurityChange, SecurityRow, TokenRow};
+
+/// Each request is compared with all tokens.
+const MAX_TOKENS: usize = 1_000;
+/// Each data node holds all keys, about 100 bytes each.
+const MAX_KEYS: usize = 10_000;
+
+impl Tx<'_> {
+    pub(super) fn secure(&mut self, change: &SecurityChange) -> Result<(), Rejection> {
+        if self.state.security.row.is_none() && !matches!(change, SecurityChange::Begin(_)) {
+            return Err(reject(
+                Conflict,
+                "the cluster has no security: start its control nodes with --security-dir",
+            ));
+        }
+        match change {
+            SecurityChange::Begin(first) => self.begin_security(first)?,
+            SecurityChange::CreateToken(token) => self.create_token(token)?,
+            SecurityChange::RevokeToken(name) => self.revoke_token(name)?,
+            SecurityChange::RecordKey(node, key) => self.record_key(node, *key)?,
+            SecurityChange::ClearKey(node) => {
+                if !self.clear_key(node) {
+                    self.node(node)?;
+                }
+            }
+            SecurityChange::Enforce(enforced) => self.enforce(*enforced),
+        }
+        Ok(())
+    }
+
+    pub(super) fn begin_security(&mut self, first: &FirstTokens) -> Result<(), Rejection> {
+        let (old, trust) = (&self.state.security, first.trust.clone());
+        if old.trust() == Some(&trust) {
+            return Ok(());
+        }
+        if !self.state.takes_other_trust() {
+            return Err(reject(Conflict, "the cluster enforces the security of another directory"));
+        }
+        let old = std::mem::take(&mut self.state.security);
+        self.secured.extend(old.tokens().map(|token| RowKey::Token(token.name.clone())));
+        self.secured.extend(old.keys().map(|(node, _)| RowKey::NodeKey(node.clone())));
+        let row = SecurityRow { trust, enforced: old.is_enforced(), revision: self.revision };
+        self.state.security.row = Some(Arc::new(row));
+        self.changed(
+            RowKey::Security,
+            "security_begun",
+            format!("the cluster has the trust id {}", first.trust),
+        );
+        first.tokens.iter().take(MAX_TOKENS).for_each(|token| self.put_token(token));
+        Ok(())
+    }
+
+    fn create_token(&mut self, token: &TokenRow) -> Result<(), Rejection> {
+        let security = &self.state.security;
+        if let Some(other) =
+            security.tokens().find(|other| other.name == token.name || other.sha256 == token.sha256)
+        {
+            return Err(reject(
+                Conflict,
+                format!("token {} exists: revoke it, or make one of another name", other.name),
+            ));
+        }
+        if security.tokens.len() >= MAX_TOKENS {
+            return Err(reject(Invalid, format!("a cluster has at most {MAX_TOKENS} tokens: revoke some")));
+        }
+        self.put_token(token);
+        Ok(())
+    }
+
+    fn put_token(&mut self, token: &TokenRow) {
+        self.state.security.tokens.insert(token.name.clone(), Arc::new(token.clone()));
+        let detail = format!("token {} has the role {}", token.name, token.role);
+        self.changed(RowKey::Token(token.name.clone()), "token_created", detail);
+    }
+
+    fn revoke_token(&mut self, name: &String) -> Result<(), Rejection> {
+        self.state
+            .security
+            .tokens
+            .remove(name)
+            .ok_or_else(|| reject(NotFound, format!("there is no token {name}")))?;
+        self.changed(RowKey::Token(name.clone()), "token_revoked", format!("token {name} was revoked"));
+        Ok(())
+    }
+
+    fn record_key(&mut self, node: &NodeId, key: Digest) -> Result<(), Rejection> {
+        let keys = &mut self.state.security.keys;
+        match keys.get(node) {
+            Some(recorded) if *recorded == key => Ok(()),
+            Some(_) => Err(reject(
+                Conflict,
+                format!(
+                    "another key is recorded for {node}: if it has lost its key, run `ruvector-cluster nodes rekey {node}`"
+                ),
+            )),
+            None if keys.len() >= MAX_KEYS => Err(reject(
+                Invalid,
+                format!("a cluster records at most {MAX_KEYS} keys: remove or rekey some nodes"),
+            )),
+            None => {
+                keys.insert(node.clone(), key);
+                self.changed(
+                    RowKey::NodeKey(node.clone()),
+                    "key_recorded",
+                    format!("the key of {node} was signed"),
+                );
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns whether a key was recorded.
+    pub(super) fn clear_key(&mut self, node: &NodeId) -> bool {
+        let was_recorded = self.state.security.keys.remove(node).is_some();
+        if was_recorded {
+            self.changed(RowKey::NodeKey(node.clone()), "key_cleared", format!("the key of {node} is void"));
+        }
+        was_recorded
+    }
+
+    pub(super) fn enforce(&mut self, enforced: bool) {
+        let Some(row) = self.state.security.row.as_mut().filter(|row| row.enforced != enforced) else {
+            return;
+        };
+        Arc::make_mut(row).enforced = enforced;
+        let (kind, detail) = match enforced {
+            true => ("security_enforced", "TLS and roles are enforced"),
+            false => ("security_relaxed", "TLS and roles are no longer enforced"),
+        };
+        self.changed(RowKey::Security, kind, detail.to_owned());
+    }
+
+    fn changed(&mut self, key: RowKey, kind: &str, detail: String) {
+        self.state.security.row.iter_mut().for_each(|row| Arc::make_mut(row).revision = self.revision);
+        let node = if let RowKey::NodeKey(node) = &key { Some(node) } else { None };
+        self.event(kind, About { node, ..About::default() }, detail);
+        self.secured.extend([key, RowKey::Security]);
+    }
+}

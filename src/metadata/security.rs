@@ -1,0 +1,125 @@
+//! Who may use the cluster: the hashes of tokens and of data nodes' keys, and whether roles are enforced. No secret is here.
+
+use std::sync::Arc;
+
+use ruvector_cluster_client::ids::{NodeId, Revision};
+use ruvector_cluster_client::security::{Digest, Role, TokenRecord, Trust};
+use serde::{Deserialize, Serialize};
+
+use super::cow::CowMap;
+
+/// The command version from which on the state has it.
+pub const KNOWS_SECURITY: u32 = 3;
+
+/// A change of security.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[non_exhaustive]
+pub enum SecurityChange {
+    /// Takes in a security directory, once. Tokens and keys under another trust id are dropped.
+    Begin(FirstTokens),
+    /// Adds a token.
+    CreateToken(TokenRow),
+    /// Removes the token with this name.
+    RevokeToken(String),
+    /// Records the hash of a data node's key. Refused while another one is recorded.
+    RecordKey(NodeId, Digest),
+    /// Clears that record.
+    ClearKey(NodeId),
+    /// Sets whether roles are enforced.
+    Enforce(bool),
+}
+
+/// What the state takes from a security directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FirstTokens {
+    /// Its trust id.
+    pub trust: Trust,
+    /// Its tokens.
+    pub tokens: Vec<TokenRow>,
+}
+
+/// A token, as the log and the rows have it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TokenRow {
+    /// Its name.
+    pub name: String,
+    /// What its holder may do.
+    pub role: Role,
+    /// The hash of the secret.
+    pub sha256: Digest,
+    /// Its end by the time of day, in milliseconds since 1970. `apply` never compares it.
+    pub expires_ms: Option<u64>,
+}
+
+impl From<TokenRecord> for TokenRow {
+    fn from(TokenRecord { name, role, sha256, expires_ms }: TokenRecord) -> Self {
+        Self { name, role, sha256, expires_ms }
+    }
+}
+
+impl From<TokenRow> for TokenRecord {
+    fn from(TokenRow { name, role, sha256, expires_ms }: TokenRow) -> Self {
+        Self { name, role, sha256, expires_ms }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SecurityRow {
+    pub(super) trust: Trust,
+    pub(super) enforced: bool,
+    pub(super) revision: Revision,
+}
+
+/// The replicated part of security. Empty in an open cluster.
+#[derive(Clone, Debug, Default)]
+pub struct SecurityState {
+    pub(super) row: Option<Arc<SecurityRow>>,
+    pub(super) tokens: CowMap<String, Arc<TokenRow>>,
+    pub(super) keys: CowMap<NodeId, Digest>,
+}
+
+impl SecurityState {
+    /// The trust id of the security directory that was taken in.
+    pub fn trust(&self) -> Option<&Trust> {
+        self.row.as_ref().map(|row| &row.trust)
+    }
+
+    /// Whether roles are enforced.
+    pub fn is_enforced(&self) -> bool {
+        self.row.as_ref().is_some_and(|row| row.enforced)
+    }
+
+    /// The revision of the last change of any of this.
+    pub fn revision(&self) -> Revision {
+        self.row.as_ref().map_or(Revision(0), |row| row.revision)
+    }
+
+    /// All tokens, ascending by name.
+    pub fn tokens(&self) -> impl Iterator<Item = &TokenRow> {
+        self.tokens.iter().map(|(_, row)| &**row)
+    }
+
+    /// All recorded keys, ascending by node.
+    pub fn keys(&self) -> impl Iterator<Item = (&NodeId, &Digest)> {
+        self.keys.iter()
+    }
+
+    /// The recorded key of a node.
+    pub fn key_of(&self, node: &NodeId) -> Option<&Digest> {
+        self.keys.get(node)
+    }
+
+    /// As a restored cluster has it. Any token may have been revoked after the backup, so those that command the cluster are void.
+    pub(super) fn restored(&self, revision: Revision) -> Self {
+        let mut restored = self.clone();
+        restored.row.iter_mut().for_each(|row| Arc::make_mut(row).revision = revision);
+        for token in self.tokens().filter(|token| matches!(token.role, Role::Admin | Role::Operator)) {
+            restored.tokens.remove(&token.name);
+        }
+        restored
+    }
+}

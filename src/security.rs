@@ -1,0 +1,272 @@
+//! A control node's security: its directory, its own certificate, and the roster of the replicated state (docs/security.md).
+//!
+//! Invariants: the security directory is only read. The node's key lives in memory alone. A set of files that is bad, of another
+//! trust id or of an earlier stage is reported, and the last good one stays in use.
+
+pub(crate) mod enforcement;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ruvector_cluster_client::clock::{Clock, SystemClock};
+use ruvector_cluster_client::ids::NodeId;
+use ruvector_cluster_client::security::{
+    Credentials, Digest, NodeKey, NodeKind, REREAD_EVERY, Roster, SecurityDir, SecurityError,
+};
+use ruvector_cluster_client::wire::security::SecurityReport;
+use tokio::time::Instant;
+
+pub use crate::config::SecurityOptions;
+use crate::metadata::{FirstTokens, Metadata};
+
+/// How long a data node's report counts: three of its intervals.
+const REPORT_COUNTS: Duration = Duration::from_secs(30);
+
+/// The security of one control node.
+pub struct Security {
+    name: NodeId,
+    /// `None` where it has no files.
+    options: Option<SecurityOptions>,
+    clock: Arc<dyn Clock>,
+    key: NodeKey,
+    credentials: Credentials,
+    /// Enforces whatever the state says, since that may be behind ([`enforcement`]).
+    is_strict: AtomicBool,
+    held: Mutex<Held>,
+}
+
+struct Held {
+    dir: Arc<SecurityDir>,
+    fault: Option<String>,
+    /// Of data nodes, while this control node leads.
+    reports: BTreeMap<NodeId, (Instant, SecurityReport)>,
+}
+
+impl Security {
+    /// Reads the files of control node `name`, and mints its certificate.
+    ///
+    /// # Errors
+    /// If a file can't be used.
+    pub fn open(name: &NodeId, options: &SecurityOptions) -> Result<Self, SecurityError> {
+        let security = Self::new(
+            name,
+            SecurityDir::read(&options.dir, SystemClock.wall_ms())?.into(),
+            Arc::new(SystemClock),
+        )?;
+        options.own_certificate.iter().try_for_each(|own| security.credentials.load_own(own))?;
+        Ok(Self { options: Some(options.clone()), ..security })
+    }
+
+    /// The same without files, for simulations.
+    ///
+    /// # Errors
+    /// If the system gives no random bytes.
+    pub fn new(name: &NodeId, dir: Arc<SecurityDir>, clock: Arc<dyn Clock>) -> Result<Self, SecurityError> {
+        let key = NodeKey::generate()?;
+        let issued =
+            dir.authority.issue(NodeKind::Control, name.as_str(), key.public_pem(), clock.wall_ms())?;
+        let credentials = Credentials::of_node(&key, &issued)?;
+        let held = Mutex::new(Held { dir, fault: None, reports: BTreeMap::new() });
+        Ok(Self { name: name.clone(), options: None, clock, key, credentials, is_strict: true.into(), held })
+    }
+
+    fn held(&self) -> MutexGuard<'_, Held> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What this node shows and trusts.
+    pub fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// The last good security directory.
+    pub(crate) fn dir(&self) -> Arc<SecurityDir> {
+        self.held().dir.clone()
+    }
+
+    /// The machine's time of day. Log time is not used here: it may differ by hours.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.clock.wall_ms()
+    }
+
+    pub(crate) fn has_open_metrics(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| options.open_metrics)
+    }
+
+    pub(crate) fn first_tokens(&self) -> FirstTokens {
+        let dir = self.dir();
+        FirstTokens {
+            trust: dir.authority.trust().clone(),
+            tokens: dir.tokens.iter().cloned().map(Into::into).collect(),
+        }
+    }
+
+    /// The roster of `state`, or a newer one.
+    pub(crate) fn roster(&self, state: &Metadata) -> Arc<Roster> {
+        let revision = state.security().revision().0;
+        let enforced = || state.security().is_enforced() || self.is_strict.load(Ordering::Acquire);
+        let current = || {
+            let roster = self.credentials.roster();
+            (roster.revision > revision || (roster.revision, roster.enforced) == (revision, enforced()))
+                .then_some(roster)
+        };
+        current().unwrap_or_else(|| {
+            // One at a time, so that an older roster never replaces a newer one.
+            let _held = self.held();
+            if current().is_none() {
+                let mut roster = roster_of(state);
+                roster.enforced = enforced();
+                self.credentials.set_roster(Arc::new(roster));
+            }
+            self.credentials.roster()
+        })
+    }
+
+    /// This node's report.
+    pub(crate) fn report(&self, state: &Metadata) -> SecurityReport {
+        let authority = &self.dir().authority;
+        let mut report = SecurityReport::new(
+            &self.credentials,
+            authority.stage(),
+            authority.sha256(),
+            Some(authority.validity()),
+        );
+        report.fault = self.held().fault.clone().or_else(|| self.other_trust(state));
+        report
+    }
+
+    /// The fault of a node whose directory is not the one that the cluster enforces.
+    fn other_trust(&self, state: &Metadata) -> Option<String> {
+        let (dir, theirs) = (self.dir(), state.security().trust()?);
+        let ours = dir.authority.trust();
+        (ours != theirs && !state.takes_other_trust()).then(|| {
+            format!(
+                "the security directory has the trust id {ours}, and the cluster {theirs}: give the cluster's own directory; if that \
+                 is lost, `ruvector-cluster security enforce --off --security-dir DIR` drops all tokens and keys for this one's"
+            )
+        })
+    }
+
+    pub(crate) fn observe_report(&self, node: NodeId, report: SecurityReport) {
+        let reports = &mut self.held().reports;
+        if reports.insert(node, (Instant::now(), report)).is_none() {
+            reports.retain(|_, (at, _)| at.elapsed() < REPORT_COUNTS);
+        }
+    }
+
+    /// The recent report of a data node.
+    pub(crate) fn report_of(&self, node: &NodeId) -> Option<SecurityReport> {
+        let held = self.held();
+        held.reports
+            .get(node)
+            .filter(|(at, _)| at.elapsed() < REPORT_COUNTS)
+            .map(|(_, report)| report.clone())
+    }
+
+    /// Follows the files, and renews the certificate. Never returns.
+    pub(crate) async fn follow_files(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(REREAD_EVERY).await;
+            let this = self.clone();
+            let Ok(reloaded) = tokio::task::spawn_blocking(move || this.reload()).await else { continue };
+            let fault = reloaded.err().map(|error| error.to_string());
+            let before = std::mem::replace(&mut self.held().fault, fault.clone());
+            if let Some(error) = fault.filter(|fault| Some(fault) != before.as_ref()) {
+                tracing::error!(error, "the last good security files stay in use");
+            }
+        }
+    }
+
+    fn reload(&self) -> Result<(), SecurityError> {
+        let (old, now_ms) = (self.dir(), self.now_ms());
+        let read = self.options.as_ref().map_or(Ok(old.clone()), |options| successor(&old, options, now_ms));
+        let dir = read.as_ref().unwrap_or(&old);
+        let version = |dir: &SecurityDir| (dir.authority.stage(), dir.authority.sha256());
+        if version(dir) != version(&old)
+            || self.credentials.validity().is_none_or(|validity| validity.is_due(now_ms))
+        {
+            let issued =
+                dir.authority.issue(NodeKind::Control, self.name.as_str(), self.key.public_pem(), now_ms)?;
+            self.credentials.install(&self.key, &issued)?;
+            self.held().dir = dir.clone();
+            tracing::info!(ca = %issued.stage, "a new certificate is in use");
+        }
+        let mut own = self.options.iter().flat_map(|options| &options.own_certificate);
+        read.and(own.try_for_each(|own| self.credentials.load_own(own)))
+    }
+}
+
+/// Reads the directory that is to replace `old`.
+fn successor(
+    old: &SecurityDir,
+    options: &SecurityOptions,
+    now_ms: u64,
+) -> Result<Arc<SecurityDir>, SecurityError> {
+    let new = SecurityDir::read(&options.dir, now_ms)?;
+    let why = if new.authority.trust() != old.authority.trust() {
+        "belongs to another cluster now"
+    } else if new.authority.stage() < old.authority.stage() {
+        "has an older CA than before"
+    } else {
+        return Ok(Arc::new(new));
+    };
+    Err(SecurityError::of_file(&options.dir, format!("{why}: put the present security directory back")))
+}
+
+/// A public key whose private key nobody has: the point of P-256 with x = 0. The data node of an embedded cluster acts as its
+/// control node, and has this one recorded, so that no join token can take its name.
+pub(crate) const NO_KEY_PEM: &str = "\
+-----BEGIN PUBLIC KEY-----
+MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEAAAAAAAAAAAAAAAAAAAAAAAAAAAA
+AAAAAAAAAAAAAABmSFx4Di+D1yQzvV2EoGu2VBwq8x2uhxcov4VqF0+T9A==
+-----END PUBLIC KEY-----
+";
+
+/// The hash of [`NO_KEY_PEM`].
+pub(crate) fn no_key() -> Option<Digest> {
+    NodeKey::sha256_of(NO_KEY_PEM)
+}
+
+/// The roster as the state has it.
+pub(crate) fn roster_of(state: &Metadata) -> Roster {
+    let (mut roster, security) = (Roster::default(), state.security());
+    (roster.revision, roster.enforced) = (security.revision().0, security.is_enforced());
+    roster.tokens = security.tokens().cloned().map(Into::into).collect();
+    roster.keys = security.keys().map(|(node, key)| (node.to_string(), *key)).collect();
+    roster
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicU64;
+
+    use ruvector_cluster_client::security::Authority;
+
+    use super::*;
+
+    struct Day(AtomicU64);
+
+    impl Clock for Day {
+        fn boot_ms(&self) -> u64 {
+            0
+        }
+
+        fn wall_ms(&self) -> u64 {
+            self.0.load(Ordering::Relaxed) * 86_400_000
+        }
+    }
+
+    #[test]
+    fn the_certificate_is_renewed_at_two_thirds_and_when_the_clock_is_set_back() {
+        let day = Arc::new(Day(20_000.into()));
+        let dir = SecurityDir { authority: Authority::generate(day.wall_ms()).unwrap(), tokens: Vec::new() };
+        let security = Security::new(&"n1".parse().unwrap(), dir.into(), day.clone()).unwrap();
+        for (today, first_day) in [(20_058, 19_999), (20_059, 20_058), (20_010, 20_009)] {
+            day.0.store(today, Ordering::Relaxed);
+            security.reload().unwrap();
+            assert_eq!(security.credentials.validity().unwrap().from_ms, first_day * 86_400_000);
+        }
+    }
+}
