@@ -3,21 +3,22 @@
 #   scripts/bench.sh writes       labels of 1,000 data nodes on three control nodes, beside etcd's puts over gRPC: 1, 64 and 256 clients
 #   scripts/bench.sh reads        a shard for 64 clients: stale, linearizable; beside etcd's ranges over gRPC and a bare axum handler
 #   scripts/bench.sh failover     the leader killed 20 times, and asked to hand over 20 times; beside etcd
+#   scripts/bench.sh tls          writes, reads and failover with and without TLS and tokens, side by side
 #   scripts/bench.sh steady       10 minutes of full load: exits with 1 if there was an election or a request failed
 #   scripts/bench.sh scale        10,000, 100,000 and 1,000,000 shards: memory, restart, a new follower, snapshots beside writes, the map, 5,000 watchers
 #   scripts/bench.sh migration    primaries that move under load: exits with 1 if a request failed, or anything was lost, stale or twice
-# Options: --rounds N and --seconds N (writes, reads), --minutes N (steady), --shards N,... (scale), --migrations N, --vectors N, --load PERCENT (migration).
+# Options: --rounds N and --seconds N (writes, reads, tls), --minutes N (steady), --shards N,... (scale), --migrations N, --vectors N, --load PERCENT (migration).
 # Missed goals are named, and do not fail the run.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 
-usage() { sed -n '2,10s/^# \{0,1\}//p' scripts/bench.sh; }
+usage() { sed -n '2,11s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    writes | reads | failover | steady | scale | migration) part=$1 && shift ;;
+    writes | reads | failover | tls | steady | scale | migration) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
@@ -53,7 +54,7 @@ run() {
     run_program "$bin/$1" "${@:2}" --bin-dir "$bin" --work-dir "$work" || status=$?
 }
 
-for each in writes reads failover; do
+for each in writes reads failover tls; do
     if wants "$each"; then run bench-control "$each" ${control[@]+"${control[@]}"}; fi
 done
 if wants steady; then run bench-control steady ${steady[@]+"${steady[@]}"}; fi

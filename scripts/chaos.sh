@@ -10,7 +10,7 @@
 #   scripts/chaos.sh --beside REVISION ..    a mixed cluster: every second node is of that git revision's build (or of the binaries
 #                                            in a folder of that name)
 #   scripts/chaos.sh --mutant NAME ..        with one rule of the code left out (verify/mutants/): a violation is what should come
-# Everything else (--seed S, --clients N, -- FLAG.. for each control node) goes to the program as it is.
+# Everything else (--secure, --seed S, --clients N, -- FLAG.. for each control node) goes to the program as it is.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh

@@ -3,16 +3,18 @@
 # joins, kills, migrates, drains and spreads a hot node's load under a client that never pauses. Exits with 1 if anything is
 # lost, wrong, or failed outside the one gap that a killed primary costs.
 #   scripts/demo.sh --keep         leaves the cluster running and prints its URLs
+#   scripts/demo.sh --secure       with TLS, tokens and roles
 #   scripts/demo.sh --built DIR    the binaries that are in DIR, nothing is built
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 
-asked_to_keep="" bin=""
+asked_to_keep="" secure="" bin=""
 while [ $# -gt 0 ]; do
     case "$1" in
         --keep) asked_to_keep=--keep; shift ;;
+        --secure) secure=--secure; shift ;;
         --built) bin=${2:?"--built takes a folder"}; shift 2 ;;
         *) sed -n '2,/^set /{/^# /s/^# //p}' "$0"; [ "$1" = --help ] && exit 0; exit 2 ;;
     esac
@@ -33,6 +35,6 @@ keep=$asked_to_keep
 
 gzip -dc examples/vector-node/data/digits.csv.gz >"$work/digits.csv"
 ended=0
-run_program "$bin/demo-client" --bin-dir "$bin" --digits "$work/digits.csv" --work-dir "$work" $keep || ended=$?
+run_program "$bin/demo-client" --bin-dir "$bin" --digits "$work/digits.csv" --work-dir "$work" $keep $secure || ended=$?
 status=$ended
 exit "$status"

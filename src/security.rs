@@ -133,7 +133,7 @@ impl Security {
             authority.sha256(),
             Some(authority.validity()),
         );
-        report.fault = self.held().fault.clone().or_else(|| self.other_trust(state));
+        report.fault = self.other_trust(state).or_else(|| self.held().fault.clone());
         report
     }
 

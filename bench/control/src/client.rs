@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use reqwest::Method;
+use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, send};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -14,6 +15,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(crate) struct Client {
     http: reqwest::Client,
+    tls: Option<Https>,
 }
 
 impl Client {
@@ -22,8 +24,15 @@ impl Client {
     /// # Errors
     /// When it can't be made.
     pub(crate) fn new() -> Result<Self> {
+        Self::with(None)
+    }
+
+    /// The same. With `access`, [`Client::ask`] speaks TLS.
+    pub(crate) fn with(access: Option<&Access>) -> Result<Self> {
+        let credentials = access.map(Credentials::of_client).transpose()?;
+        let tls = credentials.map(|credentials| Https::new(&credentials, NodeKind::Control));
         let http = reqwest::Client::builder().no_proxy().timeout(PATIENCE).build();
-        Ok(Self { http: http.context("no HTTP client")? })
+        Ok(Self { http: http.context("no HTTP client")?, tls })
     }
 
     /// Asks; an answer that is no success is an error.
@@ -31,11 +40,12 @@ impl Client {
     /// # Errors
     /// As said, and when there is no answer.
     pub(crate) async fn ask(&self, method: Method, url: &str, body: Option<&Value>) -> Result<Value> {
-        let mut request = self.http.request(method, url);
+        let mut request = self.http.request(method, url).timeout(PATIENCE);
         if let Some(body) = body {
             request = request.json(body);
         }
-        let response = request.send().await.with_context(|| format!("{url} does not answer"))?;
+        let response =
+            send(self.tls.as_ref(), request).await.with_context(|| format!("{url} does not answer"))?;
         let status = response.status();
         let text = response.text().await.unwrap_or_default();
         if !status.is_success() {

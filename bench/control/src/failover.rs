@@ -65,16 +65,7 @@ pub(crate) async fn run(_: &Common, all: &mut Processes) -> Result<()> {
 async fn ours(client: &Client, all: &mut Processes) -> Result<(Vec<Duration>, Vec<Duration>)> {
     let mut peer = peers::start_ours(client, all).await?;
     peers::register(client, &peer, 1).await?;
-    let write = |url: &str, n: u64| {
-        (Method::PATCH, format!("{url}/v1/nodes/d0"), json!({"labels": {"version": n.to_string()}}))
-    };
-    let mut killed = Vec::new();
-    for _ in 0..KILLS {
-        tokio::time::sleep(SETTLE).await;
-        killed.push(kill(client, all, &peer, write).await?);
-        all.restart(&peer.names[0])?;
-        peer = peers::find_our_leader(client, all).await?;
-    }
+    let killed = kill_ours(client, all, &mut peer, KILLS).await?;
     let mut handed_over = Vec::new();
     for _ in 0..TRANSFERS {
         tokio::time::sleep(SETTLE).await;
@@ -83,6 +74,26 @@ async fn ours(client: &Client, all: &mut Processes) -> Result<(Vec<Duration>, Ve
     }
     peer.end(all)?;
     Ok((killed, handed_over))
+}
+
+/// Kills so many leaders of a cluster that has the data node `d0`, and starts each again.
+pub(crate) async fn kill_ours(
+    client: &Client,
+    all: &mut Processes,
+    peer: &mut Peer,
+    kills: usize,
+) -> Result<Vec<Duration>> {
+    let write = |url: &str, n: u64| {
+        (Method::PATCH, format!("{url}/v1/nodes/d0"), json!({"labels": {"version": n.to_string()}}))
+    };
+    let mut killed = Vec::new();
+    for _ in 0..kills {
+        tokio::time::sleep(SETTLE).await;
+        killed.push(kill(client, all, peer, write).await?);
+        all.restart(&peer.names[0])?;
+        *peer = peers::find_our_leader(client, all).await?;
+    }
+    Ok(killed)
 }
 
 async fn etcd(client: &Client, all: &mut Processes) -> Result<Vec<Duration>> {

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use ruvector_cluster_security::{Access, Credentials, Https, NodeKind};
 use tokio::time::Instant;
 
 use crate::machine;
@@ -28,6 +29,8 @@ pub(crate) type Write = Box<dyn Fn(usize, &mut Vec<u8>) + Send + Sync>;
 pub(crate) enum Requests {
     /// Whole requests of HTTP/1.1, see [`http_request`].
     Http(Write),
+    /// The same over TLS.
+    Https(Https, Write),
     /// Messages for one gRPC method, see [`grpc`].
     Grpc {
         /// `/service/method`.
@@ -37,6 +40,22 @@ pub(crate) enum Requests {
         /// Writes the message.
         message: Write,
     },
+}
+
+impl Requests {
+    /// The same requests of HTTP over TLS and with a token, if there is `access`.
+    pub(crate) fn secured(self, access: Option<&Access>) -> Result<Self> {
+        let Some(access) = access else { return Ok(self) };
+        let Self::Http(write) = self else { anyhow::bail!("only HTTP is secured") };
+        let header =
+            format!("\r\nauthorization: Bearer {}", access.token.as_ref().context("no token")?.expose());
+        let with_token = move |n, into: &mut Vec<u8>| {
+            write(n, into);
+            let end_of_line = into.iter().position(|byte| *byte == b'\r').unwrap_or(0);
+            into.splice(end_of_line..end_of_line, header.bytes());
+        };
+        Ok(Self::Https(Https::new(&Credentials::of_client(access)?, NodeKind::Control), Box::new(with_token)))
+    }
 }
 
 /// Writes a request of HTTP/1.1; an empty body is none.
@@ -158,6 +177,13 @@ async fn open(addr: &str, requests: Requests, clients: usize) -> Result<(Vec<Con
         Requests::Http(write) => {
             for _ in 0..clients {
                 opened.push(Connection::Http(http::Connection::open(addr).await?));
+            }
+            write
+        }
+        Requests::Https(tls, write) => {
+            for _ in 0..clients {
+                let stream = tls.connect(format!("https://{addr}").parse()?).await?;
+                opened.push(Connection::Http(http::Connection::over(stream)));
             }
             write
         }

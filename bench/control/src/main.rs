@@ -1,4 +1,4 @@
-//! What `scripts/bench.sh writes|reads|failover|steady|scale` runs: three control nodes of the built binary on loopback, and etcd beside
+//! What `scripts/bench.sh writes|reads|failover|tls|steady|scale` runs: three control nodes of the built binary on loopback, and etcd beside
 //! them in the same run, under the same load generator.
 //!
 //! Each part prints a table of medians over its rounds, with the goals that it has and whether they were met. However it ends, no
@@ -13,6 +13,7 @@ mod peers;
 mod reads;
 mod scale;
 mod steady;
+mod tls;
 mod writes;
 
 use std::path::PathBuf;
@@ -55,6 +56,8 @@ enum Part {
     Reads(Common),
     /// Leaders are killed, and asked to hand over.
     Failover(Common),
+    /// Writes, reads and killed leaders, with and without TLS and tokens.
+    Tls(Common),
     /// Full load for minutes: is there an election?
     Steady {
         #[command(flatten)]
@@ -90,6 +93,7 @@ async fn main() -> ExitCode {
         Part::Writes(common) => part(&common, async |at, all| writes::run(at, all).await).await,
         Part::Reads(common) => part(&common, async |at, all| reads::run(at, all).await).await,
         Part::Failover(common) => part(&common, async |at, all| failover::run(at, all).await).await,
+        Part::Tls(common) => part(&common, async |at, all| tls::run(at, all).await).await,
         Part::Scale { common, shards } => {
             part(&common, async |at, all| scale::run(at, &shards, all).await).await
         }

@@ -52,7 +52,7 @@ struct Cost {
     written: Option<Measured>,
 }
 
-fn of_shards(is_stale: bool) -> Requests {
+pub(crate) fn of_shards(is_stale: bool) -> Requests {
     let query = if is_stale { "?consistency=stale" } else { "" };
     Requests::Http(Box::new(move |n, into| {
         http_request(into, "GET", &format!("/v1/shards/{}{query}", n % SHARDS), "");
@@ -118,7 +118,7 @@ async fn measure(common: &Common, all: &Processes, peer: &Peer, way: &Way, which
 }
 
 /// Waits until shards have copies; answers one of them.
-async fn wait_for_shards(client: &Client, ours: &Peer) -> Result<String> {
+pub(crate) async fn wait_for_shards(client: &Client, ours: &Peer) -> Result<String> {
     let url = format!("{}/v1/shards/{}?consistency=stale", ours.urls[0], SHARDS - 1);
     until("shards that are assigned", async || {
         let shard = client.ask(Method::GET, &url, None).await?;

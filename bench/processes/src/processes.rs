@@ -48,6 +48,8 @@ pub struct Processes {
     base_port: u16,
     setup: Setup,
     nodes: Vec<Node>,
+    /// The folder of `security init`.
+    security: Option<PathBuf>,
 }
 
 impl Processes {
@@ -59,12 +61,21 @@ impl Processes {
         fs::create_dir_all(work_dir).with_context(|| format!("can't make {}", work_dir.display()))?;
         let (bin_dir, work_dir) = (bin_dir.to_path_buf(), work_dir.canonicalize()?);
         let base_port = free_base_port(setup.vector_nodes)?;
-        Ok(Self { bin_dir, work_dir, base_port, setup, nodes: Vec::new() })
+        Ok(Self { bin_dir, work_dir, base_port, setup, nodes: Vec::new(), security: None })
     }
 
     /// Other flags for the control nodes that are started from now on.
     pub fn set_control_args(&mut self, control_args: Vec<String>) {
         self.setup.control_args = control_args;
+    }
+
+    /// Sets the folder of `security init` for the nodes that are started from now on.
+    pub fn set_security(&mut self, folder: Option<PathBuf>) {
+        self.security = folder;
+    }
+
+    fn security_flag(&self, flag: &str, file: &str) -> Option<String> {
+        self.security.as_ref().map(|folder| format!("{flag}={}", folder.join(file).display()))
     }
 
     /// Addresses of all control nodes, started or not.
@@ -88,7 +99,7 @@ impl Processes {
         let folder = self.folder(&name);
         let args =
             ["server", "--node-id", &name, "--listen", &addr, "--data-dir", &folder, "--seeds", &seeds];
-        let own = args.map(str::to_owned).into_iter();
+        let own = args.map(str::to_owned).into_iter().chain(self.security_flag("--security-dir", "control"));
         let args = own.chain(self.setup.control_args.iter().cloned()).collect();
         self.start(Node { name, addr, program: self.bin_dir.join("ruvector-cluster"), args, process: None })
     }
@@ -123,7 +134,8 @@ impl Processes {
         let args =
             ["--node-id", &name, "--listen", &addr, "--coordinators", &coordinators, "--data-dir", &folder];
         let more = ["--dimensions", &dimensions, "--rack", rack];
-        let args = args.iter().chain(&more).map(|arg| (*arg).to_owned()).collect();
+        let args = args.iter().chain(&more).map(|arg| (*arg).to_owned());
+        let args = args.chain(self.security_flag("--access", "join.json")).collect();
         self.start(Node { name, addr, program: self.bin_dir.join("vector-node"), args, process: None })
     }
 
@@ -257,12 +269,17 @@ impl Processes {
     /// For who wants to use the cluster that is kept.
     pub fn how_to_reach(&self) -> String {
         let mut out = String::from("\nthe cluster is left running:\n");
+        let scheme = if self.security.is_some() { "https" } else { "http" };
         for node in &self.nodes {
             let kind = if node.name.starts_with('n') { "control node" } else { "vector node" };
-            writeln!(out, "  {kind} {}  http://{}", node.name, node.addr).ok();
+            writeln!(out, "  {kind} {}  {scheme}://{}", node.name, node.addr).ok();
         }
         let (control, folder) = (self.control_addr(1), self.work_dir.display());
-        writeln!(out, "  try:  curl http://{control}/v1/health").ok();
+        let example = match self.security_flag("--access", "admin.json") {
+            Some(access) => format!("{}/ruvector-cluster security status {access}", self.bin_dir.display()),
+            None => format!("curl http://{control}/v1/health"),
+        };
+        writeln!(out, "  try:  {example}").ok();
         writeln!(out, "  end it:  kill $(cat {folder}/pids) && rm -r {folder}").ok();
         out
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use futures::StreamExt;
+use ruvector_cluster_client::security::{Https, NodeKind, send};
 use ruvector_cluster_witness::{Api, Body, NoReply, Way};
 
 /// Loopback answers at once, or the process is paused.
@@ -12,21 +13,24 @@ const CONNECT: Duration = Duration::from_millis(1_000);
 
 /// An HTTP client with connections of its own.
 #[derive(Clone)]
-pub(crate) struct HttpWay(reqwest::Client);
+pub(crate) struct HttpWay(reqwest::Client, Option<Https>);
 
 impl HttpWay {
     /// # Errors
     /// When the HTTP client can't be set up.
     pub(crate) fn new() -> Result<Self> {
-        Ok(Self(reqwest::Client::builder().no_proxy().connect_timeout(CONNECT).build()?))
+        let plain = reqwest::Client::builder().no_proxy().connect_timeout(CONNECT).build()?;
+        Ok(Self(plain, crate::secure::https(NodeKind::Control)))
     }
 }
 
 impl Way for HttpWay {
     async fn send(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, NoReply> {
         let request = reqwest::Request::try_from(request).map_err(|_| NoReply::Refused)?;
-        let answer = self.0.execute(request).await;
-        let answer = answer.map_err(|e| if e.is_connect() { NoReply::Refused } else { NoReply::Silence })?;
+        let answer =
+            send(self.1.as_ref(), reqwest::RequestBuilder::from_parts(self.0.clone(), request)).await;
+        let answer =
+            answer.map_err(|e| if e.may_be_delivered() { NoReply::Silence } else { NoReply::Refused })?;
         let answer = http::Response::from(answer).map(|body| {
             let pieces = http_body_util::BodyDataStream::new(body);
             pieces.map(|piece| piece.map_err(|_| NoReply::Silence)).boxed()

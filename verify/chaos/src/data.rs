@@ -102,7 +102,10 @@ pub(crate) fn start(
             capacity_bytes: None,
             accept_data_loss: false,
         };
-        let control = ControlClient::new(ControlOptions::new(coordinators.to_vec()))?;
+        let control = match (ControlOptions::new(coordinators.to_vec()), crate::secure::credentials()) {
+            (options, Some(credentials)) => ControlClient::secure(options, credentials)?,
+            (options, None) => ControlClient::new(options)?,
+        };
         let agent = Agent::new(AgentConfig::new(node, registration), control, host, clock, lease, outbox);
         seats.push((name.clone(), seat));
         let (recorder, name) = (recorder.clone(), name.clone());

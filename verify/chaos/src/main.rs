@@ -20,6 +20,7 @@ mod process;
 mod record;
 mod reopen;
 mod run;
+mod secure;
 mod summary;
 mod vectors;
 
@@ -60,6 +61,9 @@ struct Options {
     /// Data nodes are processes, too (`vector-node`), with vectors that clients write and read, and are killed and paused.
     #[arg(long, conflicts_with = "reopen")]
     vector_nodes: bool,
+    /// With TLS, tokens and roles.
+    #[arg(long)]
+    secure: bool,
     /// Clients at once.
     #[arg(long, default_value_t = 6)]
     clients: u32,
@@ -125,6 +129,9 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
     } else if let Some(kind) = options.only.iter().find(|kind| kind.is_of_data()) {
         anyhow::bail!("--only {} wants --vector-nodes", kind.name());
     }
+    if options.secure {
+        secure::init(work.path())?;
+    }
     let control_nodes = usize::from(options.nodes);
     let task = Task {
         seed: options.seed.unwrap_or_else(|| SystemClock.wall_ms()),
@@ -135,7 +142,7 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
         vector_programs,
         control_nodes,
         work: work.path().to_path_buf(),
-        flags: options.flags.clone(),
+        flags: options.flags.iter().cloned().chain(secure::flag("--security-dir", "control")).collect(),
     };
     let summary = match options.reopen {
         Some(cycles) => reopen::run(&task, cycles).await?,

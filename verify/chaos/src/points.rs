@@ -12,6 +12,7 @@ use reqwest::StatusCode;
 use ruvector_cluster_check::history::{DataAct, DataOp, DataRead, DataWriteOutcome, Span};
 use ruvector_cluster_client::hashing::shard_of_key;
 use ruvector_cluster_client::ids::{Epoch, NodeId, Position, ShardId};
+use ruvector_cluster_client::security::{Https, NodeKind, send};
 use ruvector_cluster_witness::{Chance, TakesDown};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -37,6 +38,7 @@ const RETRY: Duration = Duration::from_millis(200);
 #[derive(Clone)]
 pub(crate) struct Points {
     http: reqwest::Client,
+    tls: Option<Https>,
     addrs: Arc<Vec<String>>,
     keys: Arc<Vec<(String, ShardId)>>,
     value: Arc<AtomicU32>,
@@ -50,11 +52,7 @@ impl Points {
     /// # Errors
     /// When the HTTP client can't be set up.
     pub(crate) fn new(addrs: Vec<String>, shards: u32, stretch: u32, recorder: &Recorder) -> Result<Self> {
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .retry(reqwest::retry::never())
-            .timeout(REQUEST_TIMEOUT)
-            .build()?;
+        let http = reqwest::Client::builder().no_proxy().retry(reqwest::retry::never()).build()?;
         let key = |n: usize| {
             let key = format!("s{stretch}-{n}");
             let shard = shard_of_key(&key, shards);
@@ -62,6 +60,7 @@ impl Points {
         };
         Ok(Self {
             http,
+            tls: crate::secure::https(NodeKind::Data),
             addrs: Arc::new(addrs),
             keys: Arc::new((0..KEYS).map(key).collect()),
             value: Arc::default(),
@@ -99,7 +98,7 @@ impl Points {
         let point = json!({ "id": self.keys[key].0, "vector": vector_of(value) });
         let call = self.recorder.event();
         let asked = self.http.post(format!("http://{addr}/v1/vectors")).json(&json!({ "points": [point] }));
-        let outcome = match answered(asked.send().await).await {
+        let outcome = match answered(self.tls.as_ref(), asked).await {
             Ok((StatusCode::OK, body)) if body["written"] == 1 => DataWriteOutcome::Acknowledged {
                 by: self.any.clone(),
                 position: Position { epoch: Epoch(0), n: 0 },
@@ -115,7 +114,7 @@ impl Points {
     async fn read(&self, process: u32, addr: &str, key: usize) -> bool {
         let call = self.recorder.event();
         let asked = self.http.get(format!("http://{addr}/v1/vectors/{}", self.keys[key].0));
-        let value = match answered(asked.send().await).await {
+        let value = match answered(self.tls.as_ref(), asked).await {
             Ok((StatusCode::OK, body)) => Some(Some(value_of(&body["vector"]))),
             Ok((StatusCode::NOT_FOUND, body)) if body["code"] == "not_found" => Some(None),
             Ok(_) | Err(_) => None,
@@ -168,8 +167,13 @@ enum NoAnswer {
     Silence,
 }
 
-async fn answered(sent: reqwest::Result<reqwest::Response>) -> Result<(StatusCode, Value), NoAnswer> {
-    let answer = sent.map_err(|e| if e.is_connect() { NoAnswer::NotAsked } else { NoAnswer::Silence })?;
+async fn answered(
+    tls: Option<&Https>,
+    request: reqwest::RequestBuilder,
+) -> Result<(StatusCode, Value), NoAnswer> {
+    let sent = send(tls, request.timeout(REQUEST_TIMEOUT)).await;
+    let answer =
+        sent.map_err(|e| if e.may_be_delivered() { NoAnswer::Silence } else { NoAnswer::NotAsked })?;
     let status = answer.status();
     let body = answer.bytes().await.map_err(|_| NoAnswer::Silence)?;
     Ok((status, serde_json::from_slice(&body).unwrap_or_default()))

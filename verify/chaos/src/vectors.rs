@@ -47,7 +47,8 @@ impl VectorNodes {
                 ("--dimensions", DIMENSIONS.to_string()),
                 ("--rack", format!("r{n}")),
             ];
-            let args = flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect();
+            let args = flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]);
+            let args = args.chain(crate::secure::flag("--access", "join.json")).collect();
             let log = Log::new(work.join(format!("{name}.log")));
             VectorNode { name, ports, program: program.clone(), args, log, process: None }
         };

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use ruvector_cluster::backup::Backup;
 use ruvector_cluster::client::ids::NodeId;
-use ruvector_cluster::config::{Config, LogFormat};
+use ruvector_cluster::config::{Config, Extras, LogFormat};
 use ruvector_cluster::metadata::Metadata;
 use ruvector_cluster::restore::{Target, restore_into};
+use ruvector_cluster::security::Security;
 use ruvector_cluster::server::{self, Parts, Running};
 use ruvector_cluster_raft::{Node, Phase, REMOVED_BEFORE, Timing};
 use ruvector_cluster_storage::{MemRows, OpenOptions, SimDisk};
@@ -301,8 +302,8 @@ impl ControlNode {
         self.world.trace.note(&[&self.name, "starts"]);
         let (this, own) = (self.clone(), host.clone());
         drop(host.spawn(async move {
-            let why = match server::start(&this.config(), this.listen, parts).await {
-                Err(error) => format!("{:#}", anyhow::Error::from(error)),
+            let why = match this.start_server(parts).await {
+                Err(error) => format!("{error:#}"),
                 Ok(running) => {
                     let running = Arc::new(running);
                     this.world.net.listen_http(&this.addr(), &own, running.router.clone());
@@ -313,6 +314,14 @@ impl ControlNode {
             };
             this.ended(&own, why);
         }));
+    }
+
+    async fn start_server(&self, parts: Parts) -> anyhow::Result<Running> {
+        let config = self.config();
+        let security =
+            || Security::new(&config.node_id, crate::net::secure::directory(), parts.clock.clone());
+        let security = self.world.plan.is_secure().then(security).transpose()?.map(Arc::new);
+        Ok(server::start_with(&config, Extras::default(), security, self.listen, parts).await?)
     }
 
     /// The process ended by itself.

@@ -6,6 +6,7 @@
 
 mod exchange;
 mod gate;
+pub(crate) mod secure;
 mod stream;
 mod transport;
 

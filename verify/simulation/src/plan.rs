@@ -87,6 +87,12 @@ impl Plan {
         }
     }
 
+    /// Whether the cluster enforces security.
+    #[must_use]
+    pub fn is_secure(&self) -> bool {
+        comes(self.seed, "secure", 400)
+    }
+
     /// Whether the control nodes, where a backup of them is restored, first found another cluster on their empty disks.
     #[must_use]
     pub fn founds_another(&self) -> bool {

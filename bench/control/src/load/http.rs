@@ -1,6 +1,7 @@
 //! HTTP/1.1 over a connection that is kept.
 
 use anyhow::{Context, Result, anyhow};
+use ruvector_cluster_security::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -11,7 +12,7 @@ const ANSWER_BYTES: usize = 16 << 10;
 const MAX_HEADERS: usize = 32;
 
 pub(super) struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     answer: Vec<u8>,
 }
 
@@ -19,12 +20,17 @@ impl Connection {
     pub(super) async fn open(addr: &str) -> Result<Self> {
         let stream = TcpStream::connect(addr).await.context("can't connect")?;
         stream.set_nodelay(true)?;
-        Ok(Self { stream, answer: Vec::with_capacity(ANSWER_BYTES) })
+        Ok(Self::over(Stream::Left(stream)))
+    }
+
+    pub(super) fn over(stream: Stream) -> Self {
+        Self { stream, answer: Vec::with_capacity(ANSWER_BYTES) }
     }
 
     /// Sends a whole request, and reads its answer.
     pub(super) async fn ask(&mut self, request: &[u8]) -> Result<(), Failure> {
         self.stream.write_all(request).await?;
+        self.stream.flush().await?;
         self.answer.clear();
         loop {
             if self.stream.read_buf(&mut self.answer).await? == 0 {

@@ -1,12 +1,10 @@
 //! HTTP between processes: requests go through the very router that serves, bodies come piece by piece.
 
 use async_trait::async_trait;
-use axum::body::Body as AxumBody;
 use bytes::Bytes;
 use futures::StreamExt;
 use http_body_util::BodyExt;
 use ruvector_cluster_client::control::{Body, Exchange, ExchangeError};
-use tower::ServiceExt;
 
 use super::stream::{Pipe, pump};
 use super::{CallError, Net, Repeatable, Service, address_of};
@@ -64,10 +62,7 @@ async fn act(
 ) -> Option<http::Response<Body>> {
     let Service::Http(router) = service else { return None };
     let streamed = request.headers().get(http::header::ACCEPT).is_some_and(|v| v == "text/event-stream");
-    let response = match router.oneshot(request.map(AxumBody::from)).await {
-        Ok(response) => response,
-        Err(never) => match never {},
-    };
+    let response = super::secure::answer(router, request, &link.1).await?;
     let (parts, body) = response.into_parts();
     if !streamed || !parts.status.is_success() {
         let whole = body.collect().await.map(http_body_util::Collected::to_bytes).unwrap_or_default();

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use http_body_util::BodyExt;
+use ruvector_cluster_client::security::Proof;
 use ruvector_cluster_raft::transport::{
     Envelope, Listening, Messages, PeerHandler, Refusal, RpcKind, Transport, TransportError,
 };
@@ -136,7 +137,8 @@ impl Transport for NetTransport {
     async fn hello(&self, seed: &str, timeout: Duration) -> Result<Bytes, TransportError> {
         let call = self.net.call(&self.host, seed, Repeatable::Yes, "hello", move |service, _| async move {
             let Service::Http(router) = service else { return None };
-            let request = http::Request::get("/v1/hello").body(axum::body::Body::empty()).ok()?;
+            let request = http::Request::get("/v1/hello").extension(Proof::of_control("seed"));
+            let request = request.body(axum::body::Body::empty()).ok()?;
             let response = router.oneshot(request).await.ok()?;
             let is_answer = response.status().is_success();
             let body = response.into_body().collect().await.ok()?.to_bytes();

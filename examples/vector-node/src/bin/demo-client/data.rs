@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use ruvector_cluster_client::control::{Call, ControlClient};
+use ruvector_cluster_client::security::{Credentials, Https, NodeKind, send};
 use ruvector_cluster_client::wire::{Node, NodeStatus};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -66,6 +67,7 @@ pub(crate) fn point(id: &str, vector: &[f32], metadata: Value) -> Value {
 #[derive(Clone)]
 pub(crate) struct DataClient {
     http: reqwest::Client,
+    tls: Option<Https>,
     alive: Arc<Mutex<Vec<String>>>,
     tally: Tally,
     asked: Arc<ShardRequests>,
@@ -79,10 +81,11 @@ enum Answer {
 
 impl DataClient {
     /// A client that counts in `tally`; `alive` is filled by [`DataClient::follow_nodes`].
-    pub(crate) fn new(tally: Tally, num_shards: u32) -> Result<Self> {
-        let http = reqwest::Client::builder().no_proxy().timeout(REQUEST_TIMEOUT).build()?;
+    pub(crate) fn new(tally: Tally, num_shards: u32, credentials: Option<&Credentials>) -> Result<Self> {
+        let http = reqwest::Client::builder().no_proxy().build()?;
         Ok(Self {
             http,
+            tls: credentials.map(|credentials| Https::new(credentials, NodeKind::Data)),
             alive: Arc::default(),
             tally,
             asked: Arc::new(ShardRequests::new(num_shards)),
@@ -210,7 +213,8 @@ impl DataClient {
             Some(body) => request.json(body),
             None => request,
         };
-        let response = request.send().await.map_err(|e| chain(&e))?;
+        let response =
+            send(self.tls.as_ref(), request.timeout(REQUEST_TIMEOUT)).await.map_err(|e| chain(&e))?;
         let status = response.status();
         let text = response.text().await.map_err(|e| chain(&e))?;
         if status == reqwest::StatusCode::NOT_FOUND {

@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use clap::Parser;
+use ruvector_cluster_client::security::{Access, Credentials, SecurityDir, now_ms};
 use tokio::time::timeout;
 
-use crate::digits::Digit;
 use crate::script::Demo;
 use ruvector_cluster_local::interruption::{INTERRUPTED, INTERRUPTED_WITHIN, STOP_WITHIN, interruption};
 use ruvector_cluster_local::narrator::Narrator;
@@ -46,6 +46,9 @@ struct Args {
     /// Leaves the cluster running.
     #[arg(long)]
     keep: bool,
+    /// With TLS, tokens and roles.
+    #[arg(long)]
+    secure: bool,
 }
 
 #[tokio::main]
@@ -63,8 +66,10 @@ async fn run(args: Args) -> Result<ExitCode> {
     let digits = digits::read(&args.digits)?;
     let mut processes = Processes::new(&args.bin_dir, &args.work_dir, setup())?;
     let narrator = Narrator::start();
+    let credentials = args.secure.then(|| secure(&mut processes, narrator)).transpose()?;
+    let play = async { Demo::start(narrator, &digits, &mut processes, credentials).await?.play().await };
     let ended = tokio::select! {
-        ended = timeout(WITHIN, play(narrator, &digits, &mut processes)) => {
+        ended = timeout(WITHIN, play) => {
             Some(ended.unwrap_or_else(|_| Err(anyhow!("the demo did not end within {WITHIN:?}"))))
         }
         () = interruption()? => None,
@@ -103,6 +108,13 @@ fn setup() -> Setup {
     Setup { vector_nodes: 6, dimensions: digits::DIMENSIONS, control_args: Vec::new() }
 }
 
-async fn play(narrator: Narrator, digits: &[Digit], processes: &mut Processes) -> Result<summary::Summary> {
-    Demo::start(narrator, digits, processes).await?.play().await
+/// Does what `security init` does, and returns the admin's credentials.
+fn secure(processes: &mut Processes, narrator: Narrator) -> Result<Credentials> {
+    let out = PathBuf::from(processes.folder("sec"));
+    SecurityDir::init(&out, &processes.coordinators(), now_ms())?;
+    narrator
+        .say(format!("all nodes speak TLS, and the client has a token: the files are in {}", out.display()));
+    let credentials = Credentials::of_client(&Access::read_file(&out.join("admin.json"))?)?;
+    processes.set_security(Some(out));
+    Ok(credentials)
 }

@@ -8,6 +8,7 @@ use reqwest::Method;
 use ruvector_cluster_client::control::{Call, ControlClient, ControlOptions};
 use ruvector_cluster_client::hashing::shard_of_key;
 use ruvector_cluster_client::ids::{NodeId, ShardId};
+use ruvector_cluster_client::security::Credentials;
 use ruvector_cluster_client::wire::{
     ClusterView, Health, HealthStatus, Intent, LeaderInfo, MigrateRequest, Migration, Node, Phase, Plan,
     ShardMap,
@@ -51,12 +52,21 @@ struct Migrations {
     migrations: Vec<Migration>,
 }
 
+fn control_client(coordinators: Vec<String>, credentials: Option<&Credentials>) -> Result<ControlClient> {
+    let options = ControlOptions::new(coordinators);
+    Ok(match credentials {
+        Some(credentials) => ControlClient::secure(options, credentials)?,
+        None => ControlClient::new(options)?,
+    })
+}
+
 /// The demo under way.
 pub(crate) struct Demo<'a> {
     narrator: Narrator,
     digits: &'a [Digit],
     processes: &'a mut Processes,
     control: ControlClient,
+    credentials: Option<Credentials>,
     client: DataClient,
     tally: Tally,
     ledger: Ledger,
@@ -73,13 +83,14 @@ impl<'a> Demo<'a> {
         narrator: Narrator,
         digits: &'a [Digit],
         processes: &'a mut Processes,
+        credentials: Option<Credentials>,
     ) -> Result<Self> {
         let coordinators = processes.coordinators();
         narrator.say(format!("3 control nodes start: {}", coordinators.join(", ")));
         for n in 1..=CONTROL_NODES {
             processes.start_control(n)?;
         }
-        let control = ControlClient::new(ControlOptions::new(coordinators))?;
+        let control = control_client(coordinators, credentials.as_ref())?;
         let view = wait_for_leader(processes, &control, None).await?;
         let leader = view.leader.context("it was waited for")?;
         narrator.say(format!(
@@ -88,7 +99,7 @@ impl<'a> Demo<'a> {
         ));
 
         let tally = Tally::default();
-        let client = DataClient::new(tally.clone(), view.num_shards)?;
+        let client = DataClient::new(tally.clone(), view.num_shards, credentials.as_ref())?;
         let mut tasks = JoinSet::new();
         tasks.spawn(client.clone().follow_nodes(control.clone()));
         let racks = RackFollower::start(control.clone());
@@ -98,6 +109,7 @@ impl<'a> Demo<'a> {
             digits,
             processes,
             control,
+            credentials,
             client,
             tally,
             ledger,
@@ -179,7 +191,7 @@ impl<'a> Demo<'a> {
         let started = Instant::now();
         self.processes.restart(old.id.as_str())?;
         let addr = old.url.trim_start_matches("http://").to_owned();
-        let itself = ControlClient::new(ControlOptions::new(vec![addr]))?;
+        let itself = control_client(vec![addr], self.credentials.as_ref())?;
         let caught_up = async |_: &ControlClient| {
             let call = Call::get("/v1/cluster").query("consistency", "stale").within(1_000, 1_000);
             let seen = itself.send::<ClusterView>(&call).await.ok().map(|answer| answer.body);
