@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ruvector_cluster::client::security::Https;
 use ruvector_cluster::client::wire::{ClusterView, Health, HealthStatus, ShardMap};
 use tempfile::TempDir;
 
@@ -55,6 +56,8 @@ struct ControlNode {
 pub struct ControlCluster {
     nodes: Vec<ControlNode>,
     options: Options,
+    /// How its API is asked.
+    pub tls: Option<Https>,
     // Dropped behind the processes.
     folder: TempDir,
 }
@@ -69,7 +72,7 @@ impl ControlCluster {
                 process: None,
             })
             .collect();
-        Self { nodes, options, folder: tempfile::tempdir().unwrap() }
+        Self { nodes, options, tls: None, folder: tempfile::tempdir().unwrap() }
     }
 
     /// `count` control nodes with a leader.
@@ -94,12 +97,16 @@ impl ControlCluster {
 
     /// Starts it with more flags.
     pub fn spawn_with(&mut self, node: usize, more: &[&str]) {
+        self.spawn_program(&program("ruvector-cluster"), node, more);
+    }
+
+    /// The same with the binary of another build.
+    pub fn spawn_program(&mut self, program: &Path, node: usize, more: &[&str]) {
         let args = self.args(node, more);
         let log = self.folder.path().join(format!("{}.log", self.nodes[node].name));
         let node = &mut self.nodes[node];
         assert!(node.process.is_none(), "{} runs", node.name);
-        let program = program("ruvector-cluster");
-        node.process = Some(Process::spawn(&node.name, &program, &args, &log));
+        node.process = Some(Process::spawn(&node.name, program, &args, &log));
     }
 
     fn args(&self, node: usize, more: &[&str]) -> Vec<String> {
@@ -190,7 +197,7 @@ impl ControlCluster {
 
     /// The API of control node `node`.
     pub fn api(&self, node: usize) -> Api {
-        Api::new(&self.nodes[node].ports.addr())
+        Api::new(&self.nodes[node].ports.addr()).over(self.tls.clone())
     }
 
     /// The API of some running control node.

@@ -51,7 +51,24 @@ impl DataNode {
         ports: Arc<PortPair>,
         dimensions: usize,
     ) -> Self {
-        let mut node = Self {
+        let mut node = Self::prepare_at(cluster, name, rack, ports, dimensions);
+        node.spawn();
+        node
+    }
+
+    /// One that does not run yet.
+    pub fn prepare(cluster: &ControlCluster, name: &str) -> Self {
+        Self::prepare_at(cluster, name, None, Arc::new(PortPair::reserve()), DIMENSIONS)
+    }
+
+    fn prepare_at(
+        cluster: &ControlCluster,
+        name: &str,
+        rack: Option<&str>,
+        ports: Arc<PortPair>,
+        dimensions: usize,
+    ) -> Self {
+        Self {
             name: name.to_owned(),
             rack: rack.map(str::to_owned),
             coordinators: cluster.addrs(),
@@ -60,14 +77,17 @@ impl DataNode {
             log: cluster.folder().join(format!("{name}.log")),
             dimensions,
             process: None,
-        };
-        node.spawn();
-        node
+        }
     }
 
     /// Starts it again, on the files that it has.
     pub fn spawn(&mut self) {
-        let mut args: Vec<String> = Vec::new();
+        self.spawn_program(&program("vector-node"), &[]);
+    }
+
+    /// The same with this binary, and more flags.
+    pub fn spawn_program(&mut self, program: &std::path::Path, more: &[&str]) {
+        let mut args: Vec<String> = more.iter().map(|flag| (*flag).to_owned()).collect();
         let mut flag = |name: &str, value: &str| args.extend([name.to_owned(), value.to_owned()]);
         flag("--node-id", &self.name);
         flag("--listen", &self.ports.addr());
@@ -78,7 +98,7 @@ impl DataNode {
             flag("--rack", rack);
         }
         assert!(self.process.is_none(), "{} runs", self.name);
-        self.process = Some(Process::spawn(&self.name, &program("vector-node"), &args, &self.log));
+        self.process = Some(Process::spawn(&self.name, program, &args, &self.log));
     }
 
     /// Its name.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ruvector_cluster::client::security::{Https, send};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -12,6 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Clone, Debug)]
 pub struct Api {
     http: reqwest::Client,
+    tls: Option<Https>,
     base: String,
 }
 
@@ -53,7 +55,12 @@ impl Api {
     /// The API behind `addr` (`host:port`).
     pub fn new(addr: &str) -> Self {
         let http = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).build().unwrap();
-        Self { http, base: format!("http://{addr}") }
+        Self { http, tls: None, base: format!("http://{addr}") }
+    }
+
+    /// The same over TLS, if there is any.
+    pub fn over(self, tls: Option<Https>) -> Self {
+        Self { tls, ..self }
     }
 
     /// Where it is.
@@ -85,7 +92,8 @@ impl Api {
         if let Some(body) = body {
             request = request.json(body);
         }
-        let response = request.send().await.map_err(|e| format!("{e:?}"))?;
+        let response =
+            send(self.tls.as_ref(), request.timeout(TIMEOUT)).await.map_err(|e| format!("{e:?}"))?;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
         let text = response.text().await.map_err(|e| format!("{e:?}"))?;
         let body = if text.is_empty() {

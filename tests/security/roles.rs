@@ -1,0 +1,180 @@
+//! Each caller against each route. Who is let in is written out here, apart from the table in the code.
+
+use std::collections::BTreeSet;
+
+use ruvector_cluster::api::ROUTES;
+use ruvector_cluster::client::security::{Credentials, NodeKind};
+use ruvector_cluster_raft::transport::RpcKind;
+use serde_json::json;
+
+use crate::support::Api;
+use crate::world::{World, api};
+
+/// `own` is the data node that the path names, and `other` another one. `nobody` has TLS alone, and `plain` not even that.
+const CONTROL_NODE: &str = "
+    GET    /livez                         plain nobody join reader writer operator admin own other control
+    GET    /readyz                        plain nobody join reader writer operator admin own other control
+    GET    /metrics                       reader writer operator admin control
+    GET    /version                       reader writer operator admin control
+    GET    /v1/map                        reader writer operator admin own other control
+    GET    /v1/watch                      reader writer operator admin own other control
+    GET    /v1/route                      reader writer operator admin own other control
+    POST   /v1/route                      reader writer operator admin own other control
+    GET    /v1/cluster                    reader writer operator admin own other control
+    GET    /v1/health                     reader writer operator admin own other control
+    GET    /v1/shards                     reader writer operator admin control
+    GET    /v1/shards/{id}                reader writer operator admin control
+    GET    /v1/shards/{id}/explain        reader writer operator admin control
+    GET    /v1/nodes                      reader writer operator admin control
+    GET    /v1/nodes/{id}                 reader writer operator admin control
+    GET    /v1/migrations                 reader writer operator admin control
+    GET    /v1/migrations/{id}            reader writer operator admin control
+    GET    /v1/rebalance/policy           reader writer operator admin control
+    GET    /v1/hotspots                   reader writer operator admin control
+    GET    /v1/events                     reader writer operator admin control
+    GET    /v1/members                    reader writer operator admin control
+    GET    /v1/hello                      reader writer operator admin control
+    GET    /v1/troubles                   reader writer operator admin control
+    PUT    /v1/nodes/{id}                 own admin control
+    POST   /v1/nodes/{id}/heartbeat       own admin control
+    GET    /v1/nodes/{id}/assignments     own admin control
+    POST   /v1/nodes/{id}/reports         own admin control
+    POST   /v1/nodes/{id}/roster          own admin control
+    POST   /v1/nodes/{id}/certificate     join own admin control
+    PATCH  /v1/nodes/{id}                 operator admin control
+    DELETE /v1/nodes/{id}                 operator admin control
+    POST   /v1/nodes/{id}/drain           operator admin control
+    DELETE /v1/nodes/{id}/drain           operator admin control
+    POST   /v1/nodes/{id}/maintenance     operator admin control
+    DELETE /v1/nodes/{id}/maintenance     operator admin control
+    POST   /v1/migrations                 operator admin control
+    DELETE /v1/migrations/{id}            operator admin control
+    POST   /v1/rebalance                  operator admin control
+    PUT    /v1/rebalance/policy           operator admin control
+    POST   /v1/rebalance/pause            operator admin control
+    POST   /v1/rebalance/resume           operator admin control
+    POST   /v1/leader/transfer            operator admin control
+    POST   /v1/shards/{id}/force-primary  admin control
+    POST   /v1/cluster/resume             admin control
+    GET    /v1/snapshot                   admin control
+    POST   /v1/members                    admin control
+    DELETE /v1/members/{id}               admin control
+    GET    /v1/tokens                     admin control
+    POST   /v1/tokens                     admin control
+    DELETE /v1/tokens/{id}                admin control
+    GET    /v1/security                   admin control
+    POST   /v1/security/enforce           admin control
+    POST   /v1/nodes/{id}/rekey           admin control
+    POST   /v1/security/report            control
+    POST   /v1/told                       control";
+
+const DATA_NODE: &str = "
+    GET    /livez                         plain nobody join reader writer operator admin own other control
+    GET    /v1/stats                      reader writer operator admin control
+    GET    /v1/vectors/{id}               reader writer operator admin control
+    POST   /v1/search                     reader writer operator admin control
+    POST   /v1/vectors                    writer admin control
+    POST   /v1/delete                     writer admin control
+    DELETE /v1/vectors/{id}               writer admin control
+    POST   /peer/v1/{*path}               own other control";
+
+/// What stands for `{*path}`.
+const PEER_CALLS: [&str; 6] =
+    ["hello", "search", "shards/0/messages", "shards/0/writes", "shards/0/reads", "at/c/d1/hello"];
+
+/// Method, path and callers.
+fn rows(table: &str) -> impl Iterator<Item = (&str, &str, Vec<&str>)> {
+    table.trim().lines().map(|line| {
+        let mut words = line.split_whitespace();
+        (words.next().unwrap(), words.next().unwrap(), words.collect())
+    })
+}
+
+#[test]
+fn the_tables_know_every_route() {
+    let known: BTreeSet<_> = rows(CONTROL_NODE).map(|(method, path, _)| (method, path)).collect();
+    assert_eq!(known, ROUTES.iter().map(|route| (route.method, route.path)).collect());
+    let mut served = BTreeSet::new();
+    for line in
+        include_str!("../../examples/vector-node/src/api.rs").lines().filter(|line| line.contains(".route("))
+    {
+        let has = |method: &&str| line.contains(&format!("{}(", method.to_lowercase()));
+        let path = line.split('"').nth(1).unwrap();
+        served.extend(
+            ["GET", "PUT", "POST", "PATCH", "DELETE", "ANY"]
+                .into_iter()
+                .filter(has)
+                .map(|method| (method, path)),
+        );
+    }
+    assert_eq!(served, rows(DATA_NODE).map(|(method, path, _)| (method, path)).collect());
+}
+
+/// A change has a body that no route takes, so that it gets as far as its handler on the leader, and does nothing.
+async fn try_all(table: &str, api: &Api, caller: &str) {
+    for (method, path, allowed) in rows(table) {
+        let query = if path == "/v1/watch" { "?from=0&wait_ms=1" } else { "" };
+        let paths = PEER_CALLS.map(|call| path.replace("{id}", "7").replace("{*path}", call) + query);
+        let methods = [method].into_iter().chain((method == "GET").then_some("HEAD"));
+        for (method, path) in
+            methods.flat_map(|method| BTreeSet::from_iter(&paths).into_iter().map(move |path| (method, path)))
+        {
+            let body = (!matches!(method, "GET" | "HEAD")).then(|| json!("no object"));
+            let answer = api.send(method, path, &[], body.as_ref()).await.unwrap();
+            let is_right = match caller {
+                _ if allowed.contains(&caller) => matches!(answer.status, 200 | 204 | 400 | 404 | 410 | 421),
+                "plain" | "nobody" => {
+                    answer.status == 401 && answer.header("www-authenticate") == Some("Bearer")
+                }
+                _ => answer.status == 403 && (method == "HEAD" || answer.body["code"] == "forbidden"),
+            };
+            assert!(is_right, "{caller}: {method} {}{path}: {answer:?}", api.base());
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_caller_gets_its_routes_and_no_other_on_every_port() {
+    let world = World::start(2, 1).await;
+    let mut callers: Vec<(&str, Option<Credentials>)> = vec![
+        ("plain", None),
+        ("nobody", Some(world.nobody())),
+        ("join", Some(world.holder("join"))),
+        ("admin", Some(world.holder("admin"))),
+        ("own", Some(world.join("7").await.1)),
+        ("other", Some(world.join("8").await.1)),
+        ("control", Some(world.control_certificate())),
+    ];
+    for role in ["reader", "writer", "operator"] {
+        callers.push((role, Some(world.create(role, role).await)));
+    }
+    for (caller, who) in &callers {
+        // The leader and a follower.
+        for node in world.cluster.running() {
+            try_all(CONTROL_NODE, &api(&world.cluster.addr(node), NodeKind::Control, who.as_ref()), caller)
+                .await;
+        }
+        try_all(DATA_NODE, &api(&world.nodes[0].addr(), NodeKind::Data, who.as_ref()), caller).await;
+        for kind in RpcKind::ALL {
+            assert_eq!(
+                world.peer_port_answers(kind.name(), who.as_ref()).await,
+                *caller == "control",
+                "{caller}: {kind:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn probes_get_the_status_alone_and_scrapers_need_a_flag() {
+    let mut world = World::prepare(1).await;
+    world.spawn_control(0, &["--open-metrics"]);
+    let plain = world.cluster.any();
+    crate::world::wait_for_status(&plain, "/readyz", 200).await;
+    let ready = plain.get("/readyz").await.unwrap();
+    assert_eq!((ready.body.as_str(), ready.header("x-cluster-id")), (Some("OK"), None));
+    world.wait_for_page("/metrics", &["certificate_end_timestamp_seconds{kind=\"ca\"}"]).await;
+    let bearer = format!("Bearer {}", world.access("admin").token.unwrap().expose());
+    let in_plain = plain.send("GET", "/v1/map", &[("authorization", &bearer)], None).await.unwrap();
+    assert!(in_plain.status == 401 && in_plain.body.to_string().contains("without TLS"), "{in_plain:?}");
+}

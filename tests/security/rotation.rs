@@ -1,0 +1,82 @@
+//! CA, certificates, gossip keys and tokens are replaced while all nodes run.
+
+use ruvector_cluster::client::security::{NodeKind, REREAD_EVERY, Stage};
+
+use crate::load::Load;
+use crate::world::{World, api, wait_for_status};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
+    let mut world = World::prepare(3).await;
+    let copy_to = |world: &World, node: usize| {
+        let dir = world.file(&format!("control{node}"));
+        std::fs::create_dir_all(&dir).unwrap();
+        for file in std::fs::read_dir(world.file("control")).unwrap().map(Result::unwrap) {
+            std::fs::copy(file.path(), dir.join(file.file_name())).unwrap();
+        }
+        dir
+    };
+    for node in 0..3 {
+        let dir = copy_to(&world, node);
+        world.cluster.spawn_with(node, &["--security-dir", dir.to_str().unwrap()]);
+    }
+    world.add_data_nodes(3).await;
+    world.cluster.wait_for_healthy(3).await;
+    let load = Load::start(&world, Some(&world.create("app", "admin").await), 0);
+    let (lost, stale) = (world.control_certificate(), world.create("stale", "reader").await);
+    let open_connection = api(&world.cluster.peer_addr(0), NodeKind::Control, Some(&lost));
+    open_connection.get("/").await.unwrap();
+
+    for (command, ca) in [("security rotate", "ca=1+2"), ("security rotate --finish", "ca=2")] {
+        world.run(&format!("{command} --security-dir control")).await.ok();
+        for node in 0..3 {
+            if ca == "ca=1+2" {
+                world
+                    .run("security rotate --finish --security-dir control")
+                    .await
+                    .fails(3, &["n3", "nothing was changed"]);
+            }
+            copy_to(&world, node);
+            world.wait_for_log(&format!("n{}", node + 1), &["a new certificate", ca]).await;
+            load.goes_on(command).await;
+        }
+        world.insist("security refresh admin.json join.json app.json --security-dir control").await;
+        // Clients look at their files this often, and tell nobody.
+        tokio::time::sleep(REREAD_EVERY).await;
+        load.goes_on("refresh").await;
+    }
+    world
+        .wait_for_all("the new CA alone", |report| report.stage == Stage { generation: 2, finished: true })
+        .await;
+    world.create("next", "admin").await;
+    std::fs::rename(world.file("next.json"), world.file("app.json")).unwrap();
+    tokio::time::sleep(REREAD_EVERY).await;
+    load.goes_on("a new token").await;
+    world.run("tokens revoke app").await.ok();
+    // A node that never had the old gossip key is heard, and hears.
+    world.add_data_nodes(1).await;
+    world.wait_for_page("/metrics", &["gossip_members{kind=\"data\"} 4"]).await;
+    load.goes_on("the revocation").await;
+
+    assert!(open_connection.get("/").await.is_err());
+    assert!(world.control(0, &stale).get("/v1/map").await.unwrap_err().contains("security refresh"));
+    let access = world.access("admin");
+    lost.trust(&access.trust, &access.ca_pem).unwrap();
+    assert!(wait_for_status(&world.control(0, &lost), "/v1/map", 401).await.contains("missed a rotation"));
+    assert!(!world.peer_port_answers("hello", Some(&lost)).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_data_node_that_has_missed_a_rotation_needs_only_a_refreshed_access_file() {
+    let mut world = World::start(1, 1).await;
+    world.nodes[0].kill();
+    world.run("tokens revoke join").await.ok();
+    for command in ["rotate", "rotate --finish --anyway", "refresh admin.json"] {
+        world.run(&format!("security {command} --security-dir control")).await.ok();
+    }
+    world.wait_for_log("n1", &["a new certificate", "ca=2"]).await;
+    world.spawn_data(0, "join");
+    world.wait_for_log("d1", &["missed a rotation", "security refresh"]).await;
+    world.run("security refresh join.json --security-dir control").await.ok();
+    world.wait_until_served().await;
+}

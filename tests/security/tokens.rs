@@ -1,0 +1,137 @@
+//! Tokens from their creation to their end, also at followers.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ruvector_cluster::client::control::{Call, ControlClient};
+use ruvector_cluster::client::security::{Access, Credentials, Digest, Https, NodeKind, Token};
+use ruvector_cluster::client::{resolve, wire::ClusterView};
+use ruvector_cluster_raft::http::HttpTransport;
+use ruvector_cluster_raft::transport::{Envelope, RpcKind, Transport};
+use serde_json::{Value, json};
+
+use crate::support::DEADLINE;
+use crate::world::{World, wait_for_status};
+
+async fn open(world: &World, node: usize, who: &Credentials, path: &str) -> reqwest::Response {
+    let request = world.cluster.any().http().get(format!("https://{}{path}", world.cluster.addr(node)));
+    let request = request.header("accept", "text/event-stream").build().unwrap();
+    Https::new(who, NodeKind::Control).execute(request).await.unwrap().error_for_status().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_and_long_polls_end_with_their_token() {
+    let world = World::start(2, 0).await;
+    let follower = 1 - world.cluster.wait_for_leader().await;
+    let watch = format!("/v1/watch?from={}", world.cluster.map().await.revision);
+    let revoked = world.create("revoked", "reader").await;
+    let api = world.control(follower, &revoked);
+    let poll = tokio::spawn(async move { api.get("/v1/health?wait_for=healthy&wait_ms=45000").await });
+    let kept = tokio::spawn(open(&world, follower, &world.holder("admin"), &watch).await.bytes());
+    let mut streams = vec![open(&world, 0, &revoked, &watch).await, open(&world, 1, &revoked, &watch).await];
+    let short = world.create("short", "reader --expires 8s").await;
+    streams.push(open(&world, follower, &short, &watch).await);
+    assert!(!poll.is_finished());
+    world.run("tokens revoke revoked").await.ok();
+    assert_eq!(world.control(follower, &revoked).get("/v1/map").await.unwrap().status, 401);
+    assert_eq!(poll.await.unwrap().unwrap().status, 401);
+    for stream in streams {
+        tokio::time::timeout(DEADLINE, stream.bytes()).await.unwrap().unwrap();
+    }
+    assert!(
+        wait_for_status(&world.control(0, &short), "/v1/map", 401).await.contains("token short expired at")
+    );
+    assert!(!kept.is_finished());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_token_counts_at_once_at_a_follower_and_a_data_node_and_no_file_of_a_node_holds_it() {
+    let world = World::start(3, 1).await;
+    let leader = world.cluster.wait_for_leader().await;
+    let (follower, admin) = ((leader + 1) % 3, world.access("admin"));
+    for n in 0..5 {
+        let token = Token::generate().unwrap();
+        let body = json!({"name": format!("t{n}"), "role": "operator", "sha256": token.digest()});
+        let access = Access::new(&admin.urls, admin.ca_pem.clone(), admin.trust.clone(), Some(token));
+        let who = Credentials::of_client(&access).unwrap();
+        let (control, data) = (world.control(follower, &who), world.data(0, &who));
+        control.get("/livez").await.unwrap();
+        world.cluster.api(leader).post_as::<Value>("/v1/tokens", &body).await.unwrap();
+        control.post_as::<Value>("/v1/rebalance/pause", &json!({})).await.unwrap();
+        data.get_as::<Value>("/v1/stats").await.unwrap();
+        world.run(&format!("tokens revoke t{n}")).await.ok();
+        wait_for_status(&data, "/v1/stats", 401).await;
+        let refused = ControlClient::with_access(&access).unwrap().send::<Value>(&Call::get("/v1/map")).await;
+        assert_eq!(refused.unwrap_err().status(), Some(401));
+    }
+    world
+        .wait_for_page("/v1/events", &["\"token:t0\"", "\"token:admin\"", "\"token:join\"", "\"node:d1\""])
+        .await;
+    let backup = open(&world, 0, &world.holder("admin"), "/v1/snapshot").await.bytes().await.unwrap();
+    std::fs::write(world.file("backup"), backup).unwrap();
+    world.wait_for_log("n1", &["audit", "token:admin", "/v1/snapshot"]).await;
+    world.wait_for_log("d1", &["audit", "refused", "a read"]).await;
+    for (secret, places) in [
+        ("rvc_[0-9a-f]{64}", "n1 n1.log d1 d1.log backup control"),
+        ("PRIVATE KEY", "n1 n1.log d1.log backup"),
+    ] {
+        let mut grep = std::process::Command::new("grep");
+        let found = grep
+            .args(["-rlE", secret])
+            .args(places.split(' '))
+            .current_dir(world.cluster.folder())
+            .output()
+            .unwrap();
+        assert_eq!(String::from_utf8_lossy(&found.stdout), "", "{secret}");
+    }
+}
+
+/// The test takes the part of a follower that is behind, and has let a request pass.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_judges_a_forwarded_request_again() {
+    let world = World::start(2, 0).await;
+    let leader = world.cluster.wait_for_leader().await;
+    let view: ClusterView = world.cluster.view(leader).await.unwrap();
+    let raft_id = |node: usize| {
+        view.members.iter().find(|member| member.id.as_str() == format!("n{}", node + 1)).unwrap().raft_id
+    };
+    let envelope = Envelope {
+        from: raft_id(1 - leader),
+        to: Some(raft_id(leader)),
+        cluster_id: Some(view.cluster_id.clone()),
+    };
+    let transport = HttpTransport::secure(resolve::shared(), &world.control_certificate()).unwrap();
+    let proof = |hash: Digest| json!({"is_tls": true, "token": hash});
+    let of = |name: &str| proof(world.access(name).token.unwrap().digest());
+    for (proof, status) in
+        [(Value::Null, 401), (proof(Digest::of(b"revoked")), 401), (of("join"), 403), (of("admin"), 200)]
+    {
+        let head = json!({"method": "POST", "uri": "/v1/rebalance/pause", "headers": [], "proof": proof});
+        let (url, message) =
+            (format!("http://{}", world.cluster.peer_addr(leader)), Bytes::from(format!("{head}\n")));
+        let answer = transport
+            .rpc(&url, RpcKind::App, envelope.clone(), message, Duration::from_secs(20))
+            .await
+            .unwrap();
+        assert!(answer.starts_with(format!("{{\"status\":{status}").as_bytes()), "{answer:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_tokens_are_taken_in_once_and_the_directory_replaces_a_lost_admin() {
+    let mut world = World::start(1, 0).await;
+    world.run("tokens revoke admin").await.ok();
+    world.cluster.process(0).stop(DEADLINE).await;
+    world.cluster.forget(0);
+    let without = format!("server {}", world.cluster.server_flags(0).join(" "));
+    world.run(&without).await.fails(1, &["enforces security", "--security-dir"]);
+    world.spawn_control(0, &[]);
+    wait_for_status(&world.cluster.any(), "/v1/map", 401).await;
+    world.run("tokens list").await.fails(5, &["revoked"]);
+    world.create("second", "admin --security-dir control").await;
+    let token = world.access("second").token.unwrap();
+    let listed = world
+        .run_with("tokens list --access admin.json -o name", &[("RUVECTOR_CLUSTER_TOKEN", token.expose())])
+        .await;
+    assert_eq!(listed.ok(), "join\nsecond\n");
+}
