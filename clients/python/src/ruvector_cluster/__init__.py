@@ -5,6 +5,7 @@
 """
 
 from . import hashing
+from .access import Access
 from .changes import (
     Bookmark,
     Change,
@@ -26,6 +27,7 @@ from .errors import (
     Compacted,
     ConfigError,
     Conflict,
+    Forbidden,
     Invalid,
     Malformed,
     NotFound,
@@ -34,8 +36,10 @@ from .errors import (
     PreconditionFailed,
     Refused,
     TooLarge,
+    Unauthenticated,
     Unavailable,
     UnknownHash,
+    Untrusted,
 )
 from .held import Freshness
 from .model import *  # noqa: F403
@@ -44,6 +48,7 @@ from .paths import Consistency
 from .watch import Watch
 
 __all__ = [
+    "Access",
     "BadAnswer",
     "Bookmark",
     "Change",
@@ -55,6 +60,7 @@ __all__ = [
     "ConfigError",
     "Conflict",
     "Consistency",
+    "Forbidden",
     "Freshness",
     "Invalid",
     "Malformed",
@@ -71,8 +77,10 @@ __all__ = [
     "ShardChanged",
     "Snapshot",
     "TooLarge",
+    "Unauthenticated",
     "Unavailable",
     "UnknownHash",
+    "Untrusted",
     "Watch",
     "WatchEvent",
     "hashing",

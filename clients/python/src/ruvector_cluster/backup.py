@@ -30,7 +30,7 @@ def save_snapshot(caller: Caller, path: Path, consistency: str, deadline_s: floa
         with os.fdopen(handle, "wb") as file:
 
             def attempt(origin: Origin, until: float) -> Union[int, Refused, Elsewhere]:
-                opened = open_stream(origin, caller.identity, request, "application/octet-stream", _silence_until(until))
+                opened = open_stream(origin, caller, request, "application/octet-stream", _silence_until(until))
                 return _copy(opened, file, until) if isinstance(opened, Stream) else opened
 
             length = caller.run(attempt, deadline_s)

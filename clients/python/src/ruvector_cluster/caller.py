@@ -17,8 +17,9 @@ import time
 from dataclasses import dataclass, field
 from typing import Any, Callable, Mapping, Optional, TypeVar, Union
 
+from .credentials import Credentials
 from .decode import BadShape, decode
-from .errors import BadAnswer, ClientClosed, ConfigError, OtherCluster, OutcomeUnknown, Refused, Unavailable
+from .errors import BadAnswer, ClientClosed, ConfigError, OtherCluster, OutcomeUnknown, Refused, Unavailable, Untrusted
 from .exchange import Answer, ExchangeFailed, Pool, Request
 from .forks import notice_fork, register
 from .identity import Identity
@@ -120,12 +121,16 @@ class Backoff:
 class Caller:
     """For any number of threads."""
 
-    def __init__(self, seeds: tuple[Origin, ...], timeout_s: float, deadline_s: float) -> None:
+    def __init__(
+        self, seeds: tuple[Origin, ...], timeout_s: float, deadline_s: float, credentials: Callable[[], Optional[Credentials]]
+    ) -> None:
         self.timeout_s = bound("timeout", timeout_s)
         self.deadline_s = bound("deadline", deadline_s)
         self.chance = random.Random()
         self.known = Known(seeds, self.chance)
-        self.pool = Pool()
+        #: Returns the present ones; None for an open cluster.
+        self.credentials = credentials
+        self.pool = Pool(credentials)
         self.identity = Identity()
         #: Set once the client is closed; whoever waits, waits on it.
         self.closing = threading.Event()
@@ -195,6 +200,9 @@ class Caller:
                 if leader is not None:
                     targets.redirect(leader)
             strangers.check()
+            # Untrusted would claim that the write had no effect.
+            if key is None or not may_be_done:
+                strangers.check_trust()
             if spoke is not None:
                 # Whoever speaks without being able to answer may know who can.
                 self._keep_members(spoke, until)
@@ -214,7 +222,7 @@ class Caller:
         try:
             answer = self.pool.exchange(origin, self.identity.addressed(request), until)
         except ExchangeFailed as error:
-            return Elsewhere(str(error), may_be_done=error.sent)
+            return Elsewhere(str(error), may_be_done=error.sent, is_untrusted=error.is_untrusted)
         if not (200 <= answer.status < 300 or answer.status == 304):
             return self.identity.judge_refusal(answer) or judge(answer)
         try:
@@ -250,15 +258,18 @@ def _success(origin: Origin, answer: Answer) -> Success:
 
 
 class Strangers:
-    """Control nodes of other clusters that a round over all addresses meets."""
+    """Control nodes of other clusters, or that fail verification, which a round over all addresses meets."""
 
     def __init__(self, identity: Identity) -> None:
         self._identity = identity
         self._met: Optional[tuple[Origin, str]] = None
         self._are_all = True
+        self._begun = time.monotonic()
+        self._attempts: dict[str, Elsewhere] = {}
 
     def note(self, origin: Origin, met: Elsewhere) -> None:
         """What an attempt came to."""
+        self._attempts[origin.url] = met
         if met.other_cluster is None:
             self._are_all = False
         else:
@@ -269,6 +280,11 @@ class Strangers:
         if self._met is not None and self._are_all:
             origin, other = self._met
             raise OtherCluster(origin.url, self._identity.cluster_id, other)
+
+    def check_trust(self) -> None:
+        """At the end of a round. Raises Untrusted if all have failed verification."""
+        if self._attempts and all(met.is_untrusted for met in self._attempts.values()):
+            raise Untrusted(time.monotonic() - self._begun, {url: met.why for url, met in self._attempts.items()})
 
 
 def copy_of(event: threading.Event) -> threading.Event:

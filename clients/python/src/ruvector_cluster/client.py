@@ -9,9 +9,10 @@ from pathlib import Path
 from types import TracebackType
 from typing import Iterable, Optional, Union
 
+from .access import Access
 from .backup import save_snapshot
 from .caller import Caller, bound
-from .errors import ClientClosed
+from .errors import ClientClosed, ConfigError
 from .forks import notice_fork, register
 from .held import Freshness
 from .model import Route
@@ -32,19 +33,30 @@ class Client(Reads, Writes):
     them. Seconds, more than 0: `timeout` bounds one attempt at one control node, `deadline` a call with all its attempts,
     `max_map_age` how old the map may be by which keys are routed. `consistency`: of reads that don't say another.
 
+    `access`: for a secure cluster, an `Access` or the path of an access file. The client then speaks TLS alone, whatever scheme
+    a URL has, and takes the seeds from the file unless they are given.
+
     Raises ConfigError, which names the argument.
     """
 
     def __init__(
         self,
-        seeds: Union[str, Iterable[str]],
+        seeds: Union[str, Iterable[str], None] = None,
         *,
+        access: Union[Access, str, os.PathLike[str], None] = None,
         timeout: float = 2.0,
         deadline: float = 15.0,
         max_map_age: float = 1.0,
         consistency: Consistency = "linearizable",
     ) -> None:
-        self._caller = Caller(parse_seeds(seeds), timeout, deadline)
+        if access is not None:
+            access = access if isinstance(access, Access) else Access.read(access)
+            origins = parse_seeds(access.urls if seeds is None else seeds, "https")
+            self._caller = Caller(origins, timeout, deadline, access._current)
+        elif seeds is not None:
+            self._caller = Caller(parse_seeds(seeds), timeout, deadline, lambda: None)
+        else:
+            raise ConfigError("seeds is missing: give the address of a control node, or an access file as `access`")
         self._consistency = consistency_of(consistency)
         self._router = Router(self._caller, bound("max_map_age", max_map_age))
         self._watches: weakref.WeakSet[Watch] = weakref.WeakSet()

@@ -51,6 +51,14 @@ class Malformed(Refused):
     """400: a wrong type, an unknown field or parameter, an id outside the alphabet; named in `detail`."""
 
 
+class Unauthenticated(Refused):
+    """401: the token is missing, unknown, revoked or expired."""
+
+
+class Forbidden(Refused):
+    """403: the token's role does not allow the request."""
+
+
 class NotFound(Refused):
     """404: no such node, shard, migration or control node."""
 
@@ -79,6 +87,8 @@ class Invalid(Refused):
 #: By HTTP status; all others are plain `Refused`.
 REFUSALS: Mapping[int, type[Refused]] = {
     400: Malformed,
+    401: Unauthenticated,
+    403: Forbidden,
     404: NotFound,
     409: Conflict,
     410: Compacted,
@@ -97,6 +107,13 @@ class Unavailable(ClusterError):
         self.waited_s = waited_s
         #: Of each control node by its URL: what the last attempt met.
         self.attempts = dict(attempts)
+
+
+class Untrusted(Unavailable):
+    """Every control node fails TLS verification, so the deadline was not waited for. `attempts` has each rule and remedy."""
+
+    def __str__(self) -> str:
+        return f"no control node passes verification: {'; '.join(self.attempts.values())}"
 
 
 class OutcomeUnknown(ClusterError):

@@ -2,6 +2,8 @@
 
 Everything is bounded by a point in time (`until`, of `time.monotonic`), a peer that sends one byte now and then included: each
 wait on the socket ends there. Caveat: looking a host name up is not; the system's resolver has its own bounds.
+
+Invariant: only `Connection` adds the token, and only that of the credentials by which it has verified its peer.
 """
 
 from __future__ import annotations
@@ -10,13 +12,15 @@ import http.client
 import io
 import math
 import socket
+import ssl
 import threading
 import time
 import zlib
 from dataclasses import dataclass, replace
-from typing import Mapping, Optional, Union
+from typing import Callable, Mapping, Optional, Union
 
 from .connecting import connect as connect_to
+from .credentials import Credentials, NodeKind, PeerRejected
 from .errors import ClientClosed
 from .forks import register
 from .origin import Origin
@@ -31,11 +35,12 @@ _PIECE_BYTES = 64 << 10
 
 
 class ExchangeFailed(Exception):
-    """There is no answer. `sent`: the request may have reached the control node."""
+    """There is no answer. `sent`: the request may have reached the control node. `is_untrusted`: that failed verification."""
 
-    def __init__(self, why: str, *, sent: bool) -> None:
+    def __init__(self, why: str, *, sent: bool, is_untrusted: bool = False) -> None:
         super().__init__(why)
         self.sent = sent
+        self.is_untrusted = is_untrusted
 
 
 @dataclass(frozen=True)
@@ -98,8 +103,11 @@ class _Wire:
         self.sock.settimeout(None if math.isinf(left_s) else left_s)
 
     def sendall(self, data: bytes) -> None:
-        self.arm()
-        self.sock.sendall(data)
+        # The `sendall` of a TLS socket would begin its timeout anew with each piece.
+        left = memoryview(data).cast("B")
+        while left:
+            self.arm()
+            left = left[self.sock.send(left) :]
 
     def makefile(self, _mode: str) -> io.BufferedReader:
         return io.BufferedReader(_Reading(self), _PIECE_BYTES)
@@ -109,11 +117,16 @@ class _Wire:
 
 
 class Connection(http.client.HTTPConnection):
-    """To one control node. Not for two threads at once, `abort` apart."""
+    """To one node, over TLS if there are `credentials`. Not for two threads at once, `abort` apart."""
 
-    def __init__(self, origin: Origin) -> None:
+    kind: NodeKind = "control"
+    # Or http.client would replace a closed connection by a plain one.
+    auto_open = 0
+
+    def __init__(self, origin: Origin, credentials: Optional[Credentials]) -> None:
         super().__init__(origin.host, origin.port)
         self.origin = origin
+        self.credentials = credentials
         self._wire: Optional[_Wire] = None
 
     def bound(self, until: float) -> None:
@@ -121,13 +134,41 @@ class Connection(http.client.HTTPConnection):
         if self._wire is not None:
             self._wire.until = until
 
-    def open(self, until: float) -> None:
-        """Connects. Raises OSError."""
+    def open(self, until: float, connected: Optional[Callable[[Connection], None]] = None) -> None:
+        """Connects. Calls `connected` as soon as `abort` works, which is before the handshake. Raises OSError."""
         sock = connect_to(*self._place(), until)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if self.credentials is not None:
+            sock = self.credentials.wrap(sock, self.kind)
         self._wire = _Wire(sock)
         self._wire.until = until
+        try:
+            if connected is not None:
+                connected(self)
+            self._shake_hands(self._wire)
+        except BaseException:
+            sock.close()
+            raise
         self.sock = self._wire
+
+    def _shake_hands(self, wire: _Wire) -> None:
+        if self.credentials is None:
+            return
+        assert isinstance(wire.sock, ssl.SSLSocket)
+        wire.arm()
+        try:
+            wire.sock.do_handshake()
+        except ssl.SSLError as error:
+            # A node that stops or is full hangs up. Some versions of Python have no class for that.
+            hung_up = isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError))
+            if hung_up or error.reason == "UNEXPECTED_EOF_WHILE_READING":
+                raise
+            raise self.credentials.rejection(self.origin, self.kind, error) from error
+
+    def putrequest(self, method: str, url: str, skip_host: bool = False, skip_accept_encoding: bool = False) -> None:
+        super().putrequest(method, url, skip_host, skip_accept_encoding)
+        if self.credentials is not None and self.credentials.token is not None:
+            self.putheader("Authorization", f"Bearer {self.credentials.token}")
 
     def _place(self) -> tuple[str, int]:
         return self.origin.host, self.origin.port
@@ -138,8 +179,8 @@ class Connection(http.client.HTTPConnection):
             return False
         try:
             self._wire.sock.settimeout(0)
-            self._wire.sock.recv(1, socket.MSG_PEEK)
-        except (BlockingIOError, InterruptedError):
+            self._wire.sock.recv(1)
+        except (BlockingIOError, InterruptedError, ssl.SSLWantReadError):
             return True
         except OSError:
             return False
@@ -150,7 +191,8 @@ class Connection(http.client.HTTPConnection):
         wire = self._wire
         if wire is not None:
             try:
-                wire.sock.shutdown(socket.SHUT_RDWR)
+                # The `shutdown` of a TLS socket first turns TLS off: the other thread could send its token in plain.
+                socket.socket.shutdown(wire.sock, socket.SHUT_RDWR)
             except OSError:
                 # It is closed already, which is what is wanted.
                 return
@@ -159,7 +201,8 @@ class Connection(http.client.HTTPConnection):
 class Pool:
     """Connections that are kept, of all control nodes. For any number of threads."""
 
-    def __init__(self) -> None:
+    def __init__(self, credentials: Callable[[], Optional[Credentials]]) -> None:
+        self._credentials = credentials
         self._lock = threading.Lock()
         self._idle: dict[Origin, list[Connection]] = {}
         self._is_closed = False
@@ -170,9 +213,10 @@ class Pool:
 
     def exchange(self, origin: Origin, request: Request, until: float) -> Answer:
         """Sends `request` and reads the whole answer. Raises ExchangeFailed, and ClientClosed."""
-        connection = self._take(origin)
+        credentials = self._credentials()
+        connection = self._take(origin, credentials)
         if connection is None:
-            return self._exchange_on(connect(origin, until), request, until)
+            return self._exchange_on(connect(origin, credentials, until), request, until)
         try:
             return self._exchange_on(connection, request, until)
         except ExchangeFailed:
@@ -180,9 +224,9 @@ class Pool:
             if time.monotonic() >= until:
                 raise
         try:
-            return self._exchange_on(connect(origin, until), request, until)
+            return self._exchange_on(connect(origin, credentials, until), request, until)
         except ExchangeFailed as error:
-            raise ExchangeFailed(str(error), sent=True) from error
+            raise ExchangeFailed(str(error), sent=True, is_untrusted=error.is_untrusted) from error
 
     def _exchange_on(self, connection: Connection, request: Request, until: float) -> Answer:
         # A map comes packed; `finish` unpacks what does.
@@ -195,7 +239,7 @@ class Pool:
             self._keep(connection)
         return answer
 
-    def _take(self, origin: Origin) -> Optional[Connection]:
+    def _take(self, origin: Origin, credentials: Optional[Credentials]) -> Optional[Connection]:
         while True:
             with self._lock:
                 if self._is_closed:
@@ -204,7 +248,7 @@ class Pool:
                 if not idle:
                     return None
                 connection = idle.pop()
-            if connection.is_alive():
+            if connection.credentials == credentials and connection.is_alive():
                 return connection
             connection.close()
 
@@ -226,11 +270,18 @@ class Pool:
             connection.close()
 
 
-def connect(origin: Origin, until: float) -> Connection:
+def connect(
+    origin: Origin,
+    credentials: Optional[Credentials],
+    until: float,
+    connected: Optional[Callable[[Connection], None]] = None,
+) -> Connection:
     """A new connection. Raises ExchangeFailed."""
-    connection = Connection(origin)
+    connection = Connection(origin, credentials)
     try:
-        connection.open(until)
+        connection.open(until, connected)
+    except PeerRejected as error:
+        raise ExchangeFailed(str(error), sent=False, is_untrusted=True) from error
     except (OSError, UnicodeError) as error:
         raise ExchangeFailed(described(error), sent=False) from error
     return connection

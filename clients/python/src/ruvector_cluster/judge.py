@@ -35,6 +35,8 @@ class Elsewhere:
     may_be_done: bool = False
     #: A control node of this cluster answered, which is not the client's.
     other_cluster: Optional[str] = None
+    #: It failed TLS verification.
+    is_untrusted: bool = False
 
 
 def judge(answer: Answer) -> Union[Refused, Elsewhere]:

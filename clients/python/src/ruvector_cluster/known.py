@@ -28,6 +28,7 @@ class Known:
     def __init__(self, seeds: tuple[Origin, ...], chance: random.Random) -> None:
         self._lock = threading.Lock()
         self._seeds = seeds
+        self._scheme = seeds[0].scheme
         self._chance = chance
         self._origins = list(seeds)
         # Clients that start together should not all ask the same control node.
@@ -70,7 +71,7 @@ class Known:
 
     def led_by(self, url: str) -> Optional[Origin]:
         """A control node says who leads; the leader, if it can be taken in."""
-        origin = parse_origin(url)
+        origin = parse_origin(url, self._scheme)
         with self._lock:
             if origin is None or not self._take_in(origin):
                 return None
@@ -79,8 +80,8 @@ class Known:
 
     def learn(self, urls: Iterable[str], leader_url: Optional[str]) -> None:
         """Takes what a control node says of all."""
-        members = [origin for origin in map(parse_origin, urls) if origin is not None]
-        leader = parse_origin(leader_url) if leader_url else None
+        members = [origin for url in urls if (origin := parse_origin(url, self._scheme)) is not None]
+        leader = parse_origin(leader_url, self._scheme) if leader_url else None
         with self._lock:
             self._origins = list(self._seeds)
             for origin in members:

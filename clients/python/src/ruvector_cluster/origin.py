@@ -9,7 +9,7 @@ from typing import Iterable, Optional, Union
 
 from .errors import ConfigError
 
-_ORIGIN = re.compile(r"(?:http://)?(\[[^\]]*\]|[A-Za-z0-9._-]+):([0-9]{1,5})/?", re.IGNORECASE)
+_ORIGIN = re.compile(r"(?:https?://)?(\[[^\]]*\]|[A-Za-z0-9._-]+):([0-9]{1,5})/?", re.IGNORECASE)
 
 
 @dataclass(frozen=True)
@@ -18,6 +18,8 @@ class Origin:
 
     host: str
     port: int
+    #: What the client speaks there, whatever the URL had.
+    scheme: str = "http"
 
     @property
     def netloc(self) -> str:
@@ -26,11 +28,13 @@ class Origin:
 
     @property
     def url(self) -> str:
-        return f"http://{self.netloc}"
+        return f"{self.scheme}://{self.netloc}"
 
 
-def parse_origin(text: str) -> Optional[Origin]:
-    """`host:port`, `[v6]:port`, or either behind `http://`; None for anything else."""
+def parse_origin(text: str, scheme: str = "http") -> Optional[Origin]:
+    """`host:port`, `[v6]:port`, or either behind `http://`, or behind `https://` if that is `scheme`; None for anything else."""
+    if scheme == "http" and _asks_for_tls(text):
+        return None
     match = _ORIGIN.fullmatch(text.strip())
     if match is None or not 0 < int(match[2]) < 65_536:
         return None
@@ -40,10 +44,10 @@ def parse_origin(text: str) -> Optional[Origin]:
             host = str(ipaddress.IPv6Address(host[1:-1]))
         except ValueError:
             return None
-    return Origin(host.lower(), int(match[2]))
+    return Origin(host.lower(), int(match[2]), scheme)
 
 
-def parse_seeds(seeds: Union[str, Iterable[str]]) -> tuple[Origin, ...]:
+def parse_seeds(seeds: Union[str, Iterable[str]], scheme: str = "http") -> tuple[Origin, ...]:
     """Distinct seeds in their order; one string may hold several, with commas between them.
 
     Raises ConfigError, which names the one that is wrong.
@@ -53,19 +57,23 @@ def parse_seeds(seeds: Union[str, Iterable[str]]) -> tuple[Origin, ...]:
     for place, seed in enumerate(given):
         if not isinstance(seed, str):
             raise ConfigError(f"seeds[{place}] is {seed!r}: give a string such as '10.0.0.1:7001'")
-        origin = parse_origin(seed)
+        origin = parse_origin(seed, scheme)
         if origin is None:
-            raise ConfigError(f"seeds[{place}] is {seed!r}: {_remedy(seed)}")
+            raise ConfigError(f"seeds[{place}] is {seed!r}: {_remedy(seed, scheme)}")
         origins[origin] = None
     if not origins:
         raise ConfigError("seeds is empty: give the address of at least one control node, such as '10.0.0.1:7001'")
     return tuple(origins)
 
 
-def _remedy(seed: str) -> str:
+def _asks_for_tls(url: str) -> bool:
+    return url.strip().lower().startswith("https://")
+
+
+def _remedy(seed: str, scheme: str) -> str:
     seed = seed.strip()
-    if seed.lower().startswith("https://"):
-        return "control nodes have no TLS; give HOST:PORT or http://HOST:PORT"
+    if scheme == "http" and _asks_for_tls(seed):
+        return "there is no TLS without an access file; give `access`, or HOST:PORT of an open cluster"
     if seed.count(":") > 1 and "[" not in seed and "//" not in seed:
         return "an IPv6 address stands in brackets, as in '[::1]:7001'"
     return "give HOST:PORT, the address that a control node listens on for clients, such as '10.0.0.1:7001'"

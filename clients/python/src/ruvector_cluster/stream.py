@@ -5,9 +5,9 @@ from __future__ import annotations
 import http.client
 from typing import Callable, Optional, Union
 
+from .caller import Caller
 from .errors import Refused
 from .exchange import Connection, ExchangeFailed, Request, begin, connect, described, finish
-from .identity import Identity
 from .judge import Elsewhere, judge
 from .origin import Origin
 
@@ -50,7 +50,7 @@ class Stream:
 
 def open_stream(
     origin: Origin,
-    identity: Identity,
+    caller: Caller,
     request: Request,
     content_type: str,
     until: float,
@@ -59,18 +59,16 @@ def open_stream(
     """Sends `request` and reads the head of the answer, which has to be of `content_type`. `connected` is told of the connection
     before anything is waited for on it."""
     try:
-        connection = connect(origin, until)
-        if connected is not None:
-            connected(connection)
-        response = begin(connection, identity.addressed(request), until)
+        connection = connect(origin, caller.credentials(), until, connected)
+        response = begin(connection, caller.identity.addressed(request), until)
         if response.status != 200:
             answer = finish(connection, response)
             connection.close()
-            return identity.judge_refusal(answer) or judge(answer)
+            return caller.identity.judge_refusal(answer) or judge(answer)
     except ExchangeFailed as error:
-        return Elsewhere(str(error), may_be_done=error.sent)
+        return Elsewhere(str(error), may_be_done=error.sent, is_untrusted=error.is_untrusted)
     stream = Stream(origin, connection, response)
-    stranger = identity.judge(stream.headers)
+    stranger = caller.identity.judge(stream.headers)
     if stranger is not None:
         stream.close()
         return stranger

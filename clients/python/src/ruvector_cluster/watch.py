@@ -97,9 +97,7 @@ class Watch(Iterator[WatchEvent]):
             if self._closed.is_set():
                 return
             until = time.monotonic() + self._caller.timeout_s
-            met = open_stream(
-                origin, self._caller.identity, self._request(), "text/event-stream", until, self._connected
-            )
+            met = open_stream(origin, self._caller, self._request(), "text/event-stream", until, self._connected)
             if isinstance(met, Stream):
                 met.bound(time.monotonic() + SILENCE_S)
                 self._stream, self._reader = met, EventReader()
@@ -113,6 +111,7 @@ class Watch(Iterator[WatchEvent]):
             strangers.note(origin, met)
             wait_s = max(wait_s, met.retry_after_s)
         strangers.check()
+        strangers.check_trust()
         self._pause(wait_s)
 
     def _connected(self, connection: Connection) -> None:

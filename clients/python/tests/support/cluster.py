@@ -27,7 +27,7 @@ def program(name: str) -> Path:
     folder = Path(os.environ.get("RUVECTOR_CLUSTER_BIN") or REPOSITORY / "target" / "debug")
     path = folder / name
     if not path.exists():
-        raise AssertionError(f"{path} is missing: cargo build -p ruvector-cluster -p data-node")
+        raise AssertionError(f"{path} is missing: cargo build -p ruvector-cluster -p data-node -p vector-node")
     return path
 
 
