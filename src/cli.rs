@@ -153,7 +153,9 @@ pub fn parse(
     args: impl IntoIterator<Item = OsString>,
     environment: BTreeMap<String, String>,
 ) -> Result<Action, CliError> {
-    parse_all(args, environment).map(|(action, _)| action)
+    let (action, extras) = parse_all(args, environment)?;
+    extras.check_dispensable()?;
+    Ok(action)
 }
 
 /// The same, with the options that [`Config`] has no room for.
@@ -174,23 +176,23 @@ pub fn parse_all(
             let dev = [("node-id", "dev"), ("data-dir", DEV_DATA_DIR)];
             let defaults = dev.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
             let sources = sources(given, environment, defaults)?;
-            let mut config = Config::from_sources(&sources)?;
+            let (mut config, extras) = Config::with_extras(&sources)?;
             if config.data_dir.as_os_str() == DEV_DATA_DIR {
                 config.data_dir = PathBuf::new();
             }
-            Ok((Action::Dev { config: Box::new(config) }, Extras::from_sources(&sources)?))
+            Ok((Action::Dev { config: Box::new(config) }, extras))
         }
         Some(("snapshot", given)) => match given.subcommand() {
             Some(("restore", given)) => {
-                let config = Config::from_sources(&sources(given, environment, BTreeMap::new())?)?;
+                let (config, _) = Config::with_extras(&sources(given, environment, BTreeMap::new())?)?;
                 Ok((Action::Restore { from: from(given), config: Box::new(config) }, Extras::default()))
             }
             Some((_, given)) => Ok((Action::Inspect { from: from(given) }, Extras::default())),
             None => Err(missing("inspect or restore?")),
         },
         Some(("server", given)) => {
-            let sources = sources(given, environment, BTreeMap::new())?;
-            Ok((Action::Server(Box::new(Config::from_sources(&sources)?)), Extras::from_sources(&sources)?))
+            let (config, extras) = Config::with_extras(&sources(given, environment, BTreeMap::new())?)?;
+            Ok((Action::Server(Box::new(config)), extras))
         }
         Some(_) | None => Err(missing("server, dev or snapshot?")),
     }
@@ -289,6 +291,12 @@ mod tests {
         assert!(matches!(parsed(&["snapshot", "restore", "--from", "b"]), Err(CliError::Config(_))));
         let inspected = parsed(&["snapshot", "verify", "--from", "b"]);
         assert!(matches!(inspected, Ok(Action::Inspect { from }) if from.as_os_str() == "b"));
+    }
+
+    #[test]
+    fn a_program_that_would_drop_the_security_directory_does_not_get_an_open_node() {
+        let parsed = parsed(&["dev", "--listen", "10.0.0.1:7001", "--security-dir", "sec"]);
+        assert!(matches!(parsed, Err(CliError::Config(e)) if e.key == "--security-dir"));
     }
 
     #[test]

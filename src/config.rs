@@ -75,8 +75,21 @@ impl Config {
     /// Understands and checks all options.
     ///
     /// # Errors
-    /// [`ConfigError`] naming the first key that is wrong.
+    /// [`ConfigError`] naming the first key that is wrong. `security-dir` is refused, since the node would run without it.
     pub fn from_sources(sources: &Sources) -> Result<Self, ConfigError> {
+        let (config, extras) = Self::with_extras(sources)?;
+        extras.check_dispensable().map(|()| config)
+    }
+
+    /// The same, with the options that it has no room for.
+    ///
+    /// # Errors
+    /// [`ConfigError`] naming the first key that is wrong.
+    pub fn with_extras(sources: &Sources) -> Result<(Self, Extras), ConfigError> {
+        Ok((Self::resolve(sources)?, Extras::from_sources(sources)?))
+    }
+
+    fn resolve(sources: &Sources) -> Result<Self, ConfigError> {
         let values = Values::resolve(sources)?;
         let node_id = NodeId::new(values.required("node-id")?).map_err(|e| values.refuse("node-id", e))?;
         let data_dir = PathBuf::from(values.required("data-dir")?);

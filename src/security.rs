@@ -141,7 +141,7 @@ impl Security {
     fn other_trust(&self, state: &Metadata) -> Option<String> {
         let (dir, theirs) = (self.dir(), state.security().trust()?);
         let ours = dir.authority.trust();
-        (ours != theirs && !state.takes_other_trust()).then(|| {
+        (ours != theirs && state.security().is_enforced()).then(|| {
             format!(
                 "the security directory has the trust id {ours}, and the cluster {theirs}: give the cluster's own directory; if that \
                  is lost, `ruvector-cluster security enforce --off --security-dir DIR` drops all tokens and keys for this one's"

@@ -119,6 +119,9 @@ pub async fn start_with(
     client_addr: SocketAddr,
     parts: Parts,
 ) -> Result<Running, ServerError> {
+    if security.is_none() {
+        extras.check_dispensable().map_err(|error| ServerError::Setup(error.into()))?;
+    }
     let (state_machine, state, changes) = Machine::new(parts.observer.clone());
     let log_clock = Arc::new(LogClock::new(parts.clock.clone(), state.clone()));
     let clock: Arc<dyn Clock> = log_clock.clone();
@@ -129,10 +132,10 @@ pub async fn start_with(
     let node =
         Node::start(node_config, storage, Box::new(state_machine), parts.transport, forwarding.clone())
             .await?;
-    // A restored directory has no marker yet.
-    if security.is_none() && state.borrow().security().is_enforced() {
+    let checked = enforcement::check(security.as_deref(), &state.borrow());
+    if let Err(error) = checked {
         node.shutdown().await;
-        return Err(ServerError::Setup(enforcement::required().into()));
+        return Err(ServerError::Setup(error.into()));
     }
     let ending = CancellationToken::new();
     let control = Arc::new(ControlledNode(node.clone()));

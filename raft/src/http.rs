@@ -15,7 +15,7 @@ mod framing;
 mod server;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -55,6 +55,8 @@ pub struct HttpTransport {
     /// Large messages and rare ones; also for requests that a client caused.
     bulk: Pool,
     credentials: Option<Credentials>,
+    /// Logs that a seed has refused this node.
+    refused: Once,
 }
 
 /// One connection to each other node.
@@ -118,6 +120,7 @@ impl HttpTransport {
             calls: client()?,
             bulk: client()?,
             credentials: None,
+            refused: Once::new(),
         })
     }
 
@@ -235,6 +238,12 @@ impl Transport for HttpTransport {
         let exchange = async {
             let request = self.bulk.plain.get(format!("http://{seed}/v1/hello"));
             let response = self.bulk.send(seed, request).await?;
+            if response.status() == StatusCode::UNAUTHORIZED {
+                let remedy = "start this node with the cluster's present --security-dir, and check its clock";
+                self.refused.call_once(|| {
+                    tracing::warn!(seed, "a seed enforces security, and refuses this node: {remedy}")
+                });
+            }
             if response.status() == StatusCode::NOT_FOUND {
                 let refusal = Refusal::Unable("it has no such path, so it is no control node".to_owned());
                 return Err(TransportError::Refused { peer: seed.to_owned(), refusal });

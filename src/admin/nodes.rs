@@ -23,7 +23,8 @@ impl Verb {
         let json =
             target.connect().await?.write(Method::POST, &format!("/v1/nodes/{id}/rekey"), &json!({})).await?;
         let text = format!(
-            "The key of {id} is void. The node gets a new one as soon as its access file has a valid join token."
+            "The key of {id} is void. The node gets a new one as soon as its access file has a valid join token.\n\
+             If the key has leaked, run `ruvector-cluster security rotate` too."
         );
         target.output.print(&json, &View::text(&text))
     }

@@ -15,7 +15,8 @@ const ROTATION: &str = "\
 A rotation, in one copy of the security directory:
   1. security rotate --security-dir DIR, and copy DIR to each control node. Nothing needs a restart.
   2. security refresh FILE... --security-dir DIR, for each access file.
-  3. security rotate --finish --security-dir DIR, and copy DIR to each control node again.";
+  3. security rotate --finish --security-dir DIR, and copy DIR to each control node again.
+  4. security status succeeds once no node trusts the old CA.";
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
@@ -32,7 +33,7 @@ pub(super) enum Verb {
         /// Only log them again
         #[arg(long)]
         off: bool,
-        /// Also while `security status` has findings
+        /// Also while `security status` has findings; a node that misses the switch stays open until it reaches the leader
         #[arg(long, conflicts_with = "off")]
         anyway: bool,
     },
@@ -88,7 +89,9 @@ impl Verb {
             Self::Rotate { finish: true, .. } => {
                 let stage = SecurityDir::finish_rotation(target.security_dir()?, now_ms())
                     .map_err(Failure::failed)?;
-                let text = format!("The directory has CA {stage} alone. Copy it to each control node.");
+                let text = format!(
+                    "The directory has CA {stage} alone. Copy it to each control node, and check `security status`."
+                );
                 target.output.print(&json!(stage), &View::text(&text))
             }
             Self::Refresh { files, .. } => refresh(target, &files),
@@ -122,8 +125,13 @@ fn init(target: &Target, out: &Path) -> Result<(), Failure> {
 
 async fn status(target: &Target) -> Result<(), Failure> {
     let (json, status) = target.connect().await?.get::<SecurityStatus>("/v1/security").await?;
+    let newest = status.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.stage)).max();
     let fault = |node: &NodeSecurityStatus| {
-        Some(format!("{} node {}: {}", node.kind, node.id, node.report.as_ref()?.fault.as_ref()?))
+        let report = node.report.as_ref()?;
+        let is_rotating = !report.stage.finished || Some(report.stage) != newest;
+        let rotating =
+            is_rotating.then_some("still trusts the old CA: `security rotate --help` has the steps");
+        Some(format!("{} node {}: {}", node.kind, node.id, report.fault.as_deref().or(rotating)?))
     };
     let state = match (status.enforced, status.findings.is_empty()) {
         (true, _) => "is enforced",
@@ -142,9 +150,7 @@ async fn status(target: &Target) -> Result<(), Failure> {
     target.output.print(&json, &view)?;
     match status.nodes.iter().filter(|node| node.report.is_none() || fault(node).is_some()).count() {
         0 => Ok(()),
-        count => {
-            Err(Failure::new(Exit::Unhealthy, format!("nodes without a report, or with bad files: {count}")))
-        }
+        count => Err(Failure::new(Exit::Unhealthy, format!("nodes that need attention: {count}"))),
     }
 }
 
@@ -168,20 +174,19 @@ fn authority(target: &Target) -> Result<Authority, Failure> {
 /// Fails during a rotation until each node has a certificate of the new CA: whoever trusts that one alone would refuse the others.
 async fn check_rotated(target: &Target) -> Result<(), Failure> {
     let authority = authority(target)?;
-    if authority.stage().finished {
-        return Ok(());
-    }
     let (_, status) = target.connect().await?.get::<SecurityStatus>("/v1/security").await?;
     let is_behind = |node: &&NodeSecurityStatus| {
         node.report.as_ref().is_none_or(|report| report.ca_sha256 != authority.sha256())
     };
     let behind: Vec<&str> = status.nodes.iter().filter(is_behind).map(|node| node.id.as_str()).collect();
-    if behind.is_empty() {
+    // After the finish it is enough that the control nodes have answered: the file may be for a node that was left behind.
+    if behind.is_empty() || authority.stage().finished {
         return Ok(());
     }
     let text = format!(
         "nothing was changed, since these nodes don't have the new CA of this directory yet: {}\nCopy the directory to each control \
-         node, and repeat this in some seconds. --anyway goes on without them.",
+         node (rotate only one copy), start or remove nodes that are off, and repeat this in some seconds.\n\
+         --anyway goes on without them.",
         behind.join(", ")
     );
     Err(Failure::new(Exit::Unhealthy, text))

@@ -33,7 +33,7 @@ Examples:
     },
     /// List the tokens
     List,
-    /// Make a token void, and end its watches
+    /// Make a token void, and end its watches; after the last admin token, only --security-dir makes a new one
     Revoke {
         /// Its name
         name: String,
@@ -59,6 +59,7 @@ impl Verb {
             Self::Create { name, role, expires } => {
                 let ((_, status), token) =
                     (cluster.get::<SecurityStatus>("/v1/security").await?, Token::generate()?);
+                check_one_ca(&status)?;
                 let again = format!("run `ruvector-cluster tokens revoke {name}`, and create it again");
                 let request =
                     CreateTokenRequest { name, role, sha256: token.digest(), expires_in_ms: expires };
@@ -107,6 +108,17 @@ impl Tokens {
             ..View::default()
         }
     }
+}
+
+/// The new access file has the leader's CA alone, so its holder might refuse nodes with another one.
+fn check_one_ca(status: &SecurityStatus) -> Result<(), Failure> {
+    let mut signers = status.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.ca_sha256));
+    if signers.next().is_some_and(|first| signers.any(|other| other != first)) {
+        let text = "no token was made, since the nodes have different CAs: copy the rotated security directory to each control node, \
+                    and repeat this in some seconds";
+        return Err(Failure::new(Exit::Unhealthy, text));
+    }
+    Ok(())
 }
 
 /// A file that the shell has made for `>` is readable by all: it becomes its owner's alone first.

@@ -127,12 +127,12 @@ impl App {
     /// As [`App::read_linearizable`], in a cluster that has security.
     ///
     /// # Errors
-    /// As there and as [`App::security`]; 503 until the leader has taken its security directory in.
+    /// As there and as [`App::security`]; 409 until the leader has taken its security directory in.
     pub(super) async fn read_secure(&self) -> Result<(Arc<Metadata>, &Security), ApiError> {
         let (security, state) = (self.security()?, self.read_linearizable().await?);
         if state.security().trust().is_none() {
-            let detail = "the cluster has no tokens yet: all control nodes have to run this build, and the leader with --security-dir";
-            return Err(ApiError::new(Code::Unready, detail));
+            let detail = "the cluster has no tokens yet: all control nodes have to run this build, and be restarted with --security-dir";
+            return Err(ApiError::new(Code::Conflict, detail));
         }
         Ok((state, security))
     }

@@ -3,7 +3,8 @@
 //! Invariants:
 //! - A follower passes the caller's [`Proof`] on, and the leader judges it again on its own state.
 //! - An unknown token or key is refused only after this node has caught up with the leader.
-//! - A read is judged again when its answer is ready, and while it waits or streams. A write is never cut off half way.
+//! - A read is judged again when its answer is ready, and while it waits or streams.
+//! - A write is judged again when its body has arrived and a leader is found. After that it is never cut off.
 //! - The routes of security itself are guarded before security is enforced. Otherwise anybody could make a token for later.
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use axum::extract::{Path, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
+use http::request::Parts;
 use http::{Request, header};
 use ruvector_cluster_client::security::{Denied, Identity, Need, Peer, Proof};
 
@@ -47,13 +49,14 @@ pub(super) async fn guard(
     mut request: Request<Body>,
     next: Next,
 ) -> Response {
-    let Some(security) = app.security.get().cloned() else {
-        if route.need != Need::Anyone && app.published().security().is_enforced() {
-            let detail = format!("this control node answers nobody, since {}", enforcement::required());
-            return ApiError::new(Code::Unready, detail).into_response();
-        }
-        return next.run(request).await;
-    };
+    let security = app.security.get().cloned();
+    if let Err(why) = enforcement::check(security.as_deref(), &app.published())
+        && route.path != "/livez"
+    {
+        return ApiError::new(Code::Unready, format!("this control node answers nobody, since {why}"))
+            .into_response();
+    }
+    let Some(security) = security else { return next.run(request).await };
     if route.need == Need::Anyone || (route.path == "/metrics" && security.has_open_metrics()) {
         return next.run(request).await;
     }
@@ -69,37 +72,40 @@ pub(super) async fn guard(
     served.unwrap_or_else(|denied| LaterError::denied(&denied).response(&id))
 }
 
+/// The refusal of a write whose caller has lost its rights since it was let in.
+pub(super) fn refusal_by_now(request: &Parts) -> Option<Response> {
+    let denied = request.extensions.get::<Arc<Case>>()?.judge_again().err()?;
+    Some(LaterError::denied(&denied).response(&request_id(&request.headers)))
+}
+
 impl Case {
-    async fn serve(mut self, mut request: Request<Body>, next: Next) -> Result<Response, Denied> {
+    async fn serve(self, mut request: Request<Body>, next: Next) -> Result<Response, Denied> {
         let mut verdict = self.judge();
         if verdict.as_ref().is_err_and(Denied::may_be_outdated) && self.is_applied() {
-            if let Err(error) = self.app.read_secure().await {
+            if let Err(error) = self.catch_up().await {
                 return Ok(error.into_response());
             }
             verdict = self.judge();
         }
         let caller = self.apply(verdict)?;
-        if let (Some(who), Need::Admin, false) = (&caller, self.route.need, self.is_forwarded) {
+        if let (Some(who), Need::Admin | Need::Joiner, false) = (&caller, self.route.need, self.is_forwarded)
+        {
             let address = self.proof.address.map(tracing::field::display);
             tracing::info!(target: "audit", %who, address, method = self.route.method, path = request.uri().path(), "allowed");
         }
         let is_read = self.route.answered_by == AnsweredBy::Any || self.route.method == "GET";
         request.extensions_mut().insert(self.proof.clone());
-        let answering = CALLER.scope(caller, next.run(request));
         if !is_read {
-            return Ok(answering.await);
+            request.extensions_mut().insert(Arc::new(self));
+            return Ok(CALLER.scope(caller, next.run(request)).await);
         }
         let response = tokio::select! {
             biased;
-            response = answering => response,
+            response = CALLER.scope(caller, next.run(request)) => response,
             denied = self.until_refused() => return Err(denied),
         };
         // A linearizable read may have brought the revocation.
-        if let Err(denied) = self.judge()
-            && self.is_applied()
-        {
-            self.apply(Err(denied))?;
-        }
+        self.judge_again()?;
         if response.headers().get(header::CONTENT_TYPE).is_none_or(|kind| kind != "text/event-stream") {
             return Ok(response);
         }
@@ -109,7 +115,26 @@ impl Case {
 
     fn judge(&self) -> Result<Identity, Denied> {
         let roster = self.security.roster(&self.app.published());
-        roster.judge(&self.proof, self.route.need, self.node.as_deref(), self.security.now_ms())
+        let renewed = self.peer.as_ref().filter(|_| self.proof.certificate.is_some());
+        let renewed = renewed.map(|peer| peer.proof_with(self.proof.token));
+        roster.judge(
+            renewed.as_ref().unwrap_or(&self.proof),
+            self.route.need,
+            self.node.as_deref(),
+            self.security.now_ms(),
+        )
+    }
+
+    fn judge_again(&self) -> Result<(), Denied> {
+        match self.judge() {
+            Err(denied) if self.is_applied() => self.apply(Err(denied)).map(drop),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    async fn catch_up(&self) -> Result<(), ApiError> {
+        let _place = self.app.limits.unknown_caller()?;
+        self.app.read_secure().await.map(drop)
     }
 
     fn is_applied(&self) -> bool {
@@ -132,16 +157,15 @@ impl Case {
         Ok(None)
     }
 
-    async fn until_refused(&mut self) -> Denied {
+    async fn until_refused(&self) -> Denied {
         loop {
             tokio::time::timeout(RECHECK_EVERY, self.security.credentials().changed())
                 .await
                 .unwrap_or_default();
-            if let Some(peer) = &self.peer {
-                self.proof = peer.proof_with(self.proof.token);
-            }
-            if let Err(denied) = self.apply(self.judge()) {
-                return denied;
+            match self.judge() {
+                // Not recorded: a rotation ends streams whose callers have done nothing wrong. Others are heard of when they ask again.
+                Err(denied) if self.is_applied() => return denied,
+                verdict => drop(self.apply(verdict)),
             }
         }
     }

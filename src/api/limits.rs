@@ -69,6 +69,7 @@ pub struct Limits {
     streams: Arc<Semaphore>,
     backups: Arc<Semaphore>,
     plans: Arc<Semaphore>,
+    unknown_callers: Arc<Semaphore>,
     bodies: Arc<Semaphore>,
     node_bodies: Arc<Semaphore>,
 }
@@ -92,6 +93,8 @@ const FREE_BODY_BYTES: usize = 64 << 10;
 const MAX_BACKUPS: usize = 4;
 /// Each walks over a whole state and holds a description of it.
 const MAX_PLANS: usize = 4;
+/// Anybody can send an unknown token, so few of the places for linearizable reads go to them.
+const MAX_UNKNOWN_CALLERS: usize = 128;
 
 impl Limits {
     /// For a listener that takes on so many connections.
@@ -106,6 +109,7 @@ impl Limits {
             streams: semaphore(streams),
             backups: semaphore(MAX_BACKUPS),
             plans: semaphore(MAX_PLANS),
+            unknown_callers: semaphore(MAX_UNKNOWN_CALLERS),
             bodies: semaphore(BODIES_BYTES),
             node_bodies: semaphore(NODE_BODIES_BYTES),
         }
@@ -121,6 +125,11 @@ impl Limits {
         let place = take(&self.writes, "writes")?;
         let under_way = pace::MOST - self.writes.available_permits();
         if leads && under_way > self.pace.places() { Err(too_many("writes")) } else { Ok(place) }
+    }
+
+    /// A place for a request that waits until this node knows whether its token or key is a new one.
+    pub(super) fn unknown_caller(&self) -> Result<Permit, ApiError> {
+        take(&self.unknown_callers, "requests with unknown tokens")
     }
 
     /// A place for a heartbeat, reports or a registration.

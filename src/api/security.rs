@@ -79,9 +79,18 @@ async fn gather(app: &App, state: &Metadata, security: &Security) -> SecuritySta
             None => Err("has no recorded key: start it with --access join.json"),
             // The data node of an embedded cluster has the credentials of its control node.
             Some(key) if Some(*key) == embedded => continue,
-            Some(_) => security.report_of(id).ok_or("has not reported lately: start it, or remove it"),
+            Some(_) => security
+                .report_of(id)
+                .ok_or("has not reported lately: start it, or remove it; if it runs, its log has the remedy"),
         };
         nodes.push(row("data", id, report));
+    }
+    for (id, _) in state.security().keys().filter(|(id, _)| state.node(id).is_none()) {
+        nodes.push(row(
+            "data",
+            id,
+            Err("has a signed key, and is not registered: start it, or run `nodes rekey` for it"),
+        ));
     }
     let authority = &security.dir().authority;
     SecurityStatus {
@@ -130,6 +139,13 @@ pub(super) fn own_reasons(app: &App) -> Vec<HealthReason> {
     let state = app.published();
     let mut reasons =
         reasons(&format!("control node {}", app.node.name()), &security.report(&state), security.now_ms());
+    if !security.dir().authority.stage().finished {
+        let detail = format!(
+            "control node {} still trusts the old CA: run `ruvector-cluster security rotate --finish`, and copy the directory to it",
+            app.node.name()
+        );
+        reasons.push(HealthReason { code: "rotation_unfinished".to_owned(), detail });
+    }
     if !security.roster(&state).enforced {
         let detail =
             "callers without rights are still served: run `ruvector-cluster security enforce`".to_owned();
@@ -156,7 +172,7 @@ fn reasons(node: &str, report: &SecurityReport, now_ms: u64) -> Vec<HealthReason
             };
             (
                 "certificate_ends",
-                format!("{what} of {node} ends at {}: {remedy}", end.expires_at.to_rfc3339()),
+                format!("{what} of {node} is valid only until {}: {remedy}", end.expires_at.to_rfc3339()),
             )
         });
     let fault = report.fault.iter().map(|fault| ("security_files", format!("{node}: {fault}")));

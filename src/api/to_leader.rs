@@ -74,6 +74,9 @@ async fn at_leader(
         if *removed.borrow() {
             return Err(ApiError::removed());
         }
+        if let Some(refusal) = super::guard::refusal_by_now(&parts) {
+            return Ok(refusal);
+        }
         let state: LeadershipState = leadership.borrow_and_update().clone();
         if state.mine.is_some() {
             let local = Request::from_parts(parts.clone(), Body::from(body.clone()));

@@ -54,6 +54,14 @@ impl SecurityOptions {
 }
 
 impl Extras {
+    /// Fails if a node that is started without these would be open against its operator's wish.
+    pub(crate) fn check_dispensable(&self) -> Result<(), ConfigError> {
+        let why = "would be ignored: this program has to use `Config::with_extras`, and pass a `Security` to `server::run_with`";
+        self.security
+            .as_ref()
+            .map_or(Ok(()), |_| Err(ConfigError { key: "--security-dir".to_owned(), why: why.to_owned() }))
+    }
+
     /// Understands and checks them.
     ///
     /// # Errors

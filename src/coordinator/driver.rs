@@ -292,7 +292,7 @@ impl Coordinator {
         let mut leading = self.shared.leading();
         let metadata = self.shared.published.borrow().clone();
         let is_down = metadata.node(node)?.is_down();
-        let leading = leading.as_mut()?;
+        let leading = leading.as_mut().filter(|leading| is_down || leading.is_in_touch(boot_ms))?;
         let run = leading.leader_view.liveness.hold_if_over(node, is_down, boot_ms)?;
         Some((leading.leadership, run))
     }

@@ -29,11 +29,6 @@ impl Metadata {
         &self.security
     }
 
-    /// Whether a security directory of a new trust id is taken in. A wrong one must not cost a serving cluster its tokens.
-    pub fn takes_other_trust(&self) -> bool {
-        !self.security.is_enforced() || self.is_suspended()
-    }
-
     /// The time of day that a log time stands for. Both in milliseconds since 1970.
     pub fn day_ms(&self, log_ms: u64) -> u64 {
         let held = self.day.iter().rev().find(|offset| offset.from_ms <= log_ms);

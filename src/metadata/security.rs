@@ -16,7 +16,7 @@ pub const KNOWS_SECURITY: u32 = 3;
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum SecurityChange {
-    /// Takes in a security directory, once. Tokens and keys under another trust id are dropped.
+    /// Takes in a security directory, once. Tokens and keys under another trust id are dropped, unless they are enforced.
     Begin(FirstTokens),
     /// Adds a token.
     CreateToken(TokenRow),
@@ -28,6 +28,8 @@ pub enum SecurityChange {
     ClearKey(NodeId),
     /// Sets whether roles are enforced.
     Enforce(bool),
+    /// Records that a rotation has dropped the CAs before this generation.
+    RetireBefore(u32),
 }
 
 /// What the state takes from a security directory.
@@ -70,6 +72,9 @@ impl From<TokenRow> for TokenRecord {
 #[serde(deny_unknown_fields)]
 pub(super) struct SecurityRow {
     pub(super) trust: Trust,
+    /// The trust ids before it. Their first tokens may have been revoked, and are not taken in again.
+    pub(super) former: Vec<Trust>,
+    pub(super) oldest_ca: u32,
     pub(super) enforced: bool,
     pub(super) revision: Revision,
 }
@@ -91,6 +96,11 @@ impl SecurityState {
     /// Whether roles are enforced.
     pub fn is_enforced(&self) -> bool {
         self.row.as_ref().is_some_and(|row| row.enforced)
+    }
+
+    /// The generation of the oldest CA that no rotation has dropped.
+    pub fn oldest_ca(&self) -> u32 {
+        self.row.as_ref().map_or(1, |row| row.oldest_ca)
     }
 
     /// The revision of the last change of any of this.

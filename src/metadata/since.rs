@@ -87,6 +87,7 @@ fn of_security(change: &SecurityChange) -> u32 {
         | SecurityChange::RevokeToken(_)
         | SecurityChange::RecordKey(_, _)
         | SecurityChange::ClearKey(_)
+        | SecurityChange::RetireBefore(_)
         | SecurityChange::Enforce(_) => KNOWS_SECURITY,
     }
 }

@@ -7,5 +7,6 @@ mod golden;
 mod properties;
 mod restored;
 mod script;
+mod security;
 
 pub(crate) use properties::states_of;

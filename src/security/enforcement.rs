@@ -65,6 +65,22 @@ pub(crate) fn required() -> SecurityError {
     )
 }
 
+/// Whether a node with this security, or with none, may serve a cluster that has `state`. Checked at its start, and for each
+/// request, since the state may have been behind then.
+pub(crate) fn check(security: Option<&Security>, state: &Metadata) -> Result<(), SecurityError> {
+    let held = state.security();
+    let Some(security) = security else { return if held.is_enforced() { Err(required()) } else { Ok(()) } };
+    let authority = &security.dir().authority;
+    if authority.stage().generation < held.oldest_ca() && held.trust() == Some(authority.trust()) {
+        return Err(SecurityError::new(format!(
+            "its --security-dir has CA {}, which a rotation has replaced by CA {}: give it the present directory",
+            authority.stage(),
+            held.oldest_ca()
+        )));
+    }
+    Ok(())
+}
+
 /// Returns the task that keeps roster and marker in step with the state, and takes the security directory into it. It never ends.
 pub(crate) fn begin(
     security: Arc<Security>,
@@ -88,22 +104,35 @@ pub(crate) fn begin(
             }
             security.is_strict.store(is_strict, Ordering::Release);
             security.roster(&published());
-            if let Some(fault) =
-                security.other_trust(&published()).filter(|_| foreign.came(SystemClock.boot_ms()).is_some())
+            let unfit = check(Some(&security), &published())
+                .err()
+                .map(|why| format!("this node answers nobody, since {why}"));
+            if let Some(fault) = unfit.or_else(|| security.other_trust(&published()))
+                && foreign.came(SystemClock.boot_ms()).is_some()
             {
                 tracing::error!("{fault}");
             }
-            propose_begin(&security, &node, &published()).await;
+            propose_due(&security, &node, &published()).await;
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
 }
 
-async fn propose_begin(security: &Security, node: &Node, state: &Metadata) {
-    let is_new = state.security().trust() != Some(security.dir().authority.trust());
-    let is_due = is_new && state.takes_other_trust() && state.command_version() >= KNOWS_SECURITY;
-    let Some(leadership) = node.leadership().borrow().mine.filter(|_| is_due) else { return };
-    let command = Command::Secure { change: SecurityChange::Begin(security.first_tokens()) };
+/// What the state has to learn from the leader's directory.
+fn due_change(security: &Security, state: &Metadata) -> Option<SecurityChange> {
+    let (authority, held) = (&security.dir().authority, state.security());
+    if held.trust() != Some(authority.trust()) {
+        let is_due = !held.is_enforced() && state.command_version() >= KNOWS_SECURITY;
+        return is_due.then(|| SecurityChange::Begin(security.first_tokens()));
+    }
+    let stage = authority.stage();
+    (stage.finished && stage.generation > held.oldest_ca())
+        .then_some(SecurityChange::RetireBefore(stage.generation))
+}
+
+async fn propose_due(security: &Security, node: &Node, state: &Metadata) {
+    let Some(leadership) = node.leadership().borrow().mine else { return };
+    let Some(command) = due_change(security, state).map(|change| Command::Secure { change }) else { return };
     let envelope = Envelope::new(format!("control:{}", node.name()), None, command);
     if let Err(error) = proposer::propose_fenced(node, leadership, &envelope).await {
         tracing::debug!(%error, "taking in the security directory is repeated");

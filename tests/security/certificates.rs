@@ -34,6 +34,7 @@ async fn expired_early_foreign_and_removed_certificates_count_on_no_port() {
             assert_refused_everywhere(&world, &who, &says).await;
         }
     }
+    world.wait_for_page("/v1/security", &["data node x has a signed key, and is not registered"]).await;
     let message = json!({"from": "d1", "request": {"type": "adopt", "epoch": 9, "marks": []}});
     let posed = world.data(0, &valid).post("/peer/v1/shards/0/messages", &message).await.unwrap();
     assert!(posed.status == 403 && posed.body.to_string().contains("names d1 as its sender"), "{posed:?}");
@@ -86,10 +87,11 @@ async fn a_recorded_key_renews_without_a_token_and_another_key_needs_a_rekeying(
     world.run("nodes rekey d1").await.ok();
     world.wait_until_served().await;
 
-    world.cluster.kill(0);
     world.nodes[0].kill();
+    let unknown = world.create("later", "reader").await;
+    world.cluster.kill(0);
     world.nodes[0].spawn();
-    for (who, status) in [(world.holder("admin"), 200), (world.holder("join"), 403)] {
+    for (who, status) in [(world.holder("admin"), 200), (world.holder("join"), 403), (unknown, 503)] {
         wait_for_status(&world.data(0, &who), "/v1/stats", status).await;
     }
 }

@@ -17,6 +17,7 @@ async fn embedded_nodes_need_no_token_and_no_join_token_takes_their_names() {
         data_dir: Some(world.cluster.data_dir(node)),
         num_shards: 4,
         replication_factor: 2,
+        failure_timeout: std::time::Duration::from_secs(20),
         ..ClusterConfig::default()
     };
     let mut clusters = Vec::new();

@@ -8,14 +8,7 @@ use crate::world::{World, api, wait_for_status};
 #[tokio::test(flavor = "multi_thread")]
 async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
     let mut world = World::prepare(3).await;
-    let copy_to = |world: &World, node: usize| {
-        let dir = world.file(&format!("control{node}"));
-        std::fs::create_dir_all(&dir).unwrap();
-        for file in std::fs::read_dir(world.file("control")).unwrap().map(Result::unwrap) {
-            std::fs::copy(file.path(), dir.join(file.file_name())).unwrap();
-        }
-        dir
-    };
+    let copy_to = |world: &World, node: usize| world.copy_directory(&format!("control{node}"));
     for node in 0..3 {
         let dir = copy_to(&world, node);
         world.cluster.spawn_with(node, &["--security-dir", dir.to_str().unwrap()]);
@@ -35,6 +28,8 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
                     .run("security rotate --finish --security-dir control")
                     .await
                     .fails(3, &["n3", "nothing was changed"]);
+            } else {
+                world.run("security status").await.fails(3, &["need attention"]);
             }
             copy_to(&world, node);
             world.wait_for_log(&format!("n{}", node + 1), &["a new certificate", ca]).await;
@@ -53,10 +48,11 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
     tokio::time::sleep(REREAD_EVERY).await;
     load.goes_on("a new token").await;
     world.run("tokens revoke app").await.ok();
+    load.goes_on("the revocation").await;
+    drop(load);
     // A node that never had the old gossip key is heard, and hears.
     world.add_data_nodes(1).await;
     world.wait_for_page("/metrics", &["gossip_members{kind=\"data\"} 4"]).await;
-    load.goes_on("the revocation").await;
 
     assert!(open_connection.get("/").await.is_err());
     assert!(world.control(0, &stale).get("/v1/map").await.unwrap_err().contains("security refresh"));
@@ -67,11 +63,13 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_node_that_has_missed_a_rotation_needs_only_a_refreshed_access_file() {
+async fn after_a_missed_rotation_a_data_node_needs_its_access_file_refreshed_and_a_control_node_serves_nobody()
+ {
     let mut world = World::start(1, 1).await;
     world.nodes[0].kill();
+    world.copy_directory("old");
     world.run("tokens revoke join").await.ok();
-    for command in ["rotate", "rotate --finish --anyway", "refresh admin.json"] {
+    for command in ["rotate", "rotate --finish --anyway", "refresh admin.json --anyway"] {
         world.run(&format!("security {command} --security-dir control")).await.ok();
     }
     world.wait_for_log("n1", &["a new certificate", "ca=2"]).await;
@@ -79,4 +77,10 @@ async fn a_data_node_that_has_missed_a_rotation_needs_only_a_refreshed_access_fi
     world.wait_for_log("d1", &["missed a rotation", "security refresh"]).await;
     world.run("security refresh join.json --security-dir control").await.ok();
     world.wait_until_served().await;
+
+    world.wait_for_page("/v1/events", &["ca_retired"]).await;
+    world.cluster.kill(0);
+    world.cluster.spawn_with(0, &["--security-dir", world.file("old").to_str().unwrap()]);
+    world.wait_for_log("n1", &["has CA 1, which a rotation has replaced by CA 2"]).await;
+    assert_eq!(world.run("tokens list --security-dir old").await.code, 4);
 }

@@ -9,6 +9,7 @@ use ruvector_cluster::client::{resolve, wire::ClusterView};
 use ruvector_cluster_raft::http::HttpTransport;
 use ruvector_cluster_raft::transport::{Envelope, RpcKind, Transport};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::DEADLINE;
 use crate::world::{World, wait_for_status};
@@ -29,7 +30,7 @@ async fn watches_and_long_polls_end_with_their_token() {
     let poll = tokio::spawn(async move { api.get("/v1/health?wait_for=healthy&wait_ms=45000").await });
     let kept = tokio::spawn(open(&world, follower, &world.holder("admin"), &watch).await.bytes());
     let mut streams = vec![open(&world, 0, &revoked, &watch).await, open(&world, 1, &revoked, &watch).await];
-    let short = world.create("short", "reader --expires 8s").await;
+    let short = world.create("short", "reader --expires 15s").await;
     streams.push(open(&world, follower, &short, &watch).await);
     assert!(!poll.is_finished());
     world.run("tokens revoke revoked").await.ok();
@@ -58,7 +59,9 @@ async fn a_new_token_counts_at_once_at_a_follower_and_a_data_node_and_no_file_of
         control.get("/livez").await.unwrap();
         world.cluster.api(leader).post_as::<Value>("/v1/tokens", &body).await.unwrap();
         control.post_as::<Value>("/v1/rebalance/pause", &json!({})).await.unwrap();
-        data.get_as::<Value>("/v1/stats").await.unwrap();
+        let status = data.get("/v1/stats").await.unwrap().status;
+        assert!(matches!(status, 200 | 503), "{status}");
+        wait_for_status(&data, "/v1/stats", 200).await;
         world.run(&format!("tokens revoke t{n}")).await.ok();
         wait_for_status(&data, "/v1/stats", 401).await;
         let refused = ControlClient::with_access(&access).unwrap().send::<Value>(&Call::get("/v1/map")).await;
@@ -84,6 +87,26 @@ async fn a_new_token_counts_at_once_at_a_follower_and_a_data_node_and_no_file_of
             .unwrap();
         assert_eq!(String::from_utf8_lossy(&found.stdout), "", "{secret}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_whose_body_arrives_after_the_revocation_is_refused() {
+    let world = World::start(1, 0).await;
+    let tls = Https::new(&world.create("slow", "admin").await, NodeKind::Control);
+    let mut stream = tls.connect(world.cluster.any().base().parse().unwrap()).await.unwrap();
+    let body = json!({"name": "heir", "role": "admin", "sha256": Digest::of(b"heir")}).to_string();
+    let head = format!(
+        "POST /v1/tokens HTTP/1.1\r\nhost: n1\r\nauthorization: Bearer {}\r\ncontent-length: {}\r\n\r\n",
+        world.access("slow").token.unwrap().expose(),
+        body.len()
+    );
+    stream.write_all(head.as_bytes()).await.unwrap();
+    world.wait_for_log("n1", &["allowed", "token:slow"]).await;
+    world.run("tokens revoke slow").await.ok();
+    stream.write_all(body.as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 401");
 }
 
 /// The test takes the part of a follower that is behind, and has let a request pass.

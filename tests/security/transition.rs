@@ -107,6 +107,7 @@ async fn an_empty_control_node_with_security_speaks_no_plain() {
     world.spawn_control(0, &[]);
     world.cluster.spawn(1);
     world.wait_for_log("n1", &["the peer port", "without TLS"]).await;
+    world.wait_for_log("n2", &["a seed enforces security", "--security-dir"]).await;
     wait_for_status(&world.cluster.api(1), "/readyz", 503).await;
     world.cluster.kill(1);
     world.spawn_control(1, &[]);

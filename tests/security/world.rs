@@ -81,6 +81,16 @@ impl World {
         self.cluster.folder().join(name)
     }
 
+    /// Copies the security directory file by file, as `cp` does.
+    pub(crate) fn copy_directory(&self, to: &str) -> PathBuf {
+        let dir = self.file(to);
+        std::fs::create_dir_all(&dir).unwrap();
+        for file in std::fs::read_dir(self.file("control")).unwrap().map(Result::unwrap) {
+            std::fs::copy(file.path(), dir.join(file.file_name())).unwrap();
+        }
+        dir
+    }
+
     pub(crate) fn spawn_control(&mut self, node: usize, more: &[&str]) {
         let dir = self.file("control");
         self.cluster.spawn_with(node, &[&["--security-dir", dir.to_str().unwrap()], more].concat());

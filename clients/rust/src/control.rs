@@ -350,7 +350,8 @@ impl ControlClient {
     /// Makes sure that the control node at `url` belongs to the client's cluster: asks for its cluster id, unless it has proved
     /// it already.
     async fn verify_cluster(&self, url: &str) -> Result<(), ExchangeError> {
-        if !self.inner.allegiance.is_unverified(url) {
+        // Each build that speaks TLS refuses requests for another cluster by itself.
+        if self.inner.http.is_tls() || !self.inner.allegiance.is_unverified(url) {
             return Ok(());
         }
         let question = Call::get("/v1/cluster").query("consistency", "stale");

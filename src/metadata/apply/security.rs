@@ -16,6 +16,8 @@ use crate::metadata::security::{FirstTokens, SecurityChange, SecurityRow, TokenR
 const MAX_TOKENS: usize = 1_000;
 /// Each data node holds all keys, about 100 bytes each.
 const MAX_KEYS: usize = 10_000;
+/// Former trust ids that are remembered.
+const MAX_FORMER: usize = 64;
 
 impl Tx<'_> {
     pub(super) fn secure(&mut self, change: &SecurityChange) -> Result<(), Rejection> {
@@ -36,6 +38,7 @@ impl Tx<'_> {
                 }
             }
             SecurityChange::Enforce(enforced) => self.enforce(*enforced),
+            SecurityChange::RetireBefore(generation) => self.retire_before(*generation),
         }
         Ok(())
     }
@@ -45,20 +48,23 @@ impl Tx<'_> {
         if old.trust() == Some(&trust) {
             return Ok(());
         }
-        if !self.state.takes_other_trust() {
+        if old.is_enforced() {
             return Err(reject(Conflict, "the cluster enforces the security of another directory"));
         }
         let old = std::mem::take(&mut self.state.security);
         self.secured.extend(old.tokens().map(|token| RowKey::Token(token.name.clone())));
         self.secured.extend(old.keys().map(|(node, _)| RowKey::NodeKey(node.clone())));
-        let row = SecurityRow { trust, enforced: old.is_enforced(), revision: self.revision };
+        let former = old.row.iter().flat_map(|row| [&row.trust].into_iter().chain(&row.former));
+        let former: Vec<_> = former.take(MAX_FORMER).cloned().collect();
+        let count = if former.contains(&trust) { 0 } else { MAX_TOKENS };
+        let row = SecurityRow { trust, former, oldest_ca: 1, enforced: false, revision: self.revision };
         self.state.security.row = Some(Arc::new(row));
         self.changed(
             RowKey::Security,
             "security_begun",
             format!("the cluster has the trust id {}", first.trust),
         );
-        first.tokens.iter().take(MAX_TOKENS).for_each(|token| self.put_token(token));
+        first.tokens.iter().take(count).for_each(|token| self.put_token(token));
         Ok(())
     }
 
@@ -140,6 +146,14 @@ impl Tx<'_> {
             false => ("security_relaxed", "TLS and roles are no longer enforced"),
         };
         self.changed(RowKey::Security, kind, detail.to_owned());
+    }
+
+    fn retire_before(&mut self, generation: u32) {
+        let Some(row) = self.state.security.row.as_mut().filter(|row| row.oldest_ca < generation) else {
+            return;
+        };
+        Arc::make_mut(row).oldest_ca = generation;
+        self.changed(RowKey::Security, "ca_retired", format!("the CAs before CA {generation} are void"));
     }
 
     fn changed(&mut self, key: RowKey, kind: &str, detail: String) {

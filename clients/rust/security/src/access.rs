@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::certificate::Certificate;
 use crate::error::SecurityError;
 use crate::files;
-use crate::token::{Digest, Token};
+use crate::token::{Digest, PREFIX, Token};
 use crate::trust::Trust;
 
 /// The environment variable whose token counts before that of an access file.
@@ -24,7 +24,7 @@ pub struct Access {
     pub trust: Trust,
     /// The token.
     pub token: Option<Token>,
-    /// The file that it was read from, and the file's hash. Clients follow its changes.
+    /// The file that it was read from, and its digest then. Clients follow the file's changes.
     pub(crate) source: Option<(PathBuf, Digest)>,
 }
 
@@ -48,6 +48,7 @@ impl Access {
             let no_token =
                 || SecurityError::new(format!("{TOKEN_VARIABLE}: is no token: correct it, or unset it"));
             access.token = Some(text.to_str().and_then(Token::parse).ok_or_else(no_token)?);
+            access.source = access.source.take().map(|(path, _)| (path, access.digest()));
         }
         Ok(access)
     }
@@ -57,13 +58,18 @@ impl Access {
     /// # Errors
     /// As [`Access::read`].
     pub fn read_file(path: &Path) -> Result<Self, SecurityError> {
+        if path.to_str().is_some_and(|text| text.starts_with(PREFIX)) && !path.exists() {
+            return Err(SecurityError::new(format!(
+                "a token is given in place of an access file: put it into {TOKEN_VARIABLE}"
+            )));
+        }
         let text = files::read(path)?;
         let access = Self::parse(&text).map_err(|why| {
             let remedy = "copy the access file again, or make one with `ruvector-cluster tokens create`";
             SecurityError::of_file(path, format!("{why}: {remedy}"))
         })?;
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        Ok(Self { source: Some((path, Digest::of(text.as_bytes()))), ..access })
+        Ok(Self { source: Some((path, access.digest())), ..access })
     }
 
     /// Takes the fields one by one, since serde's errors would quote their values.
@@ -84,6 +90,11 @@ impl Access {
         Certificate::all_of(&access.ca_pem).map_err(|why| format!("`ca_pem` {why}"))?;
         access.generation().ok_or(format!("`ca_pem` holds no CA of trust {}", access.trust))?;
         Ok(access)
+    }
+
+    /// Changes with its CA and its token.
+    pub(crate) fn digest(&self) -> Digest {
+        Digest::of(format!("{}{}", self.ca_pem, self.token.as_ref().map_or("", Token::expose)).as_bytes())
     }
 
     /// The newest CA that it trusts, counted from 1.

@@ -58,7 +58,11 @@ impl Validity {
             }
             _ => return Ok(()),
         };
-        Err(format!("{rule} {}, and the clock here says {}: {remedy}", time_text(at_ms), time_text(now_ms)))
+        Err(format!(
+            "{rule} {}, and the clock of the side that checks it says {}: {remedy}",
+            time_text(at_ms),
+            time_text(now_ms)
+        ))
     }
 }
 
@@ -143,10 +147,11 @@ pub(crate) fn ca_name(trust: &Trust, generation: impl fmt::Display) -> String {
 /// All private keys of a PEM text, at least one.
 pub(crate) fn keys_of(pem: &str) -> Result<Vec<PrivateKeyDer<'static>>, &'static str> {
     match PrivateKeyDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
+        _ if pem.contains("ENCRYPTED") => Err("holds an encrypted key (`openssl pkey` decrypts it)"),
         Err(_) => Err("holds a truncated or damaged key"),
         Ok(all) if !all.is_empty() => Ok(all),
         Ok(_) if pem.contains("CERTIFICATE") => Err("holds a certificate in place of a key"),
-        Ok(_) => Err("holds no private key in PEM without a password"),
+        Ok(_) => Err("holds no private key in PEM"),
     }
 }
 
@@ -155,7 +160,9 @@ pub(crate) fn certified(chain: &[Certificate], key_pem: &str) -> Result<Arc<Cert
     let chain = chain.iter().map(|certificate| certificate.der.clone()).collect();
     match CertifiedKey::from_der(chain, keys_of(key_pem)?.swap_remove(0), &PROVIDER) {
         Ok(certified) => Ok(Arc::new(certified)),
-        Err(rustls::Error::InconsistentKeys(_)) => Err("is not the key of the certificate"),
+        Err(rustls::Error::InconsistentKeys(_)) => {
+            Err("is not the key of the first certificate, which has to be the node's and not its CA's")
+        }
         Err(_) => Err("is no RSA, P-256, P-384 or Ed25519 key for an X.509 v3 certificate"),
     }
 }

@@ -40,6 +40,10 @@ type Connecting<T> = BoxFuture<'static, Result<T, BoxError>>;
 /// Before and between the probes of a silent connection, as reqwest has it.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
+/// In place of rustls's text about `close_notify`.
+const CLOSED: &str = "the node closed the connection; a peer port does so for all but control nodes with a valid certificate and a \
+                      clock within a day, and its log says why";
+
 /// Makes the connections of one pool.
 #[derive(Clone)]
 pub(crate) struct Connector {
@@ -175,7 +179,10 @@ impl AsyncRead for Pooled {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
+        Pin::new(&mut self.0).poll_read(context, buffer).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => io::Error::new(error.kind(), CLOSED),
+            _ => error,
+        })
     }
 }
 

@@ -35,8 +35,8 @@ struct Inner {
 /// The access file of a client.
 struct Followed {
     path: PathBuf,
-    /// The hash of its text, or its fault.
-    last: Result<Option<Digest>, SecurityError>,
+    /// The hash of its token and CA, or its fault.
+    last: Result<Digest, SecurityError>,
     read_at: Instant,
 }
 
@@ -67,14 +67,15 @@ impl Credentials {
         Self(Arc::new(Inner { state: watch::Sender::new(state), followed, audit: Audit::default() }))
     }
 
-    /// For a client. If `access` was read from a file, they follow the changes of its token and its CA.
+    /// For a client. If `access` is as it was read from a file, they follow the changes of its token and its CA.
     ///
     /// # Errors
     /// If `access` holds no certificate.
     pub fn of_client(access: &Access) -> Result<Self, SecurityError> {
-        let followed = |(path, hash)| Followed { path, last: Ok(Some(hash)), read_at: Instant::now() };
+        let followed = |(path, hash)| Followed { path, last: Ok(hash), read_at: Instant::now() };
         let roots = Roots::new(&access.trust, &access.ca_pem)?;
-        Ok(Self::new(roots, access.token.as_ref(), access.source.clone().map(followed)))
+        let source = access.source.clone().filter(|(_, hash)| *hash == access.digest());
+        Ok(Self::new(roots, access.token.as_ref(), source.map(followed)))
     }
 
     /// For a node.
@@ -130,7 +131,9 @@ impl Credentials {
     /// Replaces the roster.
     pub fn set_roster(&self, roster: Arc<Roster>) {
         self.0.state.send_modify(|state| {
-            state.version += u64::from(state.is_enforced() != roster.enforced);
+            let mut keys = state.roster.iter().flat_map(|old| &old.keys);
+            let voids_a_key = keys.any(|(node, key)| roster.keys.get(node) != Some(key));
+            state.version += u64::from(voids_a_key || state.is_enforced() != roster.enforced);
             state.roster = Some(roster);
         });
     }
@@ -198,7 +201,7 @@ impl Credentials {
         };
         followed.read_at = Instant::now();
         let read = Access::read(&followed.path);
-        let found = read.clone().map(|access| access.source.map(|(_, hash)| hash));
+        let found = read.clone().map(|access| access.digest());
         if std::mem::replace(&mut followed.last, found.clone()) == found {
             return;
         }

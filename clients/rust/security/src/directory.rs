@@ -136,7 +136,13 @@ fn read_authority(dir: &Path, trust: Trust) -> Result<Authority, SecurityError> 
         Ok(Signer { certificate: certificate.clone(), key: key.ok_or_else(missing)? })
     };
     let first = &certificates[0];
-    let foreign = || damaged(dir, CERTIFICATES, &format!("holds {first}, which is no CA of trust {trust}"));
+    let foreign = || {
+        damaged(
+            dir,
+            CERTIFICATES,
+            &format!("holds {first}, which is no CA of trust {trust} in the file `{TRUST}`"),
+        )
+    };
     let generation = first.generation(&trust).ok_or_else(foreign)?;
     let (current, previous) = match &certificates[..] {
         [only] if only.subject == only.issuer => (signer(only)?, None),

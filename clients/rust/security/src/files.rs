@@ -19,7 +19,12 @@ pub fn read(path: &Path) -> Result<String, SecurityError> {
     File::open(path)
         .and_then(|file| file.take(MAX_BYTES).read_to_end(&mut bytes))
         .map_err(|error| SecurityError::of_file(path, format!("can't be read: {error}")))?;
-    let no_text = |_| SecurityError::of_file(path, "is not UTF-8: save it as UTF-8, and certificates as PEM");
+    let no_text = |_| {
+        SecurityError::of_file(
+            path,
+            "is not UTF-8: save text as UTF-8, and convert DER to PEM (`openssl x509 -inform der`)",
+        )
+    };
     Ok(String::from_utf8(bytes).map_err(no_text)?.trim_start_matches('\u{feff}').to_owned())
 }
 

@@ -62,12 +62,26 @@ enum Cause {
     Unproved,
     NotListed,
     NotAllowed,
+    Undecided,
 }
 
 impl Denied {
-    /// 401 for a caller that has not proved who it is, 403 for one with too few rights.
+    /// 401 for a caller that has not proved who it is, 403 for one with too few rights, 503 if that is [undecided](Self::undecided).
     pub fn status(&self) -> StatusCode {
-        if self.cause == Cause::NotAllowed { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED }
+        match self.cause {
+            Cause::Unproved | Cause::NotListed => StatusCode::UNAUTHORIZED,
+            Cause::NotAllowed => StatusCode::FORBIDDEN,
+            Cause::Undecided => StatusCode::SERVICE_UNAVAILABLE,
+        }
+    }
+
+    /// The same from a node that could not fetch a newer roster.
+    #[must_use]
+    pub fn undecided(self) -> Self {
+        let detail =
+            "the token or key is not known here, and the leader can't be asked now; nothing was done"
+                .to_owned();
+        if self.may_be_outdated() { Self { cause: Cause::Undecided, detail, ..self } } else { self }
     }
 
     /// Whether a newer roster may list the caller.
@@ -98,7 +112,11 @@ impl Roster {
             detail: format!("{}; this needs {}", denied.detail, need.remedy()),
             ..denied
         };
-        let identity = self.identify(proof, now_ms).map_err(with_remedy)?;
+        // The fault of a certificate has a remedy of its own.
+        let has_remedy = proof.token.is_none() && matches!(proof.certificate, Some(Err(_)));
+        let identity = self
+            .identify(proof, now_ms)
+            .map_err(|denied| if has_remedy { denied } else { with_remedy(denied) })?;
         if identity.meets(need, node) {
             return Ok(identity);
         }

@@ -12,7 +12,7 @@ use crate::error::SecurityError;
 use crate::roles::Role;
 
 /// Lets scanners for leaked secrets recognize a token.
-const PREFIX: &str = "rvc_";
+pub(crate) const PREFIX: &str = "rvc_";
 
 /// Bytes from the system's random source.
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], SecurityError> {

@@ -6,8 +6,8 @@
 //!
 //! A restored cluster has a new id, and names the cluster that it was restored from. Clients of that one switch to it.
 //!
-//! Invariant: a client that is bound to a cluster sends only `GET /v1/cluster` to a URL that has not proved to belong to that
-//! cluster.
+//! Invariant: a client without TLS that is bound to a cluster sends only `GET /v1/cluster` to a URL that has not proved to belong to
+//! that cluster.
 //! Caveat: if the address of a control node of an older build passes to another cluster between two requests, and none fails, the
 //! client does not notice.
 

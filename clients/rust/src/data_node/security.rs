@@ -20,17 +20,19 @@ use http::HeaderValue;
 use ruvector_cluster_security::{
     Credentials, Denied, Identity, Need, OwnCertificate, Proof, REREAD_EVERY, SecurityError, now_ms,
 };
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::control::{Backoff, Body, ControlClient, ControlOptions, Exchange, ExchangeError, Http};
 use crate::ids::NodeId;
 use crate::wire::security::SECURITY_VERSION;
-use keeper::Keeper;
+use keeper::{Keeper, Round};
 use stored::Stored;
 
 /// How long a request with an unknown token or key waits for a newer roster.
 const CATCH_UP: Duration = Duration::from_secs(2);
+/// Such requests at once.
+const MAX_WAITING: usize = 128;
 /// The shortest time between two requests for the roster, since anybody can cause one.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 /// Between two reports while nothing changes. Until security is enforced they come each second, for `security status`.
@@ -60,8 +62,9 @@ pub struct NodeSecurity {
     keeper: tokio::sync::Mutex<Keeper>,
     /// A newer roster is wanted.
     wanted: Arc<Notify>,
-    /// When the last finished request for the roster began.
+    /// When the last answered request for the roster began.
     asked_at: watch::Sender<Instant>,
+    waiting: Semaphore,
 }
 
 impl NodeSecurity {
@@ -94,7 +97,14 @@ impl NodeSecurity {
         let noticing = Noticing { http, version: Mutex::default(), wanted: wanted.clone() };
         let control = ControlClient::over(options, Arc::new(noticing)).map_err(SecurityError::new)?;
         let keeper = Keeper::new(node.clone(), config, stored, credentials.clone(), control.clone()).into();
-        Ok(Some(Self { credentials, control, keeper, wanted, asked_at: watch::Sender::new(Instant::now()) }))
+        Ok(Some(Self {
+            credentials,
+            control,
+            keeper,
+            wanted,
+            asked_at: watch::Sender::new(Instant::now()),
+            waiting: Semaphore::new(MAX_WAITING),
+        }))
     }
 
     /// Refuses the directory of a node that has joined a secure cluster: it must not serve its copies to everybody.
@@ -117,7 +127,7 @@ impl NodeSecurity {
     pub async fn join(&self) {
         let (mut keeper, mut backoff) = (self.keeper.lock().await, Backoff::new(100, 2_000));
         // Also a node that has both: security may have been enforced while it was off.
-        while !keeper.update().await && !keeper.has_joined() {
+        while keeper.update().await == Round::Failed && !keeper.has_joined() {
             sleep(Duration::from_millis(backoff.next_ms())).await;
         }
     }
@@ -126,13 +136,26 @@ impl NodeSecurity {
     pub async fn run(&self) {
         loop {
             let begun = Instant::now();
-            let is_current = self.keeper.lock().await.update().await;
-            self.asked_at.send_replace(begun);
+            let round = self.keeper.lock().await.update().await;
+            if round != Round::Failed {
+                self.asked_at.send_replace(begun);
+            }
             sleep(MIN_PAUSE).await;
-            let pause =
-                if is_current && self.credentials.roster().enforced { REPORT_EVERY } else { REREAD_EVERY };
+            let pause = if round == Round::Unchanged && self.credentials.roster().enforced {
+                REPORT_EVERY
+            } else {
+                REREAD_EVERY
+            };
             timeout(pause, self.wanted.notified()).await.unwrap_or_default();
         }
+    }
+
+    /// Returns whether the roster is at least as new as this call.
+    async fn catch_up(&self) -> bool {
+        let Ok(_place) = self.waiting.try_acquire() else { return false };
+        let (now, mut asked_at) = (Instant::now(), self.asked_at.subscribe());
+        self.wanted.notify_one();
+        timeout(CATCH_UP, asked_at.wait_for(|at| *at >= now)).await.is_ok()
     }
 
     /// Decides about a request to this node, and returns its sender. `None` for one that needs no sender, or that is served only
@@ -151,10 +174,7 @@ impl NodeSecurity {
         let judge = || self.credentials.roster().judge(proof, need, None, now_ms());
         let mut verdict = judge();
         if verdict.as_ref().is_err_and(Denied::may_be_outdated) {
-            let (now, mut asked_at) = (Instant::now(), self.asked_at.subscribe());
-            self.wanted.notify_one();
-            drop(timeout(CATCH_UP, asked_at.wait_for(|at| *at >= now)).await);
-            verdict = judge();
+            verdict = if self.catch_up().await { judge() } else { judge().map_err(Denied::undecided) };
         }
         match verdict {
             Ok(identity) => Ok(Some(identity)),

@@ -78,6 +78,7 @@ impl From<RequestError> for ApiError {
             StatusCode::TOO_MANY_REQUESTS => "overloaded",
             StatusCode::REQUEST_TIMEOUT => "too_slow",
             StatusCode::MISDIRECTED_REQUEST => "misdirected",
+            StatusCode::SERVICE_UNAVAILABLE => "unavailable",
             StatusCode::UNAUTHORIZED => "unauthenticated",
             StatusCode::FORBIDDEN if matches!(error, RequestError::Denied(_)) => "forbidden",
             StatusCode::FORBIDDEN => "foreign_page",

@@ -73,7 +73,7 @@ pub enum RequestError {
     /// A web page of another origin asked for a change: 403.
     #[error(transparent)]
     ForeignPage(#[from] ForeignPage),
-    /// The caller has not proved who it is (401), or has too few rights (403).
+    /// The caller has not proved who it is (401), has too few rights (403), or can't be looked up now (503).
     #[error(transparent)]
     Denied(#[from] Denied),
     /// The request was tried, and failed.
@@ -102,11 +102,8 @@ impl RequestError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Overloaded(_) | Self::TooSlow(_) => true,
-            Self::TooLarge { .. }
-            | Self::BrokenOff
-            | Self::Misdirected(_)
-            | Self::ForeignPage(_)
-            | Self::Denied(_) => false,
+            Self::TooLarge { .. } | Self::BrokenOff | Self::Misdirected(_) | Self::ForeignPage(_) => false,
+            Self::Denied(denied) => denied.status().is_server_error(),
             Self::Failed(error) => !matches!(error, GatewayError::StaleEpoch(_)),
         }
     }

@@ -32,6 +32,15 @@ impl Failure {
     }
 }
 
+/// What has come of a round.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Round {
+    Failed,
+    /// The node is up to date, and has something new to report.
+    Changed,
+    Unchanged,
+}
+
 pub(super) struct Keeper {
     node: NodeId,
     config: SecurityConfig,
@@ -70,8 +79,7 @@ impl Keeper {
         self.stored.current.is_some() && self.stored.roster.is_some()
     }
 
-    /// Returns whether the node is up to date, and the leader knows that.
-    pub(super) async fn update(&mut self) -> bool {
+    pub(super) async fn update(&mut self) -> Round {
         let access = self.stored.access(self.config.access.as_deref());
         let own = self.config.own_certificate.iter().try_for_each(|own| self.credentials.load_own(own));
         let updated = self.ask_leader(access.as_ref().ok().and_then(Option::as_ref)).await;
@@ -85,7 +93,11 @@ impl Keeper {
             tracing::error!(node = %self.node, error, "the last good security files stay in use");
         }
         self.fault = fault;
-        updated.inspect_err(|failure| self.log(failure)).is_ok() && is_reported
+        match updated.inspect_err(|failure| self.log(failure)) {
+            Ok(()) if is_reported => Round::Unchanged,
+            Ok(()) => Round::Changed,
+            Err(_) => Round::Failed,
+        }
     }
 
     fn log(&mut self, error: &Failure) {

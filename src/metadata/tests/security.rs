@@ -1,0 +1,94 @@
+//! Tokens, keys and enforcement. The commands stand here as the log has them, so that a change of their form fails.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::super::*;
+
+/// A state, and the rows that its commands have named for storing.
+#[derive(Default)]
+struct Stored {
+    state: Metadata,
+    index: u64,
+    rows: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+fn token(name: &str, role: &str, hash: u32) -> Value {
+    json!({"name": name, "role": role, "sha256": format!("{hash:064}"), "expires_ms": null})
+}
+
+fn first(trust: &str) -> Value {
+    json!({"trust": trust, "tokens": [token(trust, "admin", 0)]})
+}
+
+impl Stored {
+    fn founded() -> Self {
+        let settings = Settings {
+            num_shards: 1,
+            replication_factor: 1,
+            failure_timeout_ms: 5_000,
+            lease_ms: 4_000,
+            heartbeat_interval_ms: 1_000,
+        };
+        let mut stored = Self::default();
+        stored.run(json!({"type": "found_secure", "cluster_id": "c", "settings": settings, "first": first("t1")})).unwrap();
+        stored
+    }
+
+    fn run(&mut self, command: Value) -> Result<(), RejectionCode> {
+        let envelope = Envelope::new("test", None, serde_json::from_value(command.clone()).unwrap());
+        assert_eq!((envelope.version, json!(envelope.command)), (3, command));
+        self.index += 1;
+        let applied = apply(&mut self.state, self.index, self.index, &envelope);
+        for key in applied.rows.iter().map(RowKey::bytes) {
+            self.rows.remove(&key);
+            self.rows.extend(self.state.stored_row(&key).map(|row| (key, row)));
+        }
+        applied.outcome.result.map(drop).map_err(|rejection| rejection.code)
+    }
+
+    fn change(&mut self, change: Value) -> Result<(), RejectionCode> {
+        self.run(json!({"type": "secure", "change": change}))
+    }
+
+    /// The tokens after a restart from the rows.
+    fn names(&self) -> Vec<String> {
+        let restarted = Metadata::from_rows(&self.rows).unwrap();
+        assert!(restarted.to_rows().eq(self.state.to_rows()));
+        restarted.security().tokens().map(|token| token.name.clone()).collect()
+    }
+}
+
+#[test]
+fn a_name_has_one_key_until_that_is_cleared() {
+    let (mut stored, key) = (Stored::founded(), |n: u32| json!({"record_key": ["d1", format!("{n:064}")]}));
+    let outcomes =
+        [key(1), key(1), key(2), json!({"clear_key": "d1"}), key(2)].map(|change| stored.change(change));
+    assert_eq!(outcomes, [Ok(()), Ok(()), Err(RejectionCode::Conflict), Ok(()), Ok(())]);
+    assert_eq!(stored.names(), ["t1"]);
+}
+
+#[test]
+fn a_revoked_first_token_never_comes_back_with_its_directory() {
+    let mut stored = Stored::founded();
+    stored.change(json!({"create_token": token("app", "reader", 1)})).unwrap();
+    stored.change(json!({"revoke_token": "t1"})).unwrap();
+    stored.change(json!({"begin": first("t1")})).unwrap();
+    assert_eq!(stored.change(json!({"begin": first("t2")})), Err(RejectionCode::Conflict));
+    assert_eq!(stored.names(), ["app"]);
+    stored.change(json!({"enforce": false})).unwrap();
+    stored.change(json!({"begin": first("t2")})).unwrap();
+    assert_eq!(stored.names(), ["t2"]);
+    stored.change(json!({"begin": first("t1")})).unwrap();
+    assert!(stored.names().is_empty());
+}
+
+#[test]
+fn tokens_are_bounded_and_no_secret_has_two_names() {
+    let mut stored = Stored::founded();
+    let mut create = |n: u32| stored.change(json!({"create_token": token(&format!("a{n}"), "writer", n)}));
+    assert_eq!(create(0), Err(RejectionCode::Conflict));
+    (1..1_000).try_for_each(&mut create).unwrap();
+    assert_eq!(create(1_000), Err(RejectionCode::Invalid));
+}
