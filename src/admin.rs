@@ -18,6 +18,9 @@ use clap::{Args, Command, FromArgMatches, Subcommand};
 pub use failure::Failure;
 use target::Target;
 
+/// In the help: behind `server` and its like, before `help`, which clap has at 999.
+const LISTED_AT: usize = 100;
+
 #[derive(Subcommand)]
 enum Group {
     /// TLS and roles: set them up, enforce them, rotate the CA
@@ -42,7 +45,7 @@ struct Invocation<Verb: Subcommand> {
 /// Their grammar.
 pub(crate) fn commands() -> Vec<Command> {
     let all = Group::augment_subcommands(Command::default());
-    all.get_subcommands().cloned().map(|command| command.display_order(usize::MAX)).collect()
+    all.get_subcommands().cloned().map(|command| command.display_order(LISTED_AT)).collect()
 }
 
 /// Runs the command of `args`, which `grammar` describes. `None` if it is none of these. Bad usage and `--help` end the process.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::security::Digest;
+use ruvector_cluster_client::wire::security::Digest;
 
 use super::reject;
 use super::tx::{About, Tx};

@@ -1,6 +1,7 @@
 //! Tokens, certificates, and the state of security (docs/security.md).
 
-use ruvector_cluster_security::{Credentials, Digest, Refused, Role, Roster, Stage, Trust, Validity};
+use ruvector_cluster_security::{Credentials, Validity};
+pub use ruvector_cluster_security::{Digest, Refused, Role, Roster, Stage, TokenRecord, Trust};
 use serde::{Deserialize, Serialize};
 
 use super::Time;

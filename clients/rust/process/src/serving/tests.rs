@@ -1,4 +1,5 @@
 use axum::routing::{get, post};
+use ruvector_cluster_security::{Authority, Https, NodeKey, NodeKind, now_ms};
 use tokio::task::JoinSet;
 
 use super::*;
@@ -23,6 +24,10 @@ const LARGE_BYTES: usize = 64 << 20;
 /// A listener with `SLOTS` slots, which answers `/` at once, `/large` too, with much, `/held` once released, and `/body` when it
 /// has the whole body.
 async fn served() -> Rig {
+    served_with(None).await
+}
+
+async fn served_with(tls: Option<Tls>) -> Rig {
     let (entered, release) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
     let (enter, held) = (entered.clone(), release.clone());
     let hold = async move || {
@@ -39,7 +44,7 @@ async fn served() -> Rig {
     let refusal = Bytes::from_static(b"HTTP/1.1 429 Too Many Requests\r\nretry-after: 1\r\n\r\n");
     let bounds = Bounds { connections: SLOTS, streams: 10, refusal };
     let stop = CancellationToken::new();
-    tokio::spawn(serve(listener, router, bounds, stop.clone()));
+    tokio::spawn(serve_with(listener, router, bounds, tls, stop.clone()));
     Rig { addr, entered, release, stop }
 }
 
@@ -217,4 +222,20 @@ async fn no_connection_waits_to_fill_a_packet() {
     let (accepted, _) = listener.accept().await.unwrap();
     configure(&accepted);
     assert!(accepted.nodelay().unwrap());
+}
+
+#[tokio::test]
+async fn handshakes_that_stall_lock_out_nobody() {
+    let (authority, key) = (Authority::generate(now_ms()).unwrap(), NodeKey::generate().unwrap());
+    let issued = authority.issue(NodeKind::Control, "n1", key.public_pem(), now_ms()).unwrap();
+    let credentials = Credentials::of_node(&key, &issued).unwrap();
+    let (rig, mut stalled) = (served_with(Some(Tls::ForControlNodes(credentials.clone()))).await, Vec::new());
+    for _ in 0..SLOTS {
+        let mut stream = connect(rig.addr).await;
+        send(&mut stream, "\x16\x03\x01").await;
+        stalled.push(stream);
+    }
+    let request = reqwest::Request::new(http::Method::GET, format!("https://{}/", rig.addr).parse().unwrap());
+    let answer = Https::new(&credentials, NodeKind::Control).execute(request).await.unwrap();
+    assert_eq!(answer.text().await.unwrap(), "here");
 }
