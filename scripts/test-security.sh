@@ -48,6 +48,7 @@ expect() {
 while read -r line; do
     if [[ $line == *'&' ]]; then
         for i in 1 2 3; do ip netns exec "m$i" bash -c "$line" >>"m$i.log" 2>&1; done
+        for i in 1 2 3; do until curl -fso /dev/null "http://10.0.0.$i:7001/readyz"; do sleep 0.2; done; done
     else
         bash -c "$line"
     fi

@@ -21,7 +21,7 @@ use super::read_queue::Queue;
 use super::strangers::Strangers;
 use crate::coordinator::{self, Coordinator};
 use crate::leader_view::LeaderView;
-use crate::metadata::{Answer, Command, Envelope, Metadata, Outcome, Rejection, RequestKey};
+use crate::metadata::{Answer, Command, Envelope, KNOWS_SECURITY, Metadata, Outcome, Rejection, RequestKey};
 use crate::metrics::Metrics;
 use crate::proposer;
 use crate::security::Security;
@@ -127,12 +127,13 @@ impl App {
     /// As [`App::read_linearizable`], in a cluster that has security.
     ///
     /// # Errors
-    /// As there and as [`App::security`]; 409 until the leader has taken its security directory in.
+    /// As there and as [`App::security`]; 409 or 503 until the leader has taken its security directory in.
     pub(super) async fn read_secure(&self) -> Result<(Arc<Metadata>, &Security), ApiError> {
         let (security, state) = (self.security()?, self.read_linearizable().await?);
         if state.security().trust().is_none() {
             let detail = "the cluster has no tokens yet: all control nodes have to run this build, and be restarted with --security-dir";
-            return Err(ApiError::new(Code::Conflict, detail));
+            let is_about_to = self.leads() && state.command_version() >= KNOWS_SECURITY;
+            return Err(ApiError::new(if is_about_to { Code::Unready } else { Code::Conflict }, detail));
         }
         Ok((state, security))
     }

@@ -107,6 +107,13 @@ pub(crate) fn begin(
             let unfit = check(Some(&security), &published())
                 .err()
                 .map(|why| format!("this node answers nobody, since {why}"));
+            // As the leader it would renew no lease, and declare all data nodes down.
+            if unfit.is_some()
+                && node.leads()
+                && let Err(error) = node.transfer(None).await
+            {
+                tracing::debug!(%error, "handing over is repeated");
+            }
             if let Some(fault) = unfit.or_else(|| security.other_trust(&published()))
                 && foreign.came(SystemClock.boot_ms()).is_some()
             {

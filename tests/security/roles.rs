@@ -7,7 +7,7 @@ use ruvector_cluster::client::security::{Credentials, NodeKind};
 use ruvector_cluster_raft::transport::RpcKind;
 use serde_json::json;
 
-use crate::support::Api;
+use crate::support::{Api, DEADLINE, wait_for};
 use crate::world::{World, api};
 
 /// `own` is the data node that the path names, and `other` another one. `nobody` has TLS alone, and `plain` not even that.
@@ -120,7 +120,11 @@ async fn try_all(table: &str, api: &Api, caller: &str) {
             methods.flat_map(|method| BTreeSet::from_iter(&paths).into_iter().map(move |path| (method, path)))
         {
             let body = (!matches!(method, "GET" | "HEAD")).then(|| json!("no object"));
-            let answer = api.send(method, path, &[], body.as_ref()).await.unwrap();
+            let answer = wait_for("a decision", DEADLINE, async || {
+                let answer = api.send(method, path, &[], body.as_ref()).await?;
+                if answer.status >= 503 { Err(format!("{answer:?}")) } else { Ok(answer) }
+            })
+            .await;
             let is_right = match caller {
                 _ if allowed.contains(&caller) => matches!(answer.status, 200 | 204 | 400 | 404 | 410 | 421),
                 "plain" | "nobody" => {

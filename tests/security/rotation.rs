@@ -1,9 +1,17 @@
 //! CA, certificates, gossip keys and tokens are replaced while all nodes run.
 
-use ruvector_cluster::client::security::{NodeKind, REREAD_EVERY, Stage};
+use ruvector_cluster::client::security::{Credentials, NodeKind, REREAD_EVERY, Stage};
 
 use crate::load::Load;
 use crate::world::{World, api, wait_for_status};
+
+async fn token_known_to_all(world: &World, name: &str) -> Credentials {
+    let who = world.create(name, "admin").await;
+    for node in 0..world.nodes.len() {
+        wait_for_status(&world.data(node, &who), "/v1/stats", 200).await;
+    }
+    who
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
@@ -15,7 +23,7 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
     }
     world.add_data_nodes(3).await;
     world.cluster.wait_for_healthy(3).await;
-    let load = Load::start(&world, Some(&world.create("app", "admin").await), 0);
+    let load = Load::start(&world, Some(&token_known_to_all(&world, "app").await), 0);
     let (lost, stale) = (world.control_certificate(), world.create("stale", "reader").await);
     let open_connection = api(&world.cluster.peer_addr(0), NodeKind::Control, Some(&lost));
     open_connection.get("/").await.unwrap();
@@ -43,7 +51,7 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
     world
         .wait_for_all("the new CA alone", |report| report.stage == Stage { generation: 2, finished: true })
         .await;
-    world.create("next", "admin").await;
+    token_known_to_all(&world, "next").await;
     std::fs::rename(world.file("next.json"), world.file("app.json")).unwrap();
     tokio::time::sleep(REREAD_EVERY).await;
     load.goes_on("a new token").await;

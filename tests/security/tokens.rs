@@ -91,22 +91,29 @@ async fn a_new_token_counts_at_once_at_a_follower_and_a_data_node_and_no_file_of
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_whose_body_arrives_after_the_revocation_is_refused() {
-    let world = World::start(1, 0).await;
-    let tls = Https::new(&world.create("slow", "admin").await, NodeKind::Control);
-    let mut stream = tls.connect(world.cluster.any().base().parse().unwrap()).await.unwrap();
-    let body = json!({"name": "heir", "role": "admin", "sha256": Digest::of(b"heir")}).to_string();
-    let head = format!(
-        "POST /v1/tokens HTTP/1.1\r\nhost: n1\r\nauthorization: Bearer {}\r\ncontent-length: {}\r\n\r\n",
-        world.access("slow").token.unwrap().expose(),
-        body.len()
-    );
-    stream.write_all(head.as_bytes()).await.unwrap();
-    world.wait_for_log("n1", &["allowed", "token:slow"]).await;
-    world.run("tokens revoke slow").await.ok();
-    stream.write_all(body.as_bytes()).await.unwrap();
-    let mut status = [0; 12];
-    stream.read_exact(&mut status).await.unwrap();
-    assert_eq!(&status, b"HTTP/1.1 401");
+    let world = World::start(1, 1).await;
+    let (control, data) = (world.cluster.addr(0), world.nodes[0].addr());
+    for (kind, addr, path) in
+        [(NodeKind::Control, control, "/v1/tokens"), (NodeKind::Data, data, "/v1/vectors")]
+    {
+        let slow = world.create("slow", "admin").await;
+        wait_for_status(&world.data(0, &slow), "/v1/stats", 200).await;
+        let mut stream =
+            Https::new(&slow, kind).connect(format!("https://{addr}").parse().unwrap()).await.unwrap();
+        let head = format!(
+            "POST {path} HTTP/1.1\r\nhost: n\r\nauthorization: Bearer {}\r\nexpect: 100-continue\r\ncontent-length: 2\r\n\r\n",
+            world.access("slow").token.unwrap().expose()
+        );
+        let mut answer = [0; 25];
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stream.read_exact(&mut answer).await.unwrap();
+        assert_eq!(&answer, b"HTTP/1.1 100 Continue\r\n\r\n");
+        world.run("tokens revoke slow").await.ok();
+        wait_for_status(&world.data(0, &slow), "/v1/stats", 401).await;
+        stream.write_all(b"{}").await.unwrap();
+        stream.read_exact(&mut answer).await.unwrap();
+        assert!(matches!(&answer[9..12], b"401" | b"503"), "{kind}: {}", answer.escape_ascii());
+    }
 }
 
 /// The test takes the part of a follower that is behind, and has let a request pass.
@@ -143,7 +150,7 @@ async fn the_leader_judges_a_forwarded_request_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_tokens_are_taken_in_once_and_the_directory_replaces_a_lost_admin() {
     let mut world = World::start(1, 0).await;
-    world.run("tokens revoke admin").await.ok();
+    world.run("tokens revoke admin --security-dir control").await.ok();
     world.cluster.process(0).stop(DEADLINE).await;
     world.cluster.forget(0);
     let without = format!("server {}", world.cluster.server_flags(0).join(" "));

@@ -92,7 +92,7 @@ class Files(Secure):
                 Access.read(self.path)
             self.assertNotIn(token, str(caught.exception))
             self.assertIsNone(caught.exception.__context__)
-        for access in (self.text, self.fields, self.path.with_name("missing"), None):
+        for access in (token, self.text, self.fields, self.path.with_name("missing"), None):
             with self.assertRaises(ConfigError) as caught:
                 Client(access=access)
             self.assertNotIn(token, str(caught.exception))

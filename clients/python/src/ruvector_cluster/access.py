@@ -47,6 +47,8 @@ class Access:
         """
         if not isinstance(path, (str, os.PathLike)) or '"ca_pem"' in str(path):
             raise ConfigError("access is no path: give the path of an access file, not its content")
+        if str(path).startswith("rvc_") and not Path(path).exists():
+            raise ConfigError("a token is given in place of an access file: put it into RUVECTOR_CLUSTER_TOKEN")
         # Links stay unresolved: Kubernetes replaces a secret by changing one.
         return cls(read_credentials(Path(path).absolute()))
 

@@ -25,7 +25,15 @@ pub struct Access {
     /// The token.
     pub token: Option<Token>,
     /// The file that it was read from, and its digest then. Clients follow the file's changes.
-    pub(crate) source: Option<(PathBuf, Digest)>,
+    pub(crate) source: Option<Source>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Source {
+    pub(crate) path: PathBuf,
+    pub(crate) digest: Digest,
+    /// Reads it again in the same way.
+    pub(crate) read: fn(&Path) -> Result<Access, SecurityError>,
 }
 
 impl Access {
@@ -48,7 +56,11 @@ impl Access {
             let no_token =
                 || SecurityError::new(format!("{TOKEN_VARIABLE}: is no token: correct it, or unset it"));
             access.token = Some(text.to_str().and_then(Token::parse).ok_or_else(no_token)?);
-            access.source = access.source.take().map(|(path, _)| (path, access.digest()));
+            access.source = access.source.take().map(|source| Source {
+                digest: access.digest(),
+                read: |path| Self::read(path),
+                ..source
+            });
         }
         Ok(access)
     }
@@ -69,7 +81,7 @@ impl Access {
             SecurityError::of_file(path, format!("{why}: {remedy}"))
         })?;
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        Ok(Self { source: Some((path, access.digest())), ..access })
+        Ok(Self { source: Some(Source { path, digest: access.digest(), read: Self::read_file }), ..access })
     }
 
     /// Takes the fields one by one, since serde's errors would quote their values.

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use http::HeaderValue;
@@ -10,7 +9,7 @@ use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::access::Access;
+use crate::access::{Access, Source};
 use crate::audit::Audit;
 use crate::authority::{Issued, NodeKey};
 use crate::certificate::{Certificate, Validity, certified};
@@ -34,7 +33,7 @@ struct Inner {
 
 /// The access file of a client.
 struct Followed {
-    path: PathBuf,
+    source: Source,
     /// The hash of its token and CA, or its fault.
     last: Result<Digest, SecurityError>,
     read_at: Instant,
@@ -72,9 +71,9 @@ impl Credentials {
     /// # Errors
     /// If `access` holds no certificate.
     pub fn of_client(access: &Access) -> Result<Self, SecurityError> {
-        let followed = |(path, hash)| Followed { path, last: Ok(hash), read_at: Instant::now() };
+        let followed = |source: Source| Followed { last: Ok(source.digest), source, read_at: Instant::now() };
         let roots = Roots::new(&access.trust, &access.ca_pem)?;
-        let source = access.source.clone().filter(|(_, hash)| *hash == access.digest());
+        let source = access.source.clone().filter(|source| source.digest == access.digest());
         Ok(Self::new(roots, access.token.as_ref(), source.map(followed)))
     }
 
@@ -200,7 +199,7 @@ impl Credentials {
             return;
         };
         followed.read_at = Instant::now();
-        let read = Access::read(&followed.path);
+        let read = (followed.source.read)(&followed.source.path);
         let found = read.clone().map(|access| access.digest());
         if std::mem::replace(&mut followed.last, found.clone()) == found {
             return;

@@ -46,13 +46,21 @@ impl<S: ShardStore> DataNode<S> {
         head: &Parts,
         body: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<ReceivedBody, RequestError> {
-        if let Err(denied) = self.admit(&Peer::proof(&head.headers, &head.extensions), need).await {
+        let proof = Peer::proof(&head.headers, &head.extensions);
+        let revision =
+            || self.inner.security.as_ref().map(|security| security.credentials().roster().revision);
+        let judged_by = revision();
+        if let Err(denied) = self.admit(&proof, need).await {
             limits::discard(body, 0).await;
             return Err(denied.into());
         }
         let Inner { gateway, host, .. } = &*self.inner;
         let length = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         let body = limits::receive(&gateway.limits.rooms, head.uri.path(), length, body).await?;
+        // The token may have been revoked while the body arrived.
+        if revision() != judged_by {
+            self.admit(&proof, need).await?;
+        }
         self.check_addressee(&head.headers)?;
         origin::check(&head.method, &head.headers, &AllowedOrigins::default(), |page| page == host)?;
         Ok(body)
