@@ -1,6 +1,5 @@
 //! The client's end of a connection. It asks for the server name of a role, whatever host the URL has.
 
-use std::error::Error;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -30,11 +29,11 @@ use tower::{Service, ServiceExt, service_fn};
 use crate::accept::{HANDSHAKE_TIMEOUT, Stream};
 use crate::certificate::{Certificate, PROVIDER};
 use crate::credentials::Credentials;
-use crate::error::SecurityError;
+use crate::error::{BoxError, SecurityError};
 use crate::trust::NodeKind;
+use crate::unfinished::Unfinished;
 use crate::verify::ServerOfKind;
 
-pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 type Connecting<T> = BoxFuture<'static, Result<T, BoxError>>;
 
 /// Before and between the probes of a silent connection, as reqwest has it.
@@ -54,6 +53,7 @@ pub(crate) struct Connector {
     pub(crate) resolver: Option<Arc<dyn Resolve>>,
     /// When it first made a plain connection.
     pub(crate) fell_back: Arc<OnceLock<Instant>>,
+    pub(crate) unfinished: Unfinished,
 }
 
 impl Connector {
@@ -159,7 +159,8 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connecting = self.clone().connect(uri);
+        let connecting =
+            self.unfinished.clone().resume_or(uri.to_string(), self.clone().connect(uri).boxed());
         Box::pin(async { Ok(TokioIo::new(Pooled(connecting.await?))) })
     }
 }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::path::Path;
 
+pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Names a file or a peer, the rule that it breaks, and the remedy.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]

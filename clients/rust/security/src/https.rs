@@ -13,10 +13,11 @@ use reqwest::{Body, Request, RequestBuilder, Response};
 use tokio::time::Instant;
 
 use crate::accept::{HANDSHAKE_TIMEOUT, Stream};
-use crate::connect::{BoxError, Connector};
+use crate::connect::Connector;
 use crate::credentials::Credentials;
-use crate::error::SecurityError;
+use crate::error::{BoxError, SecurityError};
 use crate::trust::NodeKind;
+use crate::unfinished::Unfinished;
 
 /// After this time TLS is tried again with nodes that were reached in plain.
 const PLAIN_FOR: Duration = Duration::from_secs(5);
@@ -91,6 +92,7 @@ impl Https {
             timeout: HANDSHAKE_TIMEOUT,
             resolver: None,
             fell_back: Arc::default(),
+            unfinished: Unfinished::default(),
         })
     }
 
@@ -154,7 +156,11 @@ impl Https {
     }
 
     fn new_pool(&self, version: u64) -> Pool {
-        let connector = Connector { fell_back: Arc::default(), ..self.connector.clone() };
+        let connector = Connector {
+            fell_back: Arc::default(),
+            unfinished: Unfinished::default(),
+            ..self.connector.clone()
+        };
         let fell_back = connector.fell_back.clone();
         let client = Client::builder(TokioExecutor::new())
             .timer(TokioTimer::new())

@@ -30,6 +30,7 @@ mod seal;
 mod tests;
 mod token;
 mod trust;
+mod unfinished;
 mod verify;
 
 pub use accept::{Peer, Stream, accept, begins_tls};

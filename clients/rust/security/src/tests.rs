@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tempfile::TempDir;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::certificate::Certificate;
@@ -228,4 +228,22 @@ async fn denials_are_listed_for_a_minute_and_within_a_bound() {
     assert_eq!(audit.recent().len(), 257);
     tokio::time::advance(std::time::Duration::from_secs(60)).await;
     assert_eq!(audit.recent(), []);
+}
+
+/// Each vote gave its handshake up with its timeout, and a busy cluster elected no leader.
+#[tokio::test]
+async fn a_handshake_that_is_slower_than_each_request_is_finished() {
+    let ((_out, dir), listener) = (init(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let ((node, _), url) = (node(&dir), format!("https://{}", listener.local_addr().unwrap()));
+    let client = Https::new(&node, NodeKind::Data).between_nodes();
+    let ask = || client.execute(reqwest::Request::new(http::Method::GET, url.parse().unwrap()));
+    let (first, _) = tokio::select! {
+        accepted = listener.accept() => accepted.unwrap(),
+        answered = ask() => panic!("{answered:?}"),
+    };
+    let ((mut stream, _), mut preface) = (accept(first, &node).await.unwrap(), [0; 3]);
+    tokio::select! {
+        read = stream.read_exact(&mut preface) => assert_eq!((read.unwrap(), &preface), (3, b"PRI")),
+        answered = ask() => panic!("{answered:?}"),
+    }
 }

@@ -1,0 +1,68 @@
+//! Handshakes that outlive the request which began them.
+//!
+//! Votes and heartbeats have timeouts of some 100 ms. If each took its handshake with it, then on a busy machine or a long link none
+//! would ever finish, and their repeats would keep the machine busy. So the next request to the same host takes the handshake over.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::accept::{HANDSHAKE_TIMEOUT, Stream};
+use crate::error::BoxError;
+
+/// When it began, and its task.
+type Attempt = (Instant, AbortOnDropHandle<Result<Stream, BoxError>>);
+
+/// The attempts to connect that nobody waits for, at most one for each host. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Unfinished(Arc<Mutex<BTreeMap<String, Attempt>>>);
+
+/// Leaves its attempt behind if it is dropped early.
+struct Waiting<'a> {
+    unfinished: &'a Unfinished,
+    host: &'a str,
+    attempt: Option<Attempt>,
+}
+
+impl Unfinished {
+    fn attempts(&self) -> MutexGuard<'_, BTreeMap<String, Attempt>> {
+        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        attempts.retain(|_, (begun, _)| begun.elapsed() < HANDSHAKE_TIMEOUT);
+        attempts
+    }
+
+    /// The connection of an earlier attempt at `host`, or else that of `connect`.
+    pub(crate) async fn resume_or(
+        self,
+        host: String,
+        connect: BoxFuture<'static, Result<Stream, BoxError>>,
+    ) -> Result<Stream, BoxError> {
+        let earlier = self.attempts().remove(&host);
+        // Its failure says nothing about the host now.
+        if let Some(attempt) = earlier
+            && let Ok(stream) = self.wait_for(&host, attempt).await
+        {
+            return Ok(stream);
+        }
+        self.wait_for(&host, (Instant::now(), AbortOnDropHandle::new(tokio::spawn(connect)))).await
+    }
+
+    async fn wait_for(&self, host: &str, attempt: Attempt) -> Result<Stream, BoxError> {
+        let mut waiting = Waiting { unfinished: self, host, attempt: None };
+        let ended = (&mut waiting.attempt.insert(attempt).1).await;
+        waiting.attempt = None;
+        ended.map_err(io::Error::from)?
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if let Some(attempt) = self.attempt.take() {
+            self.unfinished.attempts().entry(self.host.to_owned()).or_insert(attempt);
+        }
+    }
+}
