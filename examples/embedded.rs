@@ -1,9 +1,9 @@
-//! Three processes on this machine, each with a control node inside, that form one cluster: no server to install.
+//! Three local processes, each with an embedded control node, form one cluster. No separate server is needed.
 //!
 //!     scripts/embedded.sh        (or, as any example: cargo run --example embedded)
 //!
-//! The first process then looks around and moves a shard. Everything ends by itself, or by Ctrl-C, and
-//! the files go with it. With three addresses (`-- 127.0.0.1:7001 ...`) it uses those; their ports + 1000 are for Raft.
+//! The first process then inspects the cluster and moves a shard. All processes exit by themselves or on Ctrl-C, and their files
+//! are deleted. Pass three addresses (`-- 127.0.0.1:7001 ...`) to override the defaults. Raft uses each port + 1000.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use tokio::process::{Child, Command};
 
 type Done<T = ()> = Result<T, Box<dyn Error>>;
 
-/// Argument that makes a process one node: its number, the folder, the addresses of all.
+/// The flag that runs a process as one node. It is followed by the node's number, the directory and all addresses.
 const NODE: &str = "--node";
 const DEFAULT_ADDRS: [&str; 3] = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"];
 
@@ -39,7 +39,7 @@ async fn three_processes(addrs: &[String]) -> Done {
     let start = |number: usize| {
         let mut process = Command::new(std::env::current_exe()?);
         process.args([NODE, &number.to_string()]).arg(folder.path()).args(addrs);
-        // A node ends when its input does, so that none is left behind, whatever happens to this process.
+        // A node exits when its stdin closes, so none is left behind if this process dies.
         process.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()
     };
     let mut nodes = [start(0)?, start(1)?, start(2)?];
@@ -57,7 +57,7 @@ async fn three_processes(addrs: &[String]) -> Done {
     Ok(())
 }
 
-/// Waits until all are ready, then lets the first look around, and the others end behind it.
+/// Waits until all nodes are ready, then stops them in order. The first one inspects the cluster before it stops.
 async fn direct(nodes: &mut [Child]) -> Done {
     let mut echoes = Vec::new();
     for node in &mut *nodes {
@@ -71,14 +71,14 @@ async fn direct(nodes: &mut [Child]) -> Done {
         }));
     }
     for (node, echo) in nodes.iter_mut().zip(echoes) {
-        // Its input ends.
+        // `wait` closes the node's stdin, which makes it stop.
         node.wait().await?;
         echo.await?;
     }
     Ok(())
 }
 
-/// One process.
+/// Runs one node.
 async fn node(number: usize, folder: &Path, addrs: &[String]) -> Done {
     let seeds = addrs.iter().map(|addr| addr.parse()).collect::<Result<Vec<SocketAddr>, _>>()?;
     let node_id = format!("node-{}", number + 1);

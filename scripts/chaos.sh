@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Real control nodes under faults: SIGKILL, SIGSTOP, links that drop, delay and cut, a full disk, changes of the membership; what their
-# clients saw is judged (docs/reliability.md, "Chaos"). Exits 1 on a violation, and keeps the files then. Linux only.
+# clients saw is judged (docs/internals/reliability.md, "Chaos"). Exits 1 on a violation, and keeps the files then. Linux only.
 #   scripts/chaos.sh --minutes M             faults for M minutes (or --seconds S); a summary at the end
 #   scripts/chaos.sh --only KIND,..          only these kinds: scripts/chaos.sh -- --help lists them
 #   scripts/chaos.sh --reopen N [--nodes 1]  one node's directory killed and opened again N times under writes

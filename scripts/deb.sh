@@ -11,7 +11,8 @@ need_toolchain
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 
 if [ -z "$bin" ]; then
-    cargo build --release --locked -p ruvector-cluster -p vector-node --bin ruvector-cluster --bin vector-node
+    # Without the flags of .cargo/config.toml.
+    RUSTFLAGS=${RUSTFLAGS-} cargo build --release --locked -p ruvector-cluster -p vector-node --bin ruvector-cluster --bin vector-node
     bin=$target/release
 fi
 [ -x "$bin/ruvector-cluster" ] && [ -x "$bin/vector-node" ] || fail "$bin lacks ruvector-cluster or vector-node"
@@ -21,7 +22,7 @@ version=3.8.0 cargo_deb=$target/deploy/bin/cargo-deb
 if [ "$("$cargo_deb" --version 2>/dev/null)" != "cargo-deb $version" ]; then
     say "installing cargo-deb $version"
     # Unoptimized, since the system's xz does the heavy work.
-    CARGO_PROFILE_DEV_DEBUG=false cargo install --quiet --locked --debug --no-default-features \
+    CARGO_PROFILE_DEV_DEBUG=false nice cargo install --quiet --locked --debug --no-default-features \
         --root "$target/deploy" "cargo-deb@$version"
 fi
 

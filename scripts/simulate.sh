@@ -1,37 +1,32 @@
 #!/usr/bin/env bash
-# Simulates whole clusters under faults, from seeds (docs/reliability.md).
+# Simulates whole clusters under faults, from seeds (docs/internals/reliability.md).
 #   scripts/simulate.sh --seeds N       the regression seeds and N fresh ones
 #   scripts/simulate.sh --minutes M     the same, for M minutes
 #   scripts/simulate.sh --seed S        one seed, twice, with all that is wrong (--print: each event)
 #   scripts/simulate.sh --table         migrations: each phase with each fault, as Markdown (--only TEXT, --every N: some of it)
-#   scripts/simulate.sh --model [...]   the protocol explored by the model checker (docs/reliability.md)
+#   scripts/simulate.sh --model [...]   the protocol explored by the model checker (docs/internals/reliability.md)
 #   scripts/simulate.sh --mutants       the simulation and the model checker against each deliberate breakage: a table
+#   scripts/simulate.sh --built DIR ..  with the binaries in DIR; otherwise it builds optimized ones
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 need_toolchain
 
-# tokio's own chance follows from a seed only with this flag, which the binaries that ship are built without.
-export RUSTFLAGS="--cfg tokio_unstable"
-# Fast, and with every assertion. With a target named the flag leaves procedural macros alone, so that they are built once for
-# this and for the tests.
-export CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=0
-host="$(rustc -vV | sed -n 's/^host: //p')"
-built="${CARGO_TARGET_DIR:-target}/$host/debug"
+built=""
+if [ "${1:-}" = --built ]; then built=${2:?"--built takes a folder"}; shift 2; fi
 
-# Both at once: each alone would build what they share with other features, and so twice.
+# Optimized, with every assertion. Both at once: each alone would build what they share with other features, and so twice.
 build() {
-    cargo build --quiet --locked --target "$host" -p ruvector-cluster-simulation -p ruvector-cluster-model "$@" ||
+    local target="${CARGO_TARGET_DIR:-target}/simulation"
+    built=$target/debug
+    CARGO_PROFILE_DEV_DEBUG=0 CARGO_INCREMENTAL=0 \
+        cargo build --quiet --locked --target-dir "$target" -p ruvector-cluster-simulation -p ruvector-cluster-model "$@" ||
         fail "the simulation does not build"
 }
 
-if [ "${1:-}" = --model ]; then
-    shift
-    build
-    exec "$built/ruvector-cluster-model" "$@"
-fi
 if [ "${1:-}" != --mutants ]; then
-    build
+    [ -n "$built" ] || build
+    if [ "${1:-}" = --model ]; then exec "$built/ruvector-cluster-model" "${@:2}"; fi
     exec "$built/ruvector-cluster-simulation" "$@"
 fi
 shift
@@ -61,9 +56,10 @@ chunk-over-forward copying 200000
 grant-before-installed deaf-primary 100000
 lease-forgotten-by-new-leader leases 100000
 lease-not-waited-for verdicts 100000
+checkpoint-ignored set-back 100000
 MUTANTS
 grep -q " survived the simulation$" "$told" || fail "the simulation did not get through all mutants"
-# Noticed by a test of raft/ alone: docs/reliability.md says why.
+# Noticed by a test of raft/ alone: docs/internals/reliability.md says why.
 unfenced="unfenced-proposals"
 survivors="$(awk '$2 == "killed" { killed[$1] } $2 == "SURVIVED" { survived[$1] }
     END { for (mutant in survived) if (!(mutant in killed)) print mutant }' "$told" | sort)"

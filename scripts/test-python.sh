@@ -25,7 +25,7 @@ cp -r clients/python "$work/source"
 say "== install: clients/python, in a virtual environment"
 python3 -m venv "$work/venv"
 python="$work/venv/bin/python"
-"$python" -m pip install --quiet --disable-pip-version-check "$work/source"
+"$python" -m pip install --quiet --disable-pip-version-check "$work/source[test]"
 "$python" - "$work/venv" <<'END' || fail "the package is not installed whole"
 import pathlib, sys
 import ruvector_cluster

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/security.md as they stand, on three machines: network namespaces on a bridge that nothing else reaches.
+# Runs the commands of docs/operating/security.md as they stand, on three machines: network namespaces on a bridge that nothing else reaches.
 # Needs Linux, and root or user namespaces.
 #   scripts/test-security.sh DIR    with the binaries in DIR
 set -euo pipefail
@@ -18,7 +18,7 @@ if [ "${1-}" != --inside ]; then
         scripts/test-security.sh --inside "$(realpath "$1")"
 fi
 
-page=$PWD/docs/security.md
+page=$PWD/docs/operating/security.md
 export PATH=$2:$PATH PYTHONPATH=$PWD/clients/python/src PYTHONDONTWRITEBYTECODE=1 no_proxy='*'
 export ALL=10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001 i
 mount -t tmpfs tmpfs /run

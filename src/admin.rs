@@ -1,6 +1,6 @@
-//! The commands that operate a cluster. Each is a thin use of the HTTP API, or of the security directory.
+//! The admin commands of the command line. Each is a thin wrapper around the HTTP API or the security directory.
 //!
-//! All share where the cluster is (`target.rs`), how results are printed (`output.rs`) and the exit codes (`failure.rs`). Results go
+//! They share the connection options (`target.rs`), the output modes (`output.rs`) and the exit codes (`failure.rs`). Results go
 //! to stdout, and everything else to stderr.
 
 mod cluster;
@@ -18,6 +18,7 @@ mod nodes;
 mod output;
 mod probe;
 mod rebalance;
+mod repeated;
 mod security;
 mod shards;
 mod snapshot;
@@ -93,12 +94,12 @@ struct Single<Verb: Args> {
     target: Target,
 }
 
-/// Their grammar.
+/// Builds the clap definitions of the admin commands.
 pub(crate) fn commands() -> Vec<Command> {
     Group::augment_subcommands(Command::default()).get_subcommands().cloned().map(with_exit_codes).collect()
 }
 
-/// The grammar of `snapshot save`.
+/// Builds the clap definition of `snapshot save`.
 pub(crate) fn save_command() -> Command {
     with_exit_codes(
         Single::<snapshot::Save>::augment_args(Command::new("save"))
@@ -111,8 +112,7 @@ fn with_exit_codes(command: Command) -> Command {
     command.after_help(own + failure::EXIT_CODES)
 }
 
-/// The command line with the options of [`Target`] behind the command's name, where they may have stood before it. `None` if the
-/// command is none of these.
+/// Moves any leading [`Target`] options behind the command's name. Returns `None` if it is not an admin command.
 fn in_order(args: &[OsString]) -> Option<Vec<OsString>> {
     let mut name = 1;
     // Each of these options has a value.
@@ -129,7 +129,8 @@ fn in_order(args: &[OsString]) -> Option<Vec<OsString>> {
     Some(args)
 }
 
-/// Runs the command of `args`, which `grammar` describes. `None` if it is none of these. Bad usage and `--help` end the process.
+/// Parses `args` with `grammar` and runs the command. Returns `None` if it is not an admin command. Bad usage and `--help` exit
+/// the process.
 pub fn run(grammar: Command, args: &[OsString]) -> Option<Result<(), Failure>> {
     let args = in_order(args)?;
     let matches = grammar.clone().get_matches_from(args);

@@ -1,10 +1,14 @@
-//! The client API (docs/api.md), over HTTP.
+//! The HTTP client API (docs/reference/api.md).
 //!
-//! A request passes `observe` (its id, problems, metrics) and `pages` (web pages of other origins change nothing), then the layers that its
-//! row in the table of `routes` asks for: `guard` checks its caller, its query is checked,
-//! and where only the leader can answer `to_leader` passes it on. Then its
-//! handler extracts and checks, reads the published state or proposes, and answers. Handlers hold no state of their own and decide
-//! nothing: what may be is decided by the replicated state, what should be by the coordinator. HTTP statuses stand in `error` alone.
+//! A request passes through these steps:
+//! 1. `observe` assigns the request id, renders errors and records metrics.
+//! 2. `pages` rejects writes from web pages of other origins.
+//! 3. The layers that its entry in `routes` selects: `guard` authorizes the caller, the query is validated, and `to_leader`
+//!    forwards requests that only the leader can serve.
+//! 4. The handler validates its input, then reads the published state or proposes a command.
+//!
+//! Handlers are stateless and make no decisions. The state machine decides what is allowed, and the coordinator decides what
+//! should happen. Only `error` maps errors to HTTP statuses.
 
 mod answer;
 mod app;
@@ -75,12 +79,12 @@ pub use wakeups::wakeups;
 #[doc(hidden)]
 pub use wakeups::wakeups as news;
 
-/// All endpoints.
+/// Builds the router with all endpoints.
 pub fn router(app: Arc<App>) -> Router {
     router_allowing(app, AllowedOrigins::default())
 }
 
-/// All endpoints, where pages of these origins may change things, too.
+/// Builds the router with all endpoints, and also accepts writes from web pages of the `allowed` origins.
 pub fn router_allowing(app: Arc<App>, allowed: AllowedOrigins) -> Router {
     routes::router(&app)
         .fallback(async || ApiError::new(Code::NotFound, "there is no such path"))

@@ -1,10 +1,10 @@
-//! The backup file: the whole replicated state, made by a control node while it serves, checked before anything rests on it.
+//! The backup file. It holds the whole replicated state, is written by a running control node, and is validated before use.
 //!
-//! It has the format of a snapshot file (lengths and a checksum for each piece, totals at the end, so that damage is told with
-//! its place), with a head of its own that says of which cluster it is, and an end of its own: the number of rows and a hash over
-//! all of them in order. Each row is its key and its value, each behind its length (u32, little-endian).
+//! It uses the snapshot file format: a length and checksum per chunk and totals at the end, so that errors can locate corruption.
+//! The backup adds a header that identifies the cluster, and a trailer with the row count and a hash over all rows in order. Each
+//! row is a key and a value, each prefixed by its length (u32, little-endian).
 //!
-//! A backup that was read is whole, of a format that this version knows, and a state that keeps every invariant.
+//! A backup that was read successfully is complete, has a supported format, and satisfies every invariant of the state.
 
 use std::hash::Hasher;
 use std::path::Path;
@@ -19,32 +19,32 @@ use twox_hash::XxHash64;
 use crate::metadata::check::{Violation, check};
 use crate::metadata::{Metadata, RowsError};
 
-/// Of the head and the end that are described here; the snapshot format beneath has its own.
+/// The format version of the header and trailer. The underlying snapshot format has its own.
 const FORMAT: u32 = 1;
 
-/// Rows are gathered to pieces of this size.
+/// Rows are grouped into chunks of this size.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// How much of a file is read at once.
+/// The size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
 
-/// The key of the last record, which is no row: no row's key is empty.
+/// The key of the trailer record. No row has an empty key.
 const END_KEY: &[u8] = b"";
 
-/// What a backup says of itself.
+/// The header of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
-    /// Of the backup.
+    /// The backup's format version.
     pub backup_format: u32,
-    /// The version that made it.
+    /// The program version that wrote it.
     pub version: String,
-    /// The cluster that it was made of.
+    /// The cluster that was backed up.
     pub cluster_id: String,
     /// That cluster's generation.
     pub generation: u64,
-    /// The state's.
+    /// The revision of the state.
     pub revision: Revision,
-    /// When it was made, by the clock of the control node that made it.
+    /// The creation time, by the clock of the control node that wrote it.
     pub made_at: Time,
 }
 
@@ -54,16 +54,16 @@ struct End {
     xxh64: String,
 }
 
-/// A whole, checked backup.
+/// A complete, validated backup.
 #[derive(Debug)]
 pub struct Backup {
-    /// What it says of itself.
+    /// The header.
     pub head: Head,
-    /// The state.
+    /// The replicated state.
     pub state: Metadata,
 }
 
-/// The way out where a backup is damaged: no directory is concerned.
+/// The remedy for a corrupt backup. It replaces the snapshot errors' remedy, which concerns a data directory.
 const REMEDY: &str = "use another copy of the backup, or an earlier one";
 
 impl From<SnapshotError> for BackupError {
@@ -75,31 +75,31 @@ impl From<SnapshotError> for BackupError {
     }
 }
 
-/// Why a file is no backup that can be used.
+/// Why a file is not a usable backup.
 #[derive(thiserror::Error)]
 pub enum BackupError {
-    /// It can't be read.
+    /// The file can't be read.
     #[error("cannot read {file}")]
     Io {
         /// The file.
         file: String,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// It is damaged or cut, or of a newer version; says where.
+    /// The snapshot encoding is corrupt, truncated or of a newer version. The error gives the location.
     #[error(transparent)]
     Bytes(SnapshotError),
-    /// It is a snapshot of a data directory, or something else.
+    /// The header is not a backup's. The file may be a snapshot from a data directory.
     #[error("{file} is not a backup: its head is not understood; make one with GET /v1/snapshot")]
     Head {
         /// The file.
         file: String,
-        /// Why not.
+        /// The parse error.
         #[source]
         source: serde_json::Error,
     },
-    /// Made by a newer version.
+    /// A newer version wrote the file.
     #[error("{file} is a backup of format {found}, this version reads up to {FORMAT}; run the newer version")]
     Newer {
         /// The file.
@@ -107,36 +107,36 @@ pub enum BackupError {
         /// Its format.
         found: u32,
     },
-    /// The pieces are whole and do not fit together.
+    /// The chunks are intact, but inconsistent with each other.
     #[error("{file} is damaged: {why}")]
     Damaged {
         /// The file.
         file: String,
-        /// How.
+        /// What is inconsistent.
         why: String,
     },
-    /// The rows are not understood.
+    /// A row can't be decoded.
     #[error("{file} has a row that is not understood")]
     Rows {
         /// The file.
         file: String,
-        /// Which.
+        /// The row and its error.
         #[source]
         source: RowsError,
     },
-    /// The rows are understood and contradict each other.
+    /// The rows decode, but violate the state's invariants.
     #[error("{file} holds a state that breaks {} of its own rules, first: {}", .violations.len(), .violations[0])]
     Violations {
         /// The file.
         file: String,
-        /// All that does not hold.
+        /// All violations.
         violations: Vec<Violation>,
     },
 }
 
 ruvector_cluster_client::debug_with_causes!(BackupError);
 
-/// The bytes of a backup of `state`, piece by piece; none before the cluster was founded.
+/// Encodes a backup of `state` as chunks. Returns `None` before the cluster is bootstrapped.
 pub fn pieces(state: &Metadata, made_at: Time) -> Option<impl Iterator<Item = Bytes> + Send + use<>> {
     let founded = state.founded()?;
     let head = Head {
@@ -155,9 +155,9 @@ pub fn pieces(state: &Metadata, made_at: Time) -> Option<impl Iterator<Item = By
 }
 
 struct Pieces<I> {
-    /// None once all are told.
+    /// `None` once all rows are written.
     rows: Option<I>,
-    /// None once the end is told.
+    /// `None` once the end of the file is written.
     encoder: Option<SnapshotEncoder>,
     hash: XxHash64,
     count: u64,
@@ -200,20 +200,20 @@ fn take(content: &mut Bytes) -> Option<Bytes> {
     (content.len() >= len).then(|| content.split_to(len))
 }
 
-/// Reads and checks a backup.
+/// Reads and validates a backup.
 ///
 /// # Errors
-/// [`BackupError`]: it is not to be used.
+/// [`BackupError`] if the file is not a usable backup.
 pub fn read(path: &Path) -> Result<Backup, BackupError> {
     let file = path.display().to_string();
     let input = std::fs::File::open(path).map_err(|source| BackupError::Io { file: file.clone(), source })?;
     read_from(&file, input)
 }
 
-/// As [`read`], from whatever is called `file` in errors.
+/// Like [`read`], but from any reader. `file` is its name in errors.
 ///
 /// # Errors
-/// As there.
+/// The same as for `read`.
 pub fn read_from(file: &str, mut input: impl std::io::Read) -> Result<Backup, BackupError> {
     let file = file.to_owned();
     let io = |source| BackupError::Io { file: file.clone(), source };

@@ -1,4 +1,4 @@
-//! The command line: its grammar and help, made from the table of options.
+//! The command line parser and help, generated from the option table.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -9,37 +9,37 @@ use ruvector_cluster_process::arguments::not_utf8;
 
 use crate::config::{Config, ConfigError, ENV_PREFIX, Extras, OPTIONS, Sources};
 
-/// What the command line asks for.
+/// The action that the command line selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Run a control node.
     Server(Box<Config>),
-    /// Run one control node by itself, in a directory that goes with it unless `--data-dir` was given.
+    /// Run a single control node. It uses a temporary directory unless `--data-dir` was given.
     Dev {
         /// Its settings; an empty `data_dir` stands for a temporary directory.
         config: Box<Config>,
     },
-    /// Check a backup and tell what it holds.
+    /// Validate a backup and describe its contents.
     Inspect {
         /// The file.
         from: PathBuf,
     },
-    /// Begin a new cluster from a backup, offline.
+    /// Create a new cluster from a backup, offline.
     Restore {
         /// The file.
         from: PathBuf,
-        /// The control node that it begins with.
+        /// The configuration of the new cluster's first control node.
         config: Box<Config>,
     },
 }
 
-/// Why a command line was not understood; the process exits 2 (or 0, where it was `--help`).
+/// An invalid command line. The process exits with 2, or with 0 for `--help`.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
-    /// The grammar.
+    /// A syntax error.
     #[error(transparent)]
     Usage(#[from] clap::Error),
-    /// A value.
+    /// An invalid value.
     #[error(transparent)]
     Config(#[from] ConfigError),
 }
@@ -74,10 +74,11 @@ backup can be used, 1 it can't (says what is wrong, and at which byte), 2 a bad 
 const RESTORE_HELP: &str = "\
 For a cluster that has lost the disks of a majority of its control nodes. Leave the data nodes running.
   1. Stop all old control nodes for good.
-  2. Restore once, on one machine, with the options that `server` gets there:
+  2. Restore on one machine, with the options that `server` gets there:
        ruvector-cluster snapshot restore backup.snapshot --node-id n1 --listen 10.0.0.1:7001 --data-dir DIR
   3. Start that node, and then the other control nodes with empty directories.
   4. Run `ruvector-cluster cluster resume`. Until then nothing is served.
+Each step prints the next one. Any backup can be restored any number of times.
 
 A directory that is not empty is refused, as is a file that is damaged or of a newer version.";
 
@@ -90,7 +91,7 @@ Exit codes: 0 stopped as asked (SIGTERM or SIGINT; a second one stops at once), 
 starting or running (says what, where and what to do), 2 a bad flag, environment value or file.
 SIGHUP does nothing: the process goes on when its terminal closes, and reads no file again.";
 
-/// The grammar.
+/// Builds the clap command.
 pub fn command() -> Command {
     let server = with_options(Command::new("server").about("Run a control node"));
     let dev = with_options(Command::new("dev").about(
@@ -140,12 +141,13 @@ fn with_options(command: Command) -> Command {
             Some(name) => {
                 arg.value_name(name).action(ArgAction::Set).allow_hyphen_values(true).value_parser(value)
             }
-            None => arg.action(ArgAction::SetTrue),
+            None => arg.value_name("on|off").num_args(0..=1).require_equals(true).default_missing_value("on"),
         })
     })
 }
 
-/// `-5s` is a value, if a wrong one, and told of as such. Another option is none: a shell's empty variable stood there.
+/// Accepts `-5s` as a value, so that it gets a specific error later. Rejects another option, which suggests an empty shell
+/// variable.
 fn value(text: &str) -> Result<String, &'static str> {
     if text.starts_with("--") {
         Err("that is another option, and the value is missing")
@@ -154,23 +156,26 @@ fn value(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Understands a command line, with the environment given. The commands of [`crate::admin`] are not taken here.
+/// Parses a command line and the given environment. Doesn't handle the commands of [`crate::admin`].
 ///
 /// # Errors
-/// [`CliError`] for whatever is wrong; asking for help or the version is a [`CliError::Usage`] too.
+/// [`CliError`] for invalid input. A request for help or the version is also a [`CliError::Usage`].
 pub fn parse(
     args: impl IntoIterator<Item = OsString>,
     environment: BTreeMap<String, String>,
 ) -> Result<Action, CliError> {
     let (action, extras) = parse_all(args, environment)?;
-    extras.check_dispensable()?;
+    // A restore opens no port.
+    if !matches!(action, Action::Restore { .. }) {
+        extras.check_dispensable()?;
+    }
     Ok(action)
 }
 
-/// The same, with the options that [`Config`] has no room for.
+/// Like `parse`, but also returns the options that [`Config`] has no fields for.
 ///
 /// # Errors
-/// As there.
+/// The same as for `parse`.
 pub fn parse_all(
     args: impl IntoIterator<Item = OsString>,
     environment: BTreeMap<String, String>,
@@ -193,8 +198,8 @@ pub fn parse_all(
         }
         Some(("snapshot", given)) => match given.subcommand() {
             Some(("restore", given)) => {
-                let (config, _) = Config::with_extras(&sources(given, environment, BTreeMap::new())?)?;
-                Ok((Action::Restore { from: from(given), config: Box::new(config) }, Extras::default()))
+                let (config, extras) = Config::with_extras(&sources(given, environment, BTreeMap::new())?)?;
+                Ok((Action::Restore { from: from(given), config: Box::new(config) }, extras))
             }
             Some(("inspect", given)) => Ok((Action::Inspect { from: from(given) }, Extras::default())),
             Some(_) | None => Err(missing("inspect or restore?")),
@@ -219,7 +224,7 @@ fn from(given: &ArgMatches) -> PathBuf {
     given.get_one::<String>(FROM).or(given.get_one(FILE)).map(PathBuf::from).unwrap_or_default()
 }
 
-/// Stands for "a temporary directory" among `dev`'s defaults; no path can hold a NUL.
+/// A placeholder for "a temporary directory" in `dev`'s defaults. No real path contains a NUL.
 const DEV_DATA_DIR: &str = "\0";
 
 fn sources(
@@ -229,10 +234,7 @@ fn sources(
 ) -> Result<Sources, ConfigError> {
     let mut flags = BTreeMap::new();
     for spec in OPTIONS {
-        let text = match spec.value {
-            Some(_) => given.get_one::<String>(spec.key).cloned(),
-            None => given.get_flag(spec.key).then(|| "true".to_owned()),
-        };
+        let text = given.get_one::<String>(spec.key).cloned();
         flags.extend(text.map(|text| (spec.key.to_owned(), text)));
     }
     let from_env = format!("{ENV_PREFIX}CONFIG");
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn the_grammar_is_sound() {
+    fn clap_command_is_valid() {
         command().debug_assert();
     }
 
@@ -274,13 +276,21 @@ mod tests {
         assert!(matches!(parsed(&["server", "--colour", "1"]), Err(CliError::Usage(_))));
         let negative = parsed(&["dev", "--failure-timeout", "-5s"]);
         assert!(matches!(negative, Err(CliError::Config(e)) if e.key == "--failure-timeout"));
-        // Found by review: the seeds were taken for the directory, and the node founded a cluster of its own.
+        // Taking `--seeds` as the directory would make the node bootstrap a cluster of its own.
         let missing = parsed(&["server", "--node-id", "n1", "--data-dir", "--seeds=a:1,b:1"]);
         assert!(matches!(missing, Err(CliError::Usage(e)) if e.to_string().contains("--data-dir")));
     }
 
     #[test]
-    fn origins_whose_pages_may_change_things_are_named_and_checked() {
+    fn a_switch_may_have_a_value() {
+        let open = |switch| parsed(&["dev", switch, "--listen", "10.0.0.1:7000"]).is_ok();
+        assert!(
+            open("--insecure-listen") && open("--insecure-listen=true") && !open("--insecure-listen=off")
+        );
+    }
+
+    #[test]
+    fn allowed_origins_are_parsed_and_validated() {
         let parse = |origin: &str| {
             let args = ["ruvector-cluster", "dev", "--allow-origin", origin].map(OsString::from);
             parse_all(args, BTreeMap::new()).map(|(_, extras)| extras.allowed_origins)
@@ -293,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_takes_a_file_and_the_options_of_the_node_that_begins() {
+    fn restore_takes_a_file_and_node_options() {
         let flags = ["snapshot", "restore", "--from", "b", "--node-id", "n1", "--data-dir", "/d"];
         let Ok(Action::Restore { from, config }) = parsed(&flags) else { panic!() };
         assert_eq!((from, config.node_id.as_str()), (PathBuf::from("b"), "n1"));
@@ -304,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_would_drop_the_security_directory_does_not_get_an_open_node() {
+    fn parse_rejects_a_security_dir_that_it_would_drop() {
         let parsed = parsed(&["dev", "--listen", "10.0.0.1:7001", "--security-dir", "sec"]);
         assert!(matches!(parsed, Err(CliError::Config(e)) if e.key == "--security-dir"));
     }
@@ -316,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_help_tells_every_option_with_its_default() {
+    fn help_lists_every_option_with_its_default() {
         let mut command = command();
         let help = command.find_subcommand_mut("server").unwrap().render_long_help().to_string();
         for spec in OPTIONS {

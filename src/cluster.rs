@@ -1,4 +1,4 @@
-//! The library's face: a control node in the caller's process, which is registered as a data node too.
+//! The embedded API: runs a control node in the caller's process, and registers that process as a data node.
 //!
 //! ```text
 //!   your process
@@ -10,15 +10,15 @@
 //!   +---------------------------------------------------------+
 //! ```
 //!
-//! [`Cluster::new`] checks the configuration and takes the address; nothing runs before [`Cluster::start`]. All requests go to
-//! the API of this process's own control node, without a network between, and from there to the leader where they must; a
-//! node that is no voter answers from its replica just so. Several Clusters may live in one process.
+//! [`Cluster::new`] validates the configuration and binds the address. Nothing runs before [`Cluster::start`]. All requests go
+//! in-process to the local control node's API, which forwards them to the leader if necessary. A learner serves requests from its
+//! replica in the same way. One process may hold several Clusters.
 //!
-//! Invariants: whatever begins in [`Cluster::start`] ends with [`Cluster::stop`], or after the Cluster was dropped. An error that
-//! ends the control node ends that Cluster, never the process; from then on its methods say [`ClusterError::Failed`].
+//! Invariants: everything that [`Cluster::start`] starts ends with [`Cluster::stop`], or after the Cluster is dropped. A fatal
+//! error in the control node ends that Cluster, never the process. Its methods then return [`ClusterError::Failed`].
 //!
-//! Caveats: the tasks live on the runtime in which `start` was called. When that ends first, the node ends as by a crash, for
-//! which its files are made. Only [`Cluster::secure`] has TLS and roles.
+//! Caveats: the tasks run on the runtime that called `start`. If that runtime shuts down first, the node ends as in a crash,
+//! which its files are designed to survive. Only [`Cluster::secure`] has TLS and roles.
 
 mod config;
 mod embedded;
@@ -53,30 +53,30 @@ use live::Live;
 pub use places::{Node, NodeId, Shard};
 pub use watch::ClusterWatch;
 
-/// Rows asked for at once, of a list.
+/// The page size of list requests.
 const PAGE: u64 = 1_000;
-/// How long one request waits for the end of a migration, in milliseconds; it is repeated until then.
+/// The long-poll timeout while waiting for a migration. The request is repeated until the migration ends.
 const MIGRATION_WAIT_MS: u64 = 10_000;
 
-/// A control node in this process, and the process as a data node. See the [module](self).
+/// An in-process control node that also registers the process as a data node. See the [module](self).
 pub struct Cluster {
     checked: Arc<Checked>,
     stage: Mutex<Stage>,
     live: RwLock<Option<Arc<Live>>>,
-    /// Fixed when the cluster was founded, so it is looked up once.
+    /// Fixed at bootstrap, so it is looked up only once.
     num_shards: OnceLock<u32>,
 }
 
 enum Stage {
-    /// Not started; the listener that holds the address, the first time.
+    /// Not running. Before the first start, this holds the bound listener.
     Idle(Option<TcpListener>),
-    /// Its start was not waited for to its end, or goes on.
+    /// The start is in progress, or its future was dropped.
     Starting(live::Task),
     Running(live::Task),
 }
 
 impl Stage {
-    /// What runs, or may.
+    /// Returns the task, if one may be running.
     fn task(&mut self) -> Option<&mut live::Task> {
         match self {
             Self::Idle(_) => None,
@@ -92,18 +92,19 @@ struct NodePage {
 }
 
 impl Cluster {
-    /// Checks `config` and takes its address. Nothing runs yet, and nothing is on disk.
+    /// Validates `config` and binds its address. Starts nothing and writes nothing to disk.
     ///
     /// # Errors
-    /// [`ClusterError::Config`], which names the field and what would be right; [`ClusterError::Listen`] when the address is taken.
+    /// [`ClusterError::Config`] with the invalid field and its valid values. [`ClusterError::Listen`] if the address is in use.
     pub async fn new(config: ClusterConfig) -> Result<Self> {
         Self::with(config, None).await
     }
 
-    /// As [`Cluster::new`], with TLS, tokens and roles (docs/security.md). Each process has the security directory, and so all rights.
+    /// Like [`Cluster::new`], with TLS, tokens and roles (docs/operating/security.md). Each process has the security directory,
+    /// and therefore all permissions.
     ///
     /// # Errors
-    /// As there; [`ClusterError::Config`] also if a file of `security` can't be used.
+    /// The same as for `new`. Also [`ClusterError::Config`] if a file of `security` is unusable.
     pub async fn secure(config: ClusterConfig, security: SecurityOptions) -> Result<Self> {
         Self::with(config, Some(security)).await
     }
@@ -120,14 +121,13 @@ impl Cluster {
         })
     }
 
-    /// Starts the control node and registers this process as a data node; returns as soon as both are on their way
-    /// ([`wait_for_stable`](Self::wait_for_stable) waits for the cluster). Does nothing on a Cluster that runs; one that failed is
-    /// started anew.
+    /// Starts the control node and begins to register this process as a data node. Use [`wait_for_stable`](Self::wait_for_stable)
+    /// to wait until the cluster is ready. Does nothing if the Cluster is running, and restarts it if it has failed.
     ///
     /// # Errors
-    /// [`ClusterError::Config`] where the seeds belong to different clusters, or to another than this node's data;
-    /// [`ClusterError::DataDir`] and [`ClusterError::Start`] where the files can't be used or a port is taken. Nothing keeps
-    /// running then, and `start` may be called again.
+    /// [`ClusterError::Config`] if the seeds belong to different clusters, or to a different cluster than this node's data.
+    /// [`ClusterError::DataDir`] or [`ClusterError::Start`] if the files are unusable or a port is in use. After an error nothing
+    /// is running, and `start` may be called again.
     pub async fn start(&self) -> Result<()> {
         let mut stage = self.stage.lock().await;
         match &mut *stage {
@@ -142,7 +142,7 @@ impl Cluster {
             None => self.checked.listen().await?,
         };
         let (task, starting) = Live::start(self.checked.clone(), listener, met);
-        // Where this wait is given up, it ends by itself, and whoever comes next waits for that.
+        // If this future is dropped, the task stops by itself, and the next `start` or `stop` waits for that.
         *stage = Stage::Starting(task);
         match starting.await.unwrap_or(Err(ClusterError::NotRunning)) {
             Ok((live, unless_taken)) => {
@@ -160,21 +160,24 @@ impl Cluster {
         }
     }
 
-    /// Ends what runs, and waits until the address and the directory are free.
+    /// Stops the task, and waits until the address and the directory are released.
     async fn end(&self, stage: &mut Stage) {
         if let Some(task) = stage.task() {
             task.stop().await;
         }
-        *self.live.write().unwrap_or_else(PoisonError::into_inner) = None;
+        let had_started = self.live.write().unwrap_or_else(PoisonError::into_inner).take().is_some();
+        if had_started {
+            live::wait_until_unlocked(&self.checked.server.data_dir).await;
+        }
         *stage = Stage::Idle(None);
     }
 
-    /// Stops: no more duties for the [`ShardHandler`](ruvector_cluster_client::handler::ShardHandler), leadership handed over,
-    /// requests finished, files closed. Once it returned the address and the directory are free. Stopping what does not run is
-    /// no error. A Cluster that is dropped stops by itself, in the background.
+    /// Stops the node. Sends no more tasks to the [`ShardHandler`](ruvector_cluster_client::handler::ShardHandler), transfers
+    /// leadership, finishes requests and closes the files. The address and the directory are free once it returns. Stopping a
+    /// Cluster that is not running is not an error. A dropped Cluster stops in the background.
     ///
     /// # Errors
-    /// [`ClusterError::Failed`] where the node had ended by itself before.
+    /// [`ClusterError::Failed`] if the node had already failed.
     pub async fn stop(&self) -> Result<()> {
         let mut stage = self.stage.lock().await;
         let failed = self.live().err().filter(|error| matches!(error, ClusterError::Failed(_)));
@@ -182,20 +185,20 @@ impl Cluster {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Waits until the cluster has settled: it has a leader, all voters have its whole log, this process is registered and alive, no
-    /// shard is unassigned and no migration active. Waits at most [`ClusterConfig::stable_timeout`].
+    /// Waits until the cluster is stable: it has a leader, all voters have caught up, this process is registered and alive, no
+    /// shard is unassigned and no migration is active. Waits at most [`ClusterConfig::stable_timeout`].
     ///
     /// # Errors
-    /// [`ClusterError::NotStable`], which says what was missing; at once [`ClusterError::Registration`] where this process was
-    /// refused as a data node.
+    /// [`ClusterError::NotStable`] with the unmet conditions. [`ClusterError::Registration`], immediately, if this process was
+    /// rejected as a data node.
     pub async fn wait_for_stable(&self) -> Result<()> {
         stable::wait(&*self.live()?, self.checked.stable_timeout).await
     }
 
-    /// All registered data nodes, by name.
+    /// Returns all registered data nodes, sorted by name.
     ///
     /// # Errors
-    /// As [`ClusterError`] says.
+    /// See [`ClusterError`].
     pub async fn nodes(&self) -> Result<Vec<Node>> {
         let live = self.live()?;
         let (mut nodes, mut cursor) = (Vec::new(), String::new());
@@ -211,20 +214,20 @@ impl Cluster {
         }
     }
 
-    /// How many data nodes are registered, alive or not, as far as this node knows; 0 while it does not run.
+    /// Returns the number of registered data nodes, alive or not, from the local state. Returns 0 if the Cluster is not running.
     pub async fn node_count(&self) -> usize {
         self.live().map_or(0, |live| live.state.borrow().num_nodes())
     }
 
-    /// Whether this process leads the control cluster, as far as it knows: another one may have taken over a moment ago.
+    /// Returns whether this process is the Raft leader. The result may be stale if another node has just taken over.
     pub async fn is_leader(&self) -> bool {
         self.live().is_ok_and(|live| live.leadership.borrow().mine.is_some())
     }
 
-    /// The shard of `key`: computed, without I/O. The same on every node, for ever.
+    /// Computes the shard of `key` without I/O. The result is the same on every node, and never changes.
     ///
     /// # Errors
-    /// [`ClusterError::NotFounded`] until the cluster's number of shards is known here.
+    /// [`ClusterError::NotFounded`] until this node knows the cluster's number of shards.
     pub fn get_shard_for_key(&self, key: &str) -> Result<ShardId> {
         if let Some(num_shards) = self.num_shards.get() {
             return Ok(shard_of_key(key, *num_shards));
@@ -235,10 +238,11 @@ impl Cluster {
         Ok(shard_of_key(key, *self.num_shards.get_or_init(|| num_shards)))
     }
 
-    /// The nodes that hold a full copy of `shard`, its primary first; empty while it is unassigned. As the cluster agreed when asked.
+    /// Returns the nodes with a full copy of `shard`, primary first. Empty while the shard is unassigned. The read is
+    /// linearizable.
     ///
     /// # Errors
-    /// [`ClusterError::Refused`] with 404 where there is no such shard.
+    /// [`ClusterError::Refused`] with 404 if there is no such shard.
     pub async fn get_shard_nodes(&self, shard: ShardId) -> Result<Vec<Node>> {
         let live = self.live()?;
         let row: ShardView = live.ask(Call::get(format!("/v1/shards/{shard}"))).await?;
@@ -250,31 +254,31 @@ impl Cluster {
         try_join_all(row.primary.into_iter().chain(row.replicas).map(node)).await
     }
 
-    /// One shard.
+    /// Returns one shard.
     ///
     /// # Errors
-    /// [`ClusterError::Refused`] with 404 where there is no such shard.
+    /// [`ClusterError::Refused`] with 404 if there is no such shard.
     pub async fn shard(&self, shard: ShardId) -> Result<Shard> {
         let row: ShardView = self.live()?.ask(Call::get(format!("/v1/shards/{shard}"))).await?;
         Ok(places::shard(row))
     }
 
-    /// Moves the primaryship of `shard`, with the data where `target` has none yet, and returns when that is done. Requests for the
-    /// shard are served meanwhile. It goes on when nobody waits any more. A stalled phase is aborted after the policy's
+    /// Makes `target` the primary of `shard`, copying the data if necessary, and waits until that is done. The shard keeps
+    /// serving requests. The migration continues if the future is dropped. A stalled phase is aborted after the policy's
     /// `phase_timeout_ms`.
     ///
     /// # Errors
-    /// [`ClusterError::Refused`] where it is not possible (says why), [`ClusterError::MigrationAborted`].
+    /// [`ClusterError::Refused`] with the reason if the move is not possible, or [`ClusterError::MigrationAborted`].
     pub async fn migrate_shard(&self, shard: ShardId, target: &NodeId) -> Result<()> {
         let migration = self.begin_migration(shard, target).await?;
         self.wait_for_migration(migration).await
     }
 
-    /// As [`migrate_shard`](Self::migrate_shard), returning as soon as it is committed that the shard moves. Where another process has
-    /// just asked for the same, its migration is the one.
+    /// Like [`migrate_shard`](Self::migrate_shard), but returns as soon as the migration is committed. If another process has
+    /// just requested the same move, returns that migration.
     ///
     /// # Errors
-    /// [`ClusterError::Refused`] where it is not possible; says why.
+    /// [`ClusterError::Refused`] with the reason if the move is not possible.
     pub async fn begin_migration(&self, shard: ShardId, target: &NodeId) -> Result<MigrationId> {
         let to = ruvector_cluster_client::ids::NodeId::new(target)
             .map_err(|error| ClusterError::Config { field: "target", why: error.to_string() })?;
@@ -289,7 +293,7 @@ impl Cluster {
         Ok(asked?.id)
     }
 
-    /// The shard's migration to `target` that another process began a moment ago: it is under way, or has just ended.
+    /// Returns the shard's latest migration if it goes to `target`, and is either in flight or has made `target` the primary.
     async fn same_migration(&self, shard: ShardId, target: &NodeId) -> Result<Option<MigrationId>> {
         #[derive(Deserialize)]
         struct Listed {
@@ -309,10 +313,10 @@ impl Cluster {
         Ok(is_same.then_some(last.id))
     }
 
-    /// Waits until a migration ended.
+    /// Waits until a migration ends.
     ///
     /// # Errors
-    /// [`ClusterError::MigrationAborted`]; [`ClusterError::Refused`] with 404 where there is none of that id.
+    /// [`ClusterError::MigrationAborted`], or [`ClusterError::Refused`] with 404 if there is no such migration.
     pub async fn wait_for_migration(&self, id: MigrationId) -> Result<()> {
         let live = self.live()?;
         loop {
@@ -330,34 +334,34 @@ impl Cluster {
         }
     }
 
-    /// Plans a better placement and begins its moves, as far as slots are free; the others follow by themselves. Returns once they are
-    /// committed, not once they are done.
+    /// Plans a better placement and starts as many moves as there are free slots. The others follow automatically. Returns once
+    /// the moves are committed, without waiting for them to finish.
     ///
     /// # Errors
-    /// As [`ClusterError`] says.
+    /// See [`ClusterError`].
     pub async fn rebalance(&self) -> Result<()> {
         self.plan(RebalanceRequest::default()).await.map(drop)
     }
 
-    /// As [`rebalance`](Self::rebalance), as `request` says, with the plan for an answer: each move and its reason. With `dry_run` nothing
-    /// begins.
+    /// Like [`rebalance`](Self::rebalance), with the options in `request`. Returns the plan, with a reason for each move. With
+    /// `dry_run`, starts nothing.
     ///
     /// # Errors
-    /// As [`ClusterError`] says.
+    /// See [`ClusterError`].
     pub async fn plan(&self, request: RebalanceRequest) -> Result<Plan> {
         self.live()?.ask(Call::write(Method::POST, "/v1/rebalance", &request)?).await
     }
 
-    /// How the cluster does, and what is wrong.
+    /// Returns the cluster's health, with the reasons for any problem.
     ///
     /// # Errors
-    /// As [`ClusterError`] says. A cluster without a leader answers, too: it is unavailable.
+    /// See [`ClusterError`]. A missing leader is not an error: the status is then unavailable.
     pub async fn health(&self) -> Result<Health> {
-        // A control node looks for a leader for 5 s before it says that there is none.
+        // A control node waits some seconds for a leader before it reports that there is none.
         self.live()?.ask(Call::get("/v1/health").within(7_000, 15_000)).await
     }
 
-    /// What changes from now on: shards, nodes, migrations, in order, without a gap.
+    /// Watches all future changes of shards, nodes and migrations, in order and without gaps.
     ///
     /// # Errors
     /// [`ClusterError::NotRunning`], [`ClusterError::NotFounded`].
@@ -365,7 +369,7 @@ impl Cluster {
         ClusterWatch::new(self.live()?)
     }
 
-    /// The client under all of this, which reaches the whole API: this process's control node first, then the others.
+    /// Returns the underlying client, which covers the whole API. It tries this process's control node first, then the others.
     ///
     /// # Errors
     /// [`ClusterError::NotRunning`].
@@ -373,7 +377,7 @@ impl Cluster {
         Ok(self.live()?.control.clone())
     }
 
-    /// `host:port` under which others reach this process.
+    /// Returns the `host:port` at which others reach this process.
     pub fn advertised(&self) -> &str {
         self.checked.advertised()
     }
@@ -406,7 +410,7 @@ impl std::fmt::Debug for Cluster {
     }
 }
 
-/// A duration as whole milliseconds.
+/// Converts a duration to whole milliseconds.
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -1,7 +1,7 @@
-//! What a control node is told at its start, checked before anything is opened.
+//! A control node's configuration. It is validated before anything is opened.
 //!
-//! Each option comes from its flag, else the environment, else a TOML file, else its default. Whatever is wrong is
-//! refused with the key as the operator typed it, and the option that was meant where a name is mistyped.
+//! Precedence: flag, environment variable, TOML file, default. An error names the key as the operator typed it, and suggests the
+//! intended option for a mistyped name.
 
 mod environment;
 mod error;
@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use ruvector_cluster_client::ids::{NodeId, check_host_port};
+use ruvector_cluster_process::arguments::{host_port, is_https};
 use ruvector_cluster_process::filter;
 use ruvector_cluster_raft::Timing;
 
@@ -26,65 +27,65 @@ pub use extras::{Extras, SecurityOptions};
 pub use options::{ENV_PREFIX, OPTIONS, OptionSpec};
 pub use values::{Origin, Sources, Values, parse_duration_ms};
 
-/// Peer listener's port above the client listener's, unless told otherwise.
+/// The default offset of the peer listener's port from the client listener's.
 pub const PEER_PORT_OFFSET: u16 = 1_000;
 
 /// A control node's settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Its name.
+    /// The node's name.
     pub node_id: NodeId,
-    /// Its data directory.
+    /// The node's data directory.
     pub data_dir: PathBuf,
-    /// Client API and metrics.
+    /// The address for the client API and metrics.
     pub listen: SocketAddr,
-    /// Control-node traffic.
+    /// The address for traffic between control nodes.
     pub peer_listen: SocketAddr,
-    /// `host:port` of the client API told to others; None: as bound.
+    /// The advertised `host:port` of the client API. Defaults to the bound address.
     pub advertise: Option<String>,
-    /// `host:port` of the peer listener told to others; None: as bound.
+    /// The advertised `host:port` of the peer listener. Defaults to the bound address.
     pub peer_advertise: Option<String>,
-    /// `host:port` of control nodes' client APIs.
+    /// The `host:port` of control nodes' client APIs.
     pub seeds: Vec<String>,
-    /// Whether it gossips, at the peer listener's port.
+    /// Whether gossip is enabled. It uses the peer listener's port.
     pub gossip: bool,
-    /// How many found the cluster; None: as many as there are distinct seeds.
+    /// How many nodes bootstrap the cluster. Defaults to the number of distinct seeds.
     pub bootstrap_expect: Option<usize>,
-    /// Fixed at bootstrap.
+    /// The cluster settings that are fixed at bootstrap.
     pub settings: Settings,
-    /// Members beyond these stay learners.
+    /// The maximum number of voters. Further members stay learners.
     pub max_voters: usize,
-    /// Raft's clockwork.
+    /// Raft's heartbeat and election timeouts.
     pub timing: Timing,
-    /// What is logged.
+    /// The log filter.
     pub log: String,
-    /// How it is logged.
+    /// The log format.
     pub log_format: LogFormat,
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
 }
 
 impl Config {
-    /// Understands and checks all options.
+    /// Parses and validates all options.
     ///
     /// # Errors
-    /// [`ConfigError`] naming the first key that is wrong. `security-dir` is refused, since the node would run without it.
+    /// [`ConfigError`] naming the first invalid key. `security-dir` is rejected, since the node would run without it.
     pub fn from_sources(sources: &Sources) -> Result<Self, ConfigError> {
         let (config, extras) = Self::with_extras(sources)?;
         extras.check_dispensable().map(|()| config)
     }
 
-    /// The same, with the options that it has no room for.
+    /// Like `from_sources`, but also returns the options that `Config` has no fields for.
     ///
     /// # Errors
-    /// [`ConfigError`] naming the first key that is wrong.
+    /// [`ConfigError`] naming the first invalid key.
     pub fn with_extras(sources: &Sources) -> Result<(Self, Extras), ConfigError> {
         Ok((Self::resolve(sources)?, Extras::from_sources(sources)?))
     }
@@ -118,11 +119,7 @@ impl Config {
             advertise,
             peer_advertise,
             seeds: seeds(&values)?,
-            gossip: match values.required("gossip")? {
-                "on" => true,
-                "off" => false,
-                other => return Err(values.refuse("gossip", format!("{other:?} is neither on nor off"))),
-            },
+            gossip: values.required("gossip").and_then(|_| values.switch("gossip"))?,
             bootstrap_expect,
             settings: settings(&values)?,
             max_voters: small(values.integer("max-voters", 1, 9)?),
@@ -140,12 +137,12 @@ impl Config {
 }
 
 impl Config {
-    /// Where others reach the client API, which is bound to `bound`.
+    /// Returns the advertised URL of the client API, which is bound to `bound`.
     pub fn client_url(&self, bound: SocketAddr) -> String {
         url(self.advertise.as_deref(), bound)
     }
 
-    /// Where others reach the peer listener.
+    /// Returns the advertised URL of the peer listener.
     pub fn peer_url(&self) -> String {
         url(self.peer_advertise.as_deref(), self.peer_listen)
     }
@@ -192,10 +189,7 @@ fn told_address(
     listen: SocketAddr,
 ) -> Result<Option<String>, ConfigError> {
     match values.text(key) {
-        Some(text) => {
-            check_host_port(text).map_err(|why| values.refuse(key, why))?;
-            Ok(Some(text.to_owned()))
-        }
+        Some(text) => node_address(values, key, text).map(|address| Some(address.to_owned())),
         None if listen.ip().is_unspecified() => {
             Err(values.refuse(key, format!("is required where --{listen_key} is unspecified ({listen})")))
         }
@@ -203,7 +197,16 @@ fn told_address(
     }
 }
 
-/// Where only the client address is told, peers are told the same host.
+/// Extracts the `HOST:PORT` of an address or URL. Rejects an `https` URL on a node without TLS, since it would be misleading.
+fn node_address<'t>(values: &Values, key: &'static str, text: &'t str) -> Result<&'t str, ConfigError> {
+    if is_https(text) && values.text("security-dir").is_none() {
+        return Err(values.refuse(key, format!("{text} needs TLS: give --security-dir, or write HOST:PORT")));
+    }
+    let address = host_port(text);
+    check_host_port(address).map(|()| address).map_err(|why| values.refuse(key, why))
+}
+
+/// Returns the advertised peer address. If only the client address is advertised, peers get the same host.
 fn peer_advertise(
     values: &Values,
     peer_listen: SocketAddr,
@@ -219,8 +222,9 @@ fn peer_advertise(
 
 fn seeds(values: &Values) -> Result<Vec<String>, ConfigError> {
     let mut seeds: Vec<String> = Vec::new();
-    for seed in values.text("seeds").unwrap_or_default().split(',').map(str::trim).filter(|s| !s.is_empty()) {
-        check_host_port(seed).map_err(|why| values.refuse("seeds", why))?;
+    let listed = values.text("seeds").unwrap_or_default().split(|c: char| c == ',' || c.is_whitespace());
+    for seed in listed.filter(|seed| !seed.is_empty()) {
+        let seed = node_address(values, "seeds", seed)?;
         if !seeds.iter().any(|s| s == seed) {
             seeds.push(seed.to_owned());
         }

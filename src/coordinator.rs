@@ -1,10 +1,11 @@
-//! What the leader decides, and the one task that carries it out.
+//! The leader's decisions, and the single task that carries them out.
 //!
-//! Deciding is a pure function of the replicated state, of what the leader heard lately ([`LeaderView`]) and of the time; it answers
-//! commands. The driver runs it while this control node leads and proposes what it says, each proposal fenced by the leadership
-//! under which it was decided. Nothing here is remembered between two decisions but [`LeaderView`]: a new leader goes on from
+//! `decide` is a pure function from the replicated state, the leader's soft state ([`LeaderView`]) and the time to a list of
+//! commands. The driver runs it while this control node leads, and proposes the commands. Each proposal is fenced by the
+//! leadership under which it was decided. Only the [`LeaderView`] persists between decisions, so a new leader continues from
 //! committed state alone.
 
+mod checkpoints;
 mod decide;
 mod driver;
 mod explain;

@@ -1,10 +1,10 @@
-//! A control node's gossip: what it tells, and to whom it passes on what it hears.
+//! Runs a control node's gossip, and passes what it learns to Raft and the coordinator.
 //!
-//! It speaks at the peer listener's port. Control nodes that are heard of are further places to look for the cluster while this
-//! node has none; data nodes that are heard of are a second opinion on those that are down (docs/gossip.md). The consensus and the
-//! coordinator are told; neither knows of gossip.
+//! Gossip uses the peer listener's port. Gossiped control nodes are additional seeds while this node has no cluster. Gossiped
+//! data nodes are a second opinion on nodes that are declared down (docs/internals/gossip.md). Neither Raft nor the coordinator
+//! depends on gossip itself.
 //!
-//! Invariant: nothing heard here is proposed. What it delays or hints at is said where it is used.
+//! Invariant: nothing learned from gossip is proposed. Each use of it documents what it delays or hints at.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::coordinator::{Coordinator, HeardOf};
 
-/// How often it is looked whether this node has come to know its cluster, or its cluster other members.
+/// How often to check for a new cluster id or changed membership.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Begins to gossip for a control node that has started.
+/// Starts gossip for a running control node.
 pub(crate) fn start(config: &Config, node: &Node, reach: Reach, credentials: Option<Credentials>) -> Gossip {
     let info = node.info();
     let advertise = host_port_of(&info.peer_url).map_or_else(|| node.peer_addr().to_string(), str::to_owned);
@@ -34,7 +34,7 @@ pub(crate) fn start(config: &Config, node: &Node, reach: Reach, credentials: Opt
     Gossip::start_sealed(config, credentials)
 }
 
-/// Passes on what is heard until `ending`; then gossip ends.
+/// Passes gossip to the Raft node and the coordinator until `ending` is cancelled, then stops gossip.
 pub(crate) async fn pass_on(gossip: Gossip, node: Node, coordinator: Coordinator, ending: CancellationToken) {
     let mut seen = gossip.sightings();
     let mut told: Option<HeardOf> = None;

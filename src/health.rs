@@ -1,13 +1,16 @@
-//! What is wrong with the cluster, and which command mends it: the one source for the API, the command line, the page and the alerts.
+//! Finds what is wrong with the cluster, and which command fixes it. The API, command line, dashboard and alerts all use these
+//! findings.
 //!
 //! Pure. Invariants:
-//! - Each finding has a remedy, and no remedy gives data up.
+//! - Each finding has a remedy, and no remedy discards data.
 //! - A finding that costs no redundancy has the status `healthy`, since scripts wait for that status.
 
+pub(crate) mod certificates;
 pub(crate) mod control_nodes;
 pub(crate) mod data_nodes;
 pub(crate) mod drains;
 mod remedy;
+mod set_back;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;

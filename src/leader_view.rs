@@ -1,7 +1,7 @@
-//! What only the leader knows: heartbeats, sizes, progress. Lost with the leadership, and rebuilt within some heartbeats.
+//! The leader's soft state: heartbeats, sizes and progress. It is lost with the leadership, and rebuilt within a few heartbeats.
 //!
-//! Nothing here is replicated, and no decision that must be right rests on it but the leases, which have rules of their own
-//! ([`crate::liveness`]). Cloning is cheap: what nodes hold is shared.
+//! Nothing here is replicated. No safety-critical decision depends on it except leases, which have their own rules
+//! ([`crate::liveness`]). Cloning is cheap, because the nodes' copy lists are shared.
 
 mod fitness;
 
@@ -14,31 +14,31 @@ use serde::{Deserialize, Serialize};
 
 use crate::liveness::Liveness;
 use crate::load::{LoadWatch, NodeLoad, ShardLoad, ShardRates};
-use crate::metadata::{Metadata, NodeRow, ShardRow};
+use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 
 pub(crate) use crate::liveness::Unreached;
 pub(crate) use fitness::{Ailment, Fitness};
 
-/// The two clocks, read once for a decision.
+/// Both clocks, read once per decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// The leader's boot clock: leases and progress are counted on it.
+    /// The leader's boot clock, which times leases and progress.
     pub boot_ms: u64,
-    /// Milliseconds since 1970: compared with log time.
+    /// Milliseconds since the Unix epoch, for comparison with log time.
     pub wall_ms: u64,
 }
 
-/// Data nodes of whom gossip tells that they are alive, with their stores. A hint: anybody may speak there.
+/// The data nodes that gossip reports as alive, with their store ids. This is only a hint, since anybody may send gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HeardOf(Arc<BTreeSet<(NodeId, String)>>);
 
 impl HeardOf {
-    /// Whether that node, with the store that it is registered with, is among them.
+    /// Returns whether the set contains this node with its registered store.
     pub fn has(&self, row: &NodeRow) -> bool {
         !self.0.is_empty() && self.0.contains(&(row.id.clone(), row.store_id.clone()))
     }
 
-    /// All but these nodes. Of one that stopped gossip tells for some seconds more that it is alive.
+    /// Returns the set without `nodes`. Gossip still reports a stopped node as alive for a few seconds.
     pub fn without(&self, nodes: &[NodeId]) -> Self {
         if !self.0.iter().any(|(heard, _)| nodes.contains(heard)) {
             return self.clone();
@@ -56,17 +56,17 @@ impl FromIterator<(NodeId, String)> for HeardOf {
 /// The leader's soft state. Serialisable so that other control nodes can show it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaderView {
-    /// What each data node last said; a node of which this leader heard nothing is absent.
+    /// The last heartbeat of each data node that has contacted this leader.
     pub nodes: BTreeMap<NodeId, Arc<LastHeartbeat>>,
-    /// How far each active migration is.
+    /// The progress of each active migration.
     pub progress: BTreeMap<MigrationId, Progress>,
-    /// Leases as this leader counts them.
+    /// The leases as this leader tracks them.
     pub liveness: Liveness,
-    /// Balancing began and has not reached its stopping threshold.
+    /// Whether balancing has begun and has not yet reached its stopping threshold.
     pub levelling: bool,
-    /// For how long load has been uneven.
+    /// How long load has been unbalanced.
     pub load_watch: LoadWatch,
-    /// Whom others hear. It delays the rebuilding of copies on a node that is down, and nothing else: no lease, no verdict.
+    /// The nodes that gossip sees. This only delays rebuilding the copies of a down node, and never affects a lease or verdict.
     #[serde(default)]
     pub heard_of: HeardOf,
 }
@@ -74,63 +74,63 @@ pub struct LeaderView {
 #[doc(hidden)]
 pub use self::{LastHeartbeat as SoftNode, LeaderView as Soft};
 
-/// The rate of copying is weighted so that a report which is this old counts for about a third. Nodes report each second: a slow or a
-/// fast one moves the expected time by a sixth at most of what it would alone.
+/// The time constant of the copy rate's average: a report of this age has about a third of its weight. Nodes report every second,
+/// so one slow or fast report has at most a sixth of its unsmoothed effect on the ETA.
 const RATE_MS: u64 = 5_000;
 
-/// What a data node said.
+/// What a data node has reported in its heartbeats.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LastHeartbeat {
-    /// The run that said it.
+    /// The incarnation that sent them.
     pub incarnation: Incarnation,
-    /// When the leader received its last heartbeat, milliseconds since 1970.
+    /// When the leader received the last heartbeat, in milliseconds since the Unix epoch.
     pub last_heartbeat_wall_ms: u64,
-    /// Of the assignments that it had in force then.
+    /// The revision of the assignments that the node had installed.
     #[serde(default)]
     pub installed_revision: Revision,
-    /// Free bytes of its file system.
+    /// The free bytes of its file system.
     pub disk_free_bytes: Option<u64>,
-    /// All copies that it holds, assigned or not, as far as it told.
+    /// All copies that it has reported, assigned or not.
     pub held: BTreeMap<ShardId, HeldShard>,
-    /// Whether it listed all copies to this leader.
+    /// Whether it has sent this leader a full list of its copies.
     pub complete: bool,
-    /// Averages of the shards that it leads.
+    /// The load averages of the shards of which it is the primary.
     pub load: NodeLoad,
 }
 
-/// How far a migration is.
+/// The progress of a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Progress {
-    /// The phase this is about.
+    /// The phase that this progress refers to.
     pub phase: Phase,
-    /// The row's log time when this leader last looked: a change of the row is progress too.
+    /// The row's log time when this leader last saw it. A change of the row also counts as progress.
     pub updated_ms: u64,
-    /// Bytes copied; none told yet.
+    /// The bytes copied so far, once reported.
     pub bytes_done: Option<u64>,
-    /// Bytes to copy; none told yet.
+    /// The total bytes to copy, once reported.
     pub bytes_total: Option<u64>,
-    /// Bytes a second, averaged over some reports; 0 while unknown.
+    /// The average copy rate, or 0 while it is unknown.
     pub bytes_per_s: u64,
-    /// Boot clock of the last change of any of the above.
+    /// The boot clock time at which any of these fields last changed.
     pub changed_boot_ms: u64,
 }
 
 impl Progress {
-    /// Expected time to the end of copying, once bytes and rate are known.
+    /// Returns the estimated remaining copy time, once the size and rate are known.
     pub fn eta_ms(&self) -> Option<u64> {
         let left = self.bytes_total?.saturating_sub(self.bytes_done?);
         if left == 0 { Some(0) } else { left.saturating_mul(1_000).checked_div(self.bytes_per_s) }
     }
 
-    /// For how long nothing of it has changed.
+    /// Returns the time since the last progress.
     pub fn idle_ms(&self, boot_ms: u64) -> u64 {
         boot_ms.saturating_sub(self.changed_boot_ms)
     }
 
-    /// Takes in the bytes of a report that came at `boot_ms`.
+    /// Records the byte counts of a report that arrived at `boot_ms`.
     fn observe_bytes(&mut self, bytes_done: u64, bytes_total: Option<u64>, boot_ms: u64) {
         let known = self.bytes_done.unwrap_or(0);
-        // With fewer than before the filling has begun anew, which says nothing of the rate.
+        // A lower count means that copying restarted, which says nothing about the rate.
         if bytes_done > known {
             let since_ms = boot_ms.saturating_sub(self.changed_boot_ms).max(1);
             let now = (bytes_done - known).saturating_mul(1_000) / since_ms;
@@ -146,20 +146,23 @@ impl Progress {
 }
 
 impl LastHeartbeat {
-    /// Bytes of all copies that the node told of.
+    /// Returns the total size of the node's reported copies.
     pub fn size_bytes(&self) -> u64 {
         self.held.values().fold(0, |sum, held| sum.saturating_add(held.size_bytes))
     }
 
-    /// Last write of the node's copy of `shard`, if it told.
+    /// Returns the position of the last write in the node's copy of `shard`, if reported.
     pub fn position(&self, shard: ShardId) -> Option<Position> {
         self.held.get(&shard).map(|held| Position { epoch: held.epoch, n: held.position })
     }
 }
 
 impl LeaderView {
-    /// Whether the shard's primary was heard, with its copy, since it was told what it now is for the shard, `idle_ms` ago. One that
-    /// lists no copies at all says nothing of this one: it is believed once it had time to report that it is lost.
+    /// Returns whether the shard's primary has reported its copy since it got its current assignment, `idle_ms` ago. A node that
+    /// lists no copies at all gives no evidence. It is trusted once it has had time to report the copy as lost.
+    ///
+    /// A node that never sends `shards` is trusted immediately if it is the migration's target and has not restarted since it was
+    /// filled. Its own reports have then shown the copy, and its `installed_revision` shows that it is the primary.
     pub fn has_heard_primary(&self, metadata: &Metadata, shard: &ShardRow, idle_ms: u64) -> bool {
         let is_heard = |primary: &NodeId| {
             let said = self.nodes.get(primary)?;
@@ -167,8 +170,15 @@ impl LeaderView {
             let is_present = said.incarnation == metadata.node(primary)?.incarnation;
             let patience_ms = metadata.founded()?.settings.failure_timeout_ms;
             let lists_none = || said.complete && said.held.is_empty();
+            let was_filled = |row: &MigrationRow| {
+                row.has_arrived(shard) && row.target_incarnation == Some(said.incarnation)
+            };
+            let migration = shard.migration.and_then(|id| metadata.migration(id));
             let has_copy = match said.held.get(&shard.id) {
                 Some(held) => !held.filling && !held.begins,
+                None if self.liveness.never_lists_copies(primary) && migration.is_some_and(was_filled) => {
+                    true
+                }
                 None => lists_none() && idle_ms >= patience_ms,
             };
             Some(is_present && has_copy && said.installed_revision >= told)
@@ -176,8 +186,8 @@ impl LeaderView {
         shard.primary.as_ref().and_then(is_heard) == Some(true)
     }
 
-    /// Whether what the node said of its copies is at odds with what it is assigned. It tells a copy again when that changes, and each
-    /// minute: until then a message that came late or twice could leave a copy out, or show it as it was.
+    /// Returns whether the node's reported copies disagree with its assignments. A node lists a copy only when it changes, and
+    /// once a minute. In between, a late or duplicate message could omit a copy or show an outdated state.
     pub fn is_at_odds(&self, metadata: &Metadata, node: &NodeId) -> bool {
         let Some(said) = self.nodes.get(node) else { return false };
         let is_in_sync =
@@ -186,20 +196,21 @@ impl LeaderView {
         said.held.len() != metadata.num_roles_of(node) || said.held.values().any(is_unready)
     }
 
-    /// Whether a migration may end by what the node says now: of newer assignments, or that it began to lead.
+    /// Returns whether this heartbeat could complete a migration: the node has installed newer assignments, or begun to serve as
+    /// primary.
     pub fn is_news(&self, node: &NodeId, beat: &HeartbeatRequest) -> bool {
         let Some(said) = self.nodes.get(node) else { return true };
         let began = |held: &HeldShard| !held.begins && said.held.get(&held.id).is_some_and(|was| was.begins);
         beat.installed_revision > said.installed_revision || beat.shards.iter().any(began)
     }
 
-    /// What the node said of its copy of `shard`.
+    /// Returns what the node reported about its copy of `shard`.
     pub fn held(&self, node: &NodeId, shard: ShardId) -> Option<&HeldShard> {
         self.nodes.get(node)?.held.get(&shard)
     }
 
-    /// Takes in what a heartbeat says; answers whether the node is to list all copies with the next one. Copies of shards that a
-    /// cluster of `num_shards` does not have are passed over: with a few at a time a node could name billions.
+    /// Records a heartbeat. Returns whether the node must list all its copies in the next one. Ignores shard ids from
+    /// `num_shards` on, since partial heartbeats could otherwise accumulate billions of entries.
     pub fn observe_heartbeat(
         &mut self,
         node: &NodeId,
@@ -225,7 +236,7 @@ impl LeaderView {
         let last = Arc::make_mut(entry);
         last.last_heartbeat_wall_ms = last.last_heartbeat_wall_ms.max(wall_ms);
         if beat.installed_revision < last.installed_revision {
-            // Long on its way: its copies may stand otherwise by now.
+            // This heartbeat was delayed, so its list of copies may be outdated.
             return !last.complete;
         }
         last.installed_revision = beat.installed_revision;
@@ -239,8 +250,8 @@ impl LeaderView {
         !last.complete
     }
 
-    /// Takes the rates of the node's last heartbeat into the averages of the shards that it leads. Those of shards that it leads no
-    /// more go on at their new primaries, as soon as these are heard.
+    /// Adds the rates in the node's last heartbeat to the averages of its primary shards. The averages of its former shards move
+    /// to their new primaries, once those have sent a heartbeat.
     pub fn observe_load(&mut self, metadata: &Metadata, node: &NodeId, boot_ms: u64) {
         let Some(said) = self.nodes.get_mut(node).map(Arc::make_mut) else { return };
         let span = said.load.begin(boot_ms);
@@ -260,7 +271,7 @@ impl LeaderView {
             self.pass_load_on(node, primary(shard), shard);
         }
         for (told, is_known) in led {
-            // After a failover the old primary may never be heard again.
+            // After a failover, the old primary may never send another heartbeat.
             let inherited =
                 || metadata.shard(told.shard)?.copies().find_map(|copy| self.load_of(copy, told.shard));
             let inherited = if is_known { None } else { inherited().copied() };
@@ -276,7 +287,7 @@ impl LeaderView {
         self.nodes.get(node)?.load.shards.get(&shard)
     }
 
-    /// The averages of a shard go from `node` to its primary; they wait while that was not heard yet.
+    /// Moves a shard's averages from `node` to its primary. Leaves them in place until that primary has sent a heartbeat.
     fn pass_load_on(&mut self, node: &NodeId, primary: Option<&NodeId>, shard: ShardId) {
         let heir = primary.filter(|primary| *primary != node);
         if heir.is_some_and(|heir| !self.nodes.contains_key(heir)) {
@@ -290,7 +301,7 @@ impl LeaderView {
         }
     }
 
-    /// A node that is down tells no more: what others lead of its shards goes on there, and falls with what they tell.
+    /// Moves the averages of down nodes to the shards' new primaries, whose heartbeats keep updating them.
     fn pass_on_loads_of_the_dead(&mut self, metadata: &Metadata) {
         let is_left = |row: &&NodeRow| {
             row.is_down() && self.nodes.get(&row.id).is_some_and(|said| !said.load.shards.is_empty())
@@ -308,7 +319,7 @@ impl LeaderView {
         }
     }
 
-    /// Takes in what a node reported and was accepted: bytes copied, copies deleted or lost.
+    /// Records an accepted report: bytes copied, or a copy that was deleted or lost.
     pub fn observe_report(&mut self, node: &NodeId, report: &Report, boot_ms: u64) {
         if let Some(leader_view) = self.nodes.get_mut(node).filter(|_| report.retired || report.lost) {
             Arc::make_mut(leader_view).held.remove(&report.shard);
@@ -321,11 +332,12 @@ impl LeaderView {
         progress.observe_bytes(bytes_done, report.bytes_total, boot_ms);
     }
 
-    /// Takes in what the replicated state says: registrations made elsewhere, nodes and migrations that went or moved on.
+    /// Reconciles the view with the replicated state: registrations made elsewhere, and nodes and migrations that changed or
+    /// ended.
     pub fn observe_state(&mut self, metadata: &Metadata, boot_ms: u64) {
-        // A name that was removed and came back counts its runs anew.
+        // A node that was deleted and registered again restarts its incarnation numbers.
         let is_known = |node: &NodeId, run| metadata.node(node).is_some_and(|row| row.incarnation >= run);
-        // Asked many times a second, and mostly nobody came or went. What a node said is there under a run of its lease.
+        // Fast path: this runs many times a second, and the nodes rarely change. Every stored heartbeat has a lease entry.
         if !self.liveness.knows_just(metadata.nodes().map(|row| (&row.id, row.incarnation))) {
             self.nodes.retain(|node, said| is_known(node, said.incarnation));
             self.liveness.retain(is_known);
@@ -352,26 +364,26 @@ impl LeaderView {
         }
     }
 
-    /// Takes in what was decided about levelling; none of what was not looked at.
+    /// Records the balancing state of a decision. `None` leaves a value unchanged.
     pub fn observe_decision(&mut self, levelling: Option<bool>, load_watch: Option<LoadWatch>) {
         self.levelling = levelling.unwrap_or(self.levelling);
         self.load_watch = load_watch.unwrap_or(self.load_watch);
     }
 
-    /// Whether others hear a node that is committed down: it lives, and this leader is cut off from it.
+    /// Returns whether gossip sees a node that is committed as down. The node is then alive, but cut off from this leader.
     pub fn is_heard_by_others(&self, row: &NodeRow) -> bool {
         row.is_down() && self.heard_of.has(row)
     }
 
-    /// Stops granting to whoever was silent or behind for too long; not while the cluster is suspended, since nobody has a lease
-    /// that could be waited out.
+    /// Stops granting leases to nodes that were silent or behind for too long. Does nothing while the cluster is suspended, since
+    /// no node has a lease to wait for.
     pub fn stop_granting(&mut self, metadata: &Metadata, boot_ms: u64) {
         if !metadata.is_suspended() {
             self.liveness.stop_granting(boot_ms);
         }
     }
 
-    /// Forgets what a node held under an older run or name.
+    /// Records a registration, and forgets the heartbeats of older incarnations.
     pub fn observe_registration(&mut self, node: &NodeId, incarnation: Incarnation, boot_ms: u64) {
         self.liveness.observe_registration(node, incarnation, boot_ms);
         if self.nodes.get(node).is_some_and(|last| last.incarnation < incarnation) {
@@ -397,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn all_copies_are_wanted_until_a_run_has_listed_them() {
+    fn full_list_is_requested_until_an_incarnation_sends_it() {
         let (mut leader_view, node) = (LeaderView::default(), NodeId::new("a").unwrap());
         assert!(leader_view.observe_heartbeat(&node, &beat(1, true, &[1]), 10, 5));
         assert!(!leader_view.observe_heartbeat(&node, &beat(1, false, &[2, 3]), 10, 6));
@@ -408,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_of_shards_that_there_are_none_of_are_not_remembered() {
+    fn copies_of_nonexistent_shards_are_ignored() {
         let (mut leader_view, node) = (LeaderView::default(), NodeId::new("a").unwrap());
         for begin in (0..5_000).step_by(100) {
             let some: Vec<u32> = (begin..begin + 100).collect();
@@ -430,16 +442,16 @@ mod tests {
     }
 
     #[test]
-    fn the_expected_time_falls_steadily_under_uneven_rates_and_ends_at_0() {
+    fn eta_falls_steadily_under_uneven_rates() {
         const TOTAL: u64 = 20_000_000;
         let (mut progress, mut done, mut last_ms) = (copying(), 0, u64::MAX);
         for second in 1..=20_u64 {
-            // 1 MB a second on average, by turns 1.5 and 0.5.
+            // 1 MB/s on average, alternating between 1.5 and 0.5.
             done += if second % 2 == 1 { 1_500_000 } else { 500_000 };
             progress.observe_bytes(done, Some(TOTAL), 1_000 + 1_000 * second);
             let eta_ms = progress.eta_ms().unwrap();
             let fair_ms = (TOTAL - done) / 1_000;
-            // By the last report alone it would go from 12 s to 36 s and back.
+            // Using only the last report, the ETA would swing between 12 s and 36 s.
             assert!(eta_ms <= last_ms.saturating_add(2_000), "second {second}: {last_ms} to {eta_ms}");
             if second > 5 {
                 assert!(eta_ms * 10 >= fair_ms * 8 && eta_ms * 10 <= fair_ms * 12, "{eta_ms} of {fair_ms}");
@@ -450,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filling_that_begins_anew_keeps_the_rate() {
+    fn restarted_copy_keeps_its_rate() {
         let mut progress = copying();
         assert_eq!(progress.eta_ms(), None);
         progress.observe_bytes(4_000_000, Some(10_000_000), 5_000);
@@ -460,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_done_at_once_is_expected_at_once() {
+    fn empty_copy_has_zero_eta() {
         let mut progress = copying();
         progress.observe_bytes(0, Some(0), 1_000);
         assert_eq!(progress.eta_ms(), Some(0));

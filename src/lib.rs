@@ -1,9 +1,10 @@
-//! A coordinator for a sharded vector database: it decides which node holds which shard, keeps that decision on several machines at
-//! once by Raft, and carries it out while nodes join, fail and leave. The vectors stay on your nodes.
+//! A coordinator for a sharded vector database. It decides which node holds which shard, replicates that decision with Raft, and
+//! carries it out as nodes join, fail and leave. The vectors stay on your nodes.
 //!
 //! # In five minutes
 //!
-//! A [`Cluster`] puts a control node into your process, and registers the process as a data node. One process is a cluster already:
+//! A [`Cluster`] runs a control node in your process, and registers the process as a data node. A single process is already a
+//! cluster:
 //!
 //! ```
 //! use ruvector_cluster::{Cluster, ClusterConfig};
@@ -35,8 +36,8 @@
 //! }
 //! ```
 //!
-//! With `seeds` (the `listen_addr` of the others) the same lines on three machines make a cluster of three. `scripts/embedded.sh` is
-//! that, as three processes on this machine.
+//! With `seeds` set to the other processes' `listen_addr`, the same code on three machines forms a cluster of three.
+//! `scripts/embedded.sh` runs three such processes locally.
 //!
 //! # The model
 //!
@@ -44,22 +45,24 @@
 //! key --XXH64--> u64 --jump hash--> shard --map--> primary + replicas
 //! ```
 //!
-//! - **Key and shard.** A key is text. Its shard is computed, by anyone, the same for ever ([`Cluster::get_shard_for_key`]); the number
-//!   of shards is fixed when the cluster is founded. Which nodes hold a shard is *not* computed: it stands in the map.
-//! - **Map.** A row for each shard and each node, replicated by Raft, and changed by committed commands alone. A planner places copies: in
-//!   different zones and racks, evenly, with the fewest moves. Anyone may cache the map; what protects from an old one is the epoch.
-//! - **Copies.** A shard has one *primary*, which takes its writes, and *replicas*. The *in-sync* ones have every acknowledged write, and only
-//!   they are ever promoted. A *learner copy* is being filled.
-//! - **Epoch** of a shard: raised with every change of its primary, and with every restart of that. Data nodes refuse lower ones. So who
-//!   acts on an old map is told, and does no harm.
-//! - **Revision** of the map: the Raft log index of its last change. Answers carry it, watches resume from it
+//! - **Key and shard.** A key is a string. Anyone can compute its shard, which never changes ([`Cluster::get_shard_for_key`]).
+//!   The number of shards is fixed at bootstrap. The nodes that hold a shard are *not* computed, but looked up in the map.
+//! - **Map.** It has a row for each shard and each node, is replicated by Raft, and changes only through committed commands. A
+//!   planner spreads copies evenly across zones and racks, with the fewest moves. Anyone may cache the map, since epochs protect
+//!   against a stale one.
+//! - **Copies.** A shard has one *primary*, which takes its writes, and *replicas*. The *in-sync* copies have every acknowledged
+//!   write, and only they are ever promoted. A *learner copy* is still being filled.
+//! - **Epoch.** A shard's epoch rises whenever its primary changes or restarts. Data nodes reject lower epochs, so a caller with
+//!   a stale map gets an error and does no harm.
+//! - **Revision.** The map's revision is the Raft log index of its last change. Responses carry it, and watches resume from it
 //!   ([`Cluster::watch`]).
-//! - **Lease** of a data node: a primary answers only while its lease runs, which heartbeats extend (0.8 of
-//!   [`failure_timeout`](ClusterConfig::failure_timeout)). A node that falls silent is `down` when its lease has run out by the leader's
-//!   count, which is longer; then, and not before, others may lead its shards. Control nodes without a quorum extend no lease.
-//! - **Control node and data node.** Control nodes (the [`Cluster`] in each process, or the `ruvector-cluster` binary) hold the map; one of them
-//!   *leads*, found by Raft. The first [`max_voters`](ClusterConfig::max_voters) vote, further ones keep a replica. Data nodes hold the
-//!   vectors: they register, send heartbeats, pull what is assigned to them, and report.
+//! - **Lease.** A primary serves only while its node's lease is valid. Each heartbeat extends the lease to 0.8 of
+//!   [`failure_timeout`](ClusterConfig::failure_timeout). A silent node is declared `down` once the leader's slightly longer
+//!   lease timer expires. Only then may other nodes become primaries of its shards. Control nodes without a quorum extend no
+//!   leases.
+//! - **Control node and data node.** Control nodes (the [`Cluster`] in each process, or the `ruvector-cluster` binary) hold the
+//!   map, and Raft elects one of them as *leader*. The first [`max_voters`](ClusterConfig::max_voters) are voters, and further
+//!   ones are learners. Data nodes hold the vectors. They register, send heartbeats, pull their assignments and report progress.
 //!
 //! # What is where
 //!
@@ -68,19 +71,19 @@
 //! | a cluster inside your process | [`Cluster`], [`ClusterConfig`], [`ShardHandler`] |
 //! | a data node beside control nodes that run as servers | [`client::node`] (replication and copying included), [`client::handler`] (yours) |
 //! | routing keys in a client | [`client::router`], [`client::map`]; in Python: `clients/python` |
-//! | administration | [`Cluster::client`] and the HTTP API (`docs/operations.md`), `ruvector-cluster --help` |
-//! | how it works | [`placement`], [`migration`], [`coordinator`], [`liveness`]; `docs/architecture.md` |
+//! | administration | [`Cluster::client`] and the HTTP API (`docs/operating/operations.md`), `ruvector-cluster --help` |
+//! | how it works | [`placement`], [`migration`], [`coordinator`], [`liveness`]; `docs/internals/architecture.md` |
 //!
 //! # Units and errors
 //!
-//! Names that end in `_ms` are milliseconds, `_bytes` bytes, `_per_s` a second; times are UTC. What is refused says so by the field and with
-//! the remedy ([`ClusterError`]); what had no answer in time may have been done, and is repeated under the same key.
+//! The suffix `_ms` means milliseconds, `_bytes` bytes, and `_per_s` per second. Times are UTC. An error names the offending
+//! field and the remedy ([`ClusterError`]). A request that timed out may have taken effect, and is retried under the same
+//! idempotency key.
 //!
 //! # What is not guaranteed
 //!
-//! [`Cluster::new`] serves everybody who reaches its ports; [`Cluster::secure`] adds TLS, tokens and roles.
-//! Without a quorum of control nodes for longer than a lease, all
-//! primaries stop. Clocks may run apart by up to 5 %.
+//! [`Cluster::new`] serves everybody who can reach its ports, while [`Cluster::secure`] adds TLS, tokens and roles. If the
+//! control nodes lack a quorum for longer than a lease, all primaries stop serving. Clock rates may differ by at most 5 %.
 
 pub mod admin;
 pub mod api;

@@ -1,23 +1,23 @@
-//! Leases of data nodes and suspicion of them (docs/design.md, "Leases"). Pure: the caller passes the time.
+//! Tracks data nodes' leases and suspicion on the leader (docs/internals/design.md, "Leases"). Pure: the caller passes the time.
 //!
-//! The lease decides whether a node is down; this module counts it on the leader's side. A node counts its lease from when it
-//! sent a heartbeat that was answered with a grant; the leader counts 1.05 times as long from when it received that heartbeat,
-//! both on a boot clock, so that the leader's count ends last as long as the clocks' rates differ by less than 5 %.
+//! The lease decides whether a node is down. A node times its lease from when it sent the heartbeat that got the grant. The
+//! leader waits 1.05 times as long, from when it received that heartbeat. Both use a boot clock. So the leader's timer expires
+//! last, as long as the clock rates differ by less than 5 %.
 //!
 //! Invariants
-//! 1. Between the moment a node is marked as expiring and the commit of its verdict it is granted nothing.
-//! 2. A node is reported by [`Liveness::expired`] only when 1.05 leases have passed since the last grant that it was given or
-//!    is assumed to have been given, or when it ended its lease by itself (4).
-//! 3. A grant names the node's `assigned_revision`. One that names less than a revision that took a shard lets the node serve
-//!    that shard until it ends; [`Liveness::is_lease_over_below`] says when the last such one has.
-//! 4. A run that said that it ended its lease by itself has none from then on, whatever arrives of it later.
+//! 1. A node gets no grant between being marked as expiring and the commit of its verdict.
+//! 2. [`Liveness::expired`] returns a node only once 1.05 leases have passed since its last actual or assumed grant, or once it
+//!    has released its lease (4).
+//! 3. A grant names the node's `assigned_revision`. A grant below the revision that took a shard from the node lets the node
+//!    serve that shard until the grant expires. [`Liveness::is_lease_over_below`] says when the last such grant has expired.
+//! 4. An incarnation that has released its lease never gets another, whatever messages arrive from it later.
 //!
-//! Caveats: a verdict is only proposed from here, fenced by the leadership, and committed elsewhere. The caller must read the
-//! committed row under the same lock under which it calls [`Liveness::observe_heartbeat`], so that an older row is never
-//! combined with newer counts. All times are milliseconds of the leader's boot clock and mean nothing to another process.
+//! Caveats: a verdict from this module is only a proposal, which is fenced by the leadership and committed elsewhere. The caller
+//! must read the committed row and call [`Liveness::observe_heartbeat`] under one lock, so that an older row is never combined
+//! with newer timers. All times are milliseconds of the leader's boot clock, and mean nothing to another process.
 //!
-//! A node whose heartbeats arrive may serve nobody all the same: what is reported of that is kept here too (`trouble.rs`, `reach.rs`), and no
-//! lease rests on it.
+//! A node may be unable to serve although its heartbeats arrive. Reports of such faults are also stored here (`trouble.rs`,
+//! `reach.rs`), but no lease depends on them.
 
 mod reach;
 mod trouble;
@@ -35,52 +35,56 @@ use reach::LastHeard;
 pub(crate) use reach::{Complaint, Unreached};
 pub(crate) use trouble::{Failing, Troubles};
 
-/// Grants remembered for each node; the oldest are merged beyond that, on the safe side.
+/// The maximum number of grants retained per node. Beyond that, the oldest are merged conservatively.
 const MAX_REMEMBERED_GRANTS: usize = 32;
 
-/// A node is suspect when nothing was heard of it for so many heartbeat intervals, in halves: 2.5 lets two beats be lost.
+/// The silence after which a node is suspect, in half heartbeat intervals. 2.5 intervals allow for two lost heartbeats.
 const SUSPECT_AFTER_HALF_BEATS: u64 = 5;
 
-/// While a name is given to another store, its old holder is granted nothing for so many leases: longer than a proposal takes.
+/// While another store takes over a name, the old holder gets no grant for this many leases. That is longer than a proposal
+/// takes.
 const HOLD_LEASES: u64 = 4;
 
-/// All data nodes' leases, as the leader counts them.
+/// All data nodes' leases, as the leader tracks them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Liveness {
-    /// Length of a lease as the node counts it.
+    /// The length of a lease on the node's side.
     lease_ms: u64,
     /// How often nodes send heartbeats.
     heartbeat_interval_ms: u64,
     nodes: BTreeMap<NodeId, NodeLease>,
-    /// What data nodes report of trouble.
+    /// The faults that data nodes report.
     #[serde(default)]
     troubles: Troubles,
 }
 
-/// One node's.
+/// One node's lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct NodeLease {
     incarnation: Incarnation,
-    /// Last heartbeat or registration received, or when this leader began.
+    /// When the last heartbeat or registration was received, or when this leadership began.
     heard_ms: u64,
-    /// From when the leader counts: the last grant's receiving, a registration, a return, or when this leader began.
+    /// The start of the leader's lease timer: the last grant, a registration, a return, or the start of this leadership.
     counted_ms: u64,
-    /// (assigned revision named, last receiving of a heartbeat granted under it), ascending in the revision.
+    /// For each granted `assigned_revision`, when the last such heartbeat was received. Sorted by revision.
     grants: Vec<(Revision, u64)>,
-    /// The oldest assigned revision not yet installed, and since when that is known.
+    /// The oldest assigned revision that the node has not installed, and when the leader first noticed.
     behind: Option<(Revision, u64)>,
-    /// Nothing more is granted: the lease is being waited out.
+    /// Set while the leader grants nothing and waits for the lease to expire.
     expiring: bool,
-    /// Heard, not behind, while committed down.
+    /// When an up-to-date heartbeat arrived while the node was committed as down.
     returned_ms: Option<u64>,
-    /// Nothing is granted until then, since another store takes the name.
+    /// No grants until this time, because another store is taking over the name.
     held_until_ms: u64,
-    /// The run has ended its lease by itself: there is nothing to wait out.
+    /// The incarnation has released its lease, so there is nothing to wait for.
     #[serde(default)]
     has_stopped: bool,
-    /// The size of the run's disk.
+    /// The size of the incarnation's disk.
     #[serde(default)]
     disk_total_bytes: Option<u64>,
+    /// Whether any heartbeat of the incarnation had the field `shards`. `None` before the first one.
+    #[serde(default)]
+    lists_copies: Option<bool>,
 }
 
 /// A heartbeat as received.
@@ -88,33 +92,33 @@ struct NodeLease {
 pub struct Beat<'a> {
     /// The sender.
     pub node: &'a NodeId,
-    /// Its run; the caller has checked it against the committed row.
+    /// The sender's incarnation, which the caller has checked against the committed row.
     pub incarnation: Incarnation,
     /// When it arrived, before the read-index round.
     pub received_ms: u64,
-    /// The revision of the assignments that the node has in force.
+    /// The revision of the assignments that the node has installed.
     pub installed_revision: Revision,
 }
 
-/// What is committed of the sender, read after the heartbeat's read-index round.
+/// The sender's committed state, read after the heartbeat's read-index round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Committed {
     /// Whether the verdict is `down`.
     pub down: bool,
-    /// The last revision that took, or began to take, a primaryship from the node.
+    /// The last revision that took, or began to take, a primary role from the node.
     pub assigned_revision: Revision,
 }
 
-/// What a heartbeat brings.
+/// The leader's decision on a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grant {
-    /// The lease is extended, once the node has assignments of this revision in force.
+    /// The lease is extended, effective once the node has installed the assignments of this revision.
     Granted(Revision),
-    /// Committed down and not behind: `alive` is to be committed first.
+    /// The node is committed as down but is up to date. `alive` must be committed first.
     Returning,
-    /// Committed down and behind: assignments of this revision are to be installed first.
+    /// The node is committed as down and is behind. It must first install the assignments of this revision.
     Behind(Revision),
-    /// The lease is being waited out: nothing is granted.
+    /// Nothing is granted, because the leader is waiting for the lease to expire.
     Expiring,
 }
 
@@ -131,10 +135,11 @@ impl NodeLease {
             held_until_ms: 0,
             has_stopped: false,
             disk_total_bytes: None,
+            lists_copies: None,
         }
     }
 
-    /// The run said that it answers nothing any more.
+    /// Records that the incarnation has stopped serving and released its lease.
     fn stop(&mut self) {
         self.has_stopped = true;
         self.expiring = true;
@@ -168,7 +173,7 @@ impl NodeLease {
 }
 
 impl Liveness {
-    /// The leader's side of a lease: 1.05 times as long, rounded up.
+    /// Returns the length of a lease on the leader's side: 1.05 times the node's, rounded up.
     pub fn leader_lease_ms(&self) -> u64 {
         if is_on(Mutant::LeaseNotWaitedFor) {
             return self.heartbeat_interval_ms;
@@ -176,8 +181,8 @@ impl Liveness {
         self.lease_ms.saturating_add(self.lease_ms.div_ceil(20))
     }
 
-    /// Starts anew: whoever begins to lead takes every node as granted at this moment, below every revision. To be called
-    /// once its no-op is applied, with the nodes of the state published then.
+    /// Resets all leases for a new leader, which assumes that every node was granted a lease just now, below every revision. Call
+    /// it once the leader's no-op entry is applied, with the nodes of the state that is published then.
     pub fn begin_leading<'a>(
         &mut self,
         now_ms: u64,
@@ -198,8 +203,8 @@ impl Liveness {
         *self = Self { lease_ms, heartbeat_interval_ms, nodes, troubles: Troubles::default() };
     }
 
-    /// A registration is committed: the count starts as a grant would start it, but nothing is granted. The new run has
-    /// stopped the old one, so the old one's grants are forgotten. Does nothing for a run that is known already.
+    /// Records a committed registration. Starts the lease timer, but grants nothing. Forgets the old incarnation's grants, since
+    /// the new one has stopped it. Does nothing for a known incarnation.
     pub fn observe_registration(&mut self, node: &NodeId, incarnation: Incarnation, now_ms: u64) {
         if self.nodes.get(node).is_some_and(|known| known.incarnation >= incarnation) {
             return;
@@ -207,18 +212,18 @@ impl Liveness {
         self.nodes.insert(node.clone(), NodeLease::counted_from(incarnation, now_ms));
     }
 
-    /// Whether exactly these runs are known; `runs` ascend by node.
+    /// Returns whether exactly these incarnations are tracked. `runs` must be sorted by node.
     pub fn knows_just<'a>(&self, mut runs: impl Iterator<Item = (&'a NodeId, Incarnation)>) -> bool {
         let mut known = self.nodes.iter().map(|(node, lease)| (node, lease.incarnation));
         known.all(|known| runs.next() == Some(known)) && runs.next().is_none()
     }
 
-    /// Forgets runs that are not registered any more.
+    /// Forgets incarnations that are no longer registered.
     pub fn retain(&mut self, is_registered: impl Fn(&NodeId, Incarnation) -> bool) {
         self.nodes.retain(|node, lease| is_registered(node, lease.incarnation));
     }
 
-    /// A heartbeat, after its read-index round.
+    /// Records a heartbeat and decides its grant. Call it after the heartbeat's read-index round.
     pub fn observe_heartbeat(&mut self, beat: &Beat<'_>, committed: Committed) -> Grant {
         self.observe_registration(beat.node, beat.incarnation, beat.received_ms);
         let leader_lease_ms = self.leader_lease_ms();
@@ -228,7 +233,7 @@ impl Liveness {
         };
         lease.heard_ms = lease.heard_ms.max(beat.received_ms);
         if lease.has_stopped {
-            // It was on its way when the run stopped, or repeats that.
+            // The heartbeat was in flight when the node stopped, or repeats the stop.
             return Grant::Expiring;
         }
         let is_behind = lease.note_installed(beat, committed.assigned_revision);
@@ -254,8 +259,8 @@ impl Liveness {
         Grant::Granted(committed.assigned_revision)
     }
 
-    /// Takes in what is wrong at a node by its heartbeat, or that it stopped; answers whether that is other than before. Another run than the
-    /// one that is known says nothing.
+    /// Records the faults or the shutdown that a heartbeat reports. Returns whether anything changed. Ignores any incarnation but
+    /// the tracked one.
     pub fn observe_trouble(
         &mut self,
         node: &NodeId,
@@ -273,13 +278,14 @@ impl Liveness {
         self.troubles.hear(node, incarnation, trouble, now_ms) || stops
     }
 
-    /// The runs that ended their leases by themselves, ascending by node, until another run registers.
+    /// Returns the incarnations that have released their leases, sorted by node. Each is listed until a new incarnation
+    /// registers.
     pub fn stopped(&self) -> impl Iterator<Item = (&NodeId, Incarnation)> {
         let stopped = self.nodes.iter().filter(|(_, lease)| lease.has_stopped);
         stopped.map(|(node, lease)| (node, lease.incarnation))
     }
 
-    /// Judges which nodes can't be reached, by what is reported and committed now.
+    /// Re-evaluates which nodes are unreachable, from the current reports and the committed state.
     pub fn observe_reach(&mut self, metadata: &Metadata, now_ms: u64) {
         let mut troubles = std::mem::take(&mut self.troubles);
         let heard = |node: &NodeId| {
@@ -292,7 +298,7 @@ impl Liveness {
         self.troubles = troubles;
     }
 
-    /// Takes in the size of a run's disk.
+    /// Records the size of an incarnation's disk.
     pub(crate) fn observe_disk(&mut self, node: &NodeId, incarnation: Incarnation, total_bytes: u64) {
         if let Some(lease) = self.nodes.get_mut(node).filter(|lease| lease.incarnation == incarnation) {
             lease.disk_total_bytes = Some(total_bytes);
@@ -303,13 +309,25 @@ impl Liveness {
         self.nodes.get(node)?.disk_total_bytes
     }
 
-    /// What data nodes report of trouble.
+    /// Records whether a heartbeat had the field `shards`.
+    pub(crate) fn observe_listing(&mut self, node: &NodeId, incarnation: Incarnation, lists_copies: bool) {
+        if let Some(lease) = self.nodes.get_mut(node).filter(|lease| lease.incarnation == incarnation) {
+            lease.lists_copies = lease.lists_copies.max(Some(lists_copies));
+        }
+    }
+
+    /// Returns whether the node's incarnation has sent heartbeats, and none had the field `shards`.
+    pub(crate) fn never_lists_copies(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|lease| lease.lists_copies == Some(false))
+    }
+
+    /// Returns the faults that data nodes report.
     pub(crate) fn troubles(&self) -> &Troubles {
         &self.troubles
     }
 
-    /// Restarts the count of each node that is not expiring: the leader was out of touch, so their silence says nothing about them.
-    /// This can only delay a verdict.
+    /// Restarts the lease timer of each node that is not expiring. The leader had no quorum, so the nodes' silence says nothing
+    /// about them. This can only delay a verdict.
     pub(crate) fn excuse_silence(&mut self, now_ms: u64) {
         for lease in self.nodes.values_mut().filter(|lease| !lease.expiring) {
             lease.counted_ms = lease.counted_ms.max(now_ms);
@@ -317,7 +335,7 @@ impl Liveness {
         }
     }
 
-    /// Stops granting to whoever was silent for the leader's count of a lease, or behind for a lease.
+    /// Marks as expiring each node that was silent for the leader's lease length, or behind for a lease.
     pub fn stop_granting(&mut self, now_ms: u64) {
         let (lease_ms, leader_lease_ms) = (self.lease_ms, self.leader_lease_ms());
         for lease in self.nodes.values_mut() {
@@ -327,8 +345,8 @@ impl Liveness {
         }
     }
 
-    /// Nodes that are granted nothing more and whose last lease is over, waited out or ended by themselves: `down` may be proposed for this run,
-    /// unless it is committed already. Ascending.
+    /// Returns the nodes that get no more grants and whose last lease has expired or was released, sorted by node. The caller may
+    /// propose `down` for these incarnations, unless that is already committed.
     pub fn expired(&self, now_ms: u64) -> impl Iterator<Item = (&NodeId, Incarnation)> {
         let leader_lease_ms = self.leader_lease_ms();
         self.nodes
@@ -340,7 +358,8 @@ impl Liveness {
             .map(|(node, lease)| (node, lease.incarnation))
     }
 
-    /// Nodes heard lately, not behind, while they were committed down: `alive` may be proposed for this run. Ascending.
+    /// Returns the nodes that recently sent an up-to-date heartbeat while committed as down, sorted by node. The caller may
+    /// propose `alive` for these incarnations.
     pub fn returned(&self, now_ms: u64) -> impl Iterator<Item = (&NodeId, Incarnation)> {
         let is_recent = move |at_ms: u64| !has_passed(at_ms, self.lease_ms, now_ms);
         self.nodes
@@ -349,8 +368,8 @@ impl Liveness {
             .map(|(node, lease)| (node, lease.incarnation))
     }
 
-    /// Whether every grant to `node` that named less than `taken` has ended: what that revision took is no longer served.
-    /// A node that is unknown here is not said to have stopped.
+    /// Returns whether all of `node`'s grants below revision `taken` have expired, so that it no longer serves what that revision
+    /// took from it. Returns `false` for an unknown node.
     pub fn is_lease_over_below(&self, node: &NodeId, taken: Revision, now_ms: u64) -> bool {
         let leader_lease_ms = self.leader_lease_ms();
         let is_over = |&(revision, at_ms): &(Revision, u64)| {
@@ -359,8 +378,9 @@ impl Liveness {
         self.nodes.get(node).is_some_and(|lease| lease.grants.iter().all(is_over))
     }
 
-    /// Whether another store may take the name of `node`: the run whose lease is over, to be named in the registration. From
-    /// then on that run is granted nothing for a while, so that the answer stays true until the registration is committed.
+    /// Checks whether another store may take over the name of `node`. Returns the incarnation whose lease has expired, which the
+    /// registration must name. Denies that incarnation grants for a while, so that the result holds until the registration
+    /// commits.
     pub fn hold_if_over(&mut self, node: &NodeId, is_down: bool, now_ms: u64) -> Option<Incarnation> {
         let leader_lease_ms = self.leader_lease_ms();
         let hold_ms = leader_lease_ms.saturating_mul(HOLD_LEASES);
@@ -374,13 +394,13 @@ impl Liveness {
         Some(lease.incarnation)
     }
 
-    /// Whether the node is unheard for more than two heartbeats. Shown, never acted on.
+    /// Returns whether the node has missed more than two heartbeats. No lease or verdict depends on this.
     pub fn is_suspect(&self, node: &NodeId, now_ms: u64) -> bool {
         let after_ms = self.heartbeat_interval_ms.saturating_mul(SUSPECT_AFTER_HALF_BEATS) / 2;
         self.nodes.get(node).is_some_and(|lease| has_passed(lease.heard_ms, after_ms, now_ms))
     }
 
-    /// When the next lease ends by the leader's count, if any runs: decisions change then without any event.
+    /// Returns when the next lease timer expires, if any is running. Decisions can change at that time without any event.
     pub fn next_expiry_ms(&self, now_ms: u64) -> Option<u64> {
         let leader_lease_ms = self.leader_lease_ms();
         let ends = |lease: &NodeLease| {

@@ -1,19 +1,19 @@
-//! How loaded shards are: averages of the rates that heartbeats tell, and for how long load has been uneven.
+//! Tracks shard load: moving averages of the rates in heartbeats, and how long load has been unbalanced.
 //!
-//! Of each shard the reads and writes at its primary are averaged over two windows, a short and a long one. What counts is the
-//! lower of the two ([`Rate::sure`]): a rise counts as far as the long window believes it, a fall as soon as the short one
-//! does. An exponential average forgets slowly, so a short burst may lift both for a while; therefore load must also have been
-//! uneven without interruption for [`SUSTAINED_MS`] before anything is moved for it ([`LoadWatch`]).
+//! The reads and writes at each shard's primary are averaged over a short and a long window. The lower average counts
+//! ([`Rate::sure`]), so a rise registers slowly and a fall quickly. An exponential average decays slowly, so a short burst may
+//! raise both for a while. Load must therefore also be unbalanced continuously for [`SUSTAINED_MS`] before anything moves
+//! ([`LoadWatch`]).
 //!
-//! Averages follow the shard: when its primary changes, the new one's begin where the old one's were. Else a shard that was
-//! handed over for its load would look idle for a minute, and the next would be handed over too.
+//! Averages follow the shard: a new primary inherits those of the old one. Otherwise a shard that was handed over for its load
+//! would look idle for a minute, and the planner would hand over the next one too.
 //!
 //! Invariants
-//! 1. A shard that never told of a request has no entry: an idle cluster costs nothing here.
-//! 2. No average is above the highest rate that was told.
+//! 1. A shard that never reported a request has no entry, so an idle cluster uses no memory here.
+//! 2. No average exceeds the highest reported rate.
 //!
-//! Caveats: rates are kept in 32 bits, so one shard's count up to four million requests a second. Averages round down, by less
-//! than a window's length over a heartbeat's interval in thousandths of a request a second.
+//! Caveats: rates are stored in 32 bits, so they saturate at four million requests per second and shard. Averages round down. The
+//! error is below (window / heartbeat interval) thousandths of a request per second.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -21,33 +21,33 @@ use std::hash::{Hash, Hasher};
 use ruvector_cluster_client::ids::{ShardId, Thousandths};
 use serde::{Deserialize, Serialize};
 
-/// The short window: a fall is believed so soon.
+/// The short window, which determines how fast a fall registers.
 pub const SHORT_MS: u64 = 10_000;
 
-/// The long window: a rise is believed so slowly.
+/// The long window, which determines how slowly a rise registers.
 pub const LONG_MS: u64 = 60_000;
 
-/// Load is levelled once it was uneven for so long without a break. Two long windows: a burst that is over within one has left
-/// the short window again before, unless it was more than e^6 times what is normal.
+/// How long load must be continuously unbalanced before it is balanced. This is two long windows. A burst that ends within the
+/// first has decayed from the short average by then, unless it exceeded e^6 times the normal rate.
 pub const SUSTAINED_MS: u64 = 2 * LONG_MS;
 
-/// A break in looking, after which the counting begins anew.
+/// A gap between observations that is longer than this restarts the timer.
 const BREAK_MS: u64 = LONG_MS;
 
-/// One heartbeat tells of at most so long: what a node did while it was not heard is not known.
+/// The longest time that one heartbeat accounts for, since a node's load during its silence is unknown.
 const MAX_TOLD_MS: u64 = SHORT_MS;
 
-/// Requests a second, in thousandths, averaged over both windows.
+/// Requests per second, in thousandths, averaged over both windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Rate {
-    /// Over the short window.
+    /// The average over the short window.
     pub short: u32,
-    /// Over the long window.
+    /// The average over the long window.
     pub long: u32,
 }
 
 impl Rate {
-    /// What both windows say at least.
+    /// Returns the lower of the two averages.
     pub fn sure(self) -> u64 {
         u64::from(self.short.min(self.long))
     }
@@ -56,9 +56,9 @@ impl Rate {
         self == Self::default()
     }
 
-    /// Takes in that the rate was `rate` for `for_ms`, after `heard_ms` that were averaged already.
+    /// Adds a sample of `rate` that lasted `for_ms`, after `heard_ms` of earlier samples.
     fn take_in(&mut self, rate: Thousandths, for_ms: u64, heard_ms: u64) {
-        // Until a window has passed once, it is a plain mean of what was told.
+        // Until a full window has passed, this is a plain mean of the samples.
         let averaged = |average: u32, window_ms: u64| {
             let before_ms = u128::from(window_ms.min(heard_ms));
             let sum = u128::from(average) * before_ms + u128::from(rate.0) * u128::from(for_ms);
@@ -76,27 +76,27 @@ impl Rate {
 /// A shard's averages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ShardLoad {
-    /// Reads that the primary answered.
+    /// Reads that the primary served.
     pub reads: Rate,
-    /// Writes that the primary answered; each copy has them all.
+    /// Writes that the primary served. Every copy applies all of them.
     pub writes: Rate,
-    /// How long was averaged, at most [`LONG_MS`].
+    /// The time that the averages cover, at most [`LONG_MS`].
     heard_ms: u32,
 }
 
-/// The averages of the shards that a node leads, and led until their new primary is heard.
+/// The averages of a node's primary shards. Those of a former shard stay here until its new primary sends a heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeLoad {
-    /// By shard.
+    /// The averages by shard.
     pub shards: BTreeMap<ShardId, ShardLoad>,
-    /// Boot clock of the last heartbeat that was taken in; none yet.
+    /// The boot clock time of the last recorded heartbeat, if any.
     last_boot_ms: Option<u64>,
-    /// For how long the node has been heard, at most [`LONG_MS`].
+    /// How long the node has been observed, at most [`LONG_MS`].
     heard_ms: u64,
 }
 
-/// Times say nothing as long as no shard has an entry; so that a model of the protocol, whose shards have no load, does not tell
-/// states apart by them.
+/// Ignores the times while no shard has an entry. The protocol model's shards have no load, and it must not distinguish states by
+/// these times.
 impl Hash for NodeLoad {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.shards.hash(hasher);
@@ -106,14 +106,14 @@ impl Hash for NodeLoad {
     }
 }
 
-/// What a heartbeat tells of one shard.
+/// One shard's rates in a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardRates {
     /// The shard.
     pub shard: ShardId,
-    /// Reads a second.
+    /// Reads per second.
     pub reads: Thousandths,
-    /// Writes a second.
+    /// Writes per second.
     pub writes: Thousandths,
 }
 
@@ -121,14 +121,14 @@ pub struct ShardRates {
 pub use self::ShardRates as Told;
 
 impl ShardRates {
-    /// Whether it says nothing that an absent entry would not.
+    /// Returns whether both rates are zero, which is the same as having no entry.
     pub fn is_zero(&self) -> bool {
         self.reads.0 == 0 && self.writes.0 == 0
     }
 }
 
 impl NodeLoad {
-    /// A heartbeat of this node arrived: how long it tells of, and how long the node had been heard before.
+    /// Records the arrival of a heartbeat. Returns the time that it covers, and how long the node had been observed before.
     pub fn begin(&mut self, boot_ms: u64) -> (u64, u64) {
         let for_ms = self.last_boot_ms.map_or(0, |last| boot_ms.saturating_sub(last)).min(MAX_TOLD_MS);
         let heard_ms = self.heard_ms;
@@ -137,9 +137,9 @@ impl NodeLoad {
         (for_ms, heard_ms)
     }
 
-    /// Takes in what was told of a shard that the node leads, by what [`NodeLoad::begin`] said.
+    /// Records the rates of one of the node's primary shards, using the times that [`NodeLoad::begin`] returned.
     pub fn take_in(&mut self, rates: &ShardRates, (for_ms, heard_ms): (u64, u64)) {
-        // Without an entry the shard was idle for as long as the node has been heard.
+        // A shard without an entry was idle for as long as the node has been observed.
         let idle =
             ShardLoad { heard_ms: u32::try_from(heard_ms).unwrap_or(u32::MAX), ..ShardLoad::default() };
         let load = self.shards.entry(rates.shard).or_insert(idle);
@@ -152,8 +152,7 @@ impl NodeLoad {
         }
     }
 
-    /// The shard came from another primary, which had these averages: they go on here. What was told meanwhile is hardly
-    /// anything, so the higher counts.
+    /// Takes over a shard's averages from its previous primary. Keeps the higher values, since this node has few samples so far.
     pub fn inherit(&mut self, shard: ShardId, load: ShardLoad) {
         let own = self.shards.entry(shard).or_insert(load);
         own.reads = own.reads.or_higher(load.reads);
@@ -162,22 +161,22 @@ impl NodeLoad {
     }
 }
 
-/// For how long load has been uneven, and whether it, or bytes, is being levelled.
+/// How long load has been unbalanced, and whether load or bytes are being balanced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LoadWatch {
-    /// Boot clock: uneven since then, without a break.
+    /// The boot clock time since which load has been continuously unbalanced.
     uneven_since_ms: Option<u64>,
-    /// Boot clock of the last look.
+    /// The boot clock time of the last observation.
     seen_ms: u64,
-    /// Levelling began, and something is left to do.
+    /// Whether load balancing has begun and is unfinished.
     is_levelling: bool,
-    /// The same of bytes.
+    /// Whether byte balancing has begun and is unfinished.
     #[serde(default)]
     levels_bytes: bool,
 }
 
 impl LoadWatch {
-    /// Whether load may be levelled now.
+    /// Returns whether load may be balanced now.
     pub fn may_level(&self, boot_ms: u64) -> bool {
         let is_seen = boot_ms.saturating_sub(self.seen_ms) <= BREAK_MS;
         let is_sustained =
@@ -185,19 +184,19 @@ impl LoadWatch {
         is_seen && (self.is_levelling || is_sustained)
     }
 
-    /// Whether levelling of bytes began, and something is left to do.
+    /// Returns whether byte balancing has begun and is unfinished.
     pub fn levels_bytes(&self) -> bool {
         self.levels_bytes
     }
 
-    /// The same watch, and whether bytes are being levelled.
+    /// Returns a copy that records whether bytes are being balanced.
     #[must_use]
     pub fn with_bytes(self, levels_bytes: bool) -> Self {
         Self { levels_bytes, ..self }
     }
 
-    /// The watch after a look. `is_uneven` while it only looks: beyond the starting threshold; while load is being levelled:
-    /// something was left to do.
+    /// Returns the watch after an observation. Before balancing begins, `is_uneven` means that load exceeds the starting
+    /// threshold. During balancing, it means that work remains.
     #[must_use]
     pub fn seen(&self, is_uneven: bool, boot_ms: u64) -> Self {
         if !is_uneven {

@@ -22,19 +22,19 @@ use tokio::net::TcpSocket;
 use tokio::runtime::{Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
-/// Answers are many small pieces of memory, taken on one thread and given back on another.
+/// Responses consist of many small allocations, which one thread allocates and another frees.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Threads for consensus, leases and the traffic between control nodes, which never wait for a client: of these tasks few can run
-/// at once.
+/// The maximum number of threads for consensus, leases and peer traffic, which never wait for a client. Few of these tasks can
+/// run in parallel.
 const MAX_OWN_THREADS: usize = 4;
-/// A bad flag, environment value or file.
+/// The exit code for an invalid flag, environment value or config file.
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
     use_small_pages();
-    // Without a thread or a file for its log nothing else would work either, and there is nowhere to say so.
+    // If the log can't get a thread or a file descriptor, nothing else would work either, and the error can't be printed.
     let Ok(log) = Log::on_stderr() else { return ExitCode::FAILURE };
     let args: Vec<OsString> = std::env::args_os().collect();
     let ended = match admin::run(cli::command(), &args) {
@@ -60,10 +60,10 @@ fn main() -> ExitCode {
     code
 }
 
-/// The allocator asks for huge pages, of 2 MiB each, and every thread begins some of its own: an idle control node held 60 MiB more by
-/// them, and writes were no faster.
+/// Disables transparent huge pages. The allocator requests 2 MiB pages, and each thread touches some of its own. They cost an
+/// idle control node 60 MiB, without making writes faster.
 fn use_small_pages() {
-    // Where the kernel refuses, the node takes more memory, and does all else as well.
+    // If the kernel refuses, the node only uses more memory.
     #[cfg(target_os = "linux")]
     rustix::thread::disable_transparent_huge_pages(true).ok();
 }
@@ -77,7 +77,7 @@ fn act(args: Vec<OsString>, log: &Log) -> Result<(), Failure> {
     }
     let environment = config::environment(std::env::vars_os()).map_err(|e| Failure::Usage(e.to_string()))?;
     let unknown = config::unknown_variables(&environment);
-    let (action, extras) = match cli::parse_all(args, environment) {
+    let (action, extras) = match cli::parse_all(args.clone(), environment) {
         Ok(action) => action,
         Err(CliError::Usage(error)) => error.exit(),
         Err(CliError::Config(error)) => return Err(Failure::Usage(error.to_string())),
@@ -86,7 +86,7 @@ fn act(args: Vec<OsString>, log: &Log) -> Result<(), Failure> {
         Action::Server(config) => start((*config, extras), Announce::Log, log, &unknown),
         Action::Dev { config } => dev(*config, extras, log, &unknown),
         Action::Inspect { from } => inspect(&from),
-        Action::Restore { from, config } => restore(&from, &config),
+        Action::Restore { from, config } => restore(&args, &from, &config, &extras),
     }
 }
 
@@ -102,7 +102,7 @@ impl From<anyhow::Error> for Failure {
     }
 }
 
-/// How the URL is told.
+/// Where the node announces its URL.
 #[derive(Clone, Copy)]
 enum Announce {
     /// In the log.
@@ -112,7 +112,7 @@ enum Announce {
 }
 
 fn dev(mut config: Config, extras: Extras, log: &Log, unknown: &[String]) -> Result<(), Failure> {
-    // Kept until the node has stopped; then the directory goes.
+    // The directory is deleted when this is dropped, after the node has stopped.
     let temporary = tempfile::Builder::new().prefix("ruvector-cluster-dev-").tempdir();
     let temporary = temporary.context("cannot make a temporary directory")?;
     if config.data_dir.as_os_str().is_empty() {
@@ -143,17 +143,22 @@ fn inspect(from: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn restore(from: &Path, config: &Config) -> Result<(), Failure> {
+fn restore(args: &[OsString], from: &Path, config: &Config, extras: &Extras) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let restored = runtime.context("cannot start the runtime")?.block_on(restore::restore(from, config));
-    let restored = restored.context("nothing was restored")?;
+    let runtime = runtime.context("cannot start the runtime")?;
+    let restored = runtime.block_on(restore::restore(from, config)).context("nothing was restored")?;
+    if extras.security.is_some() {
+        runtime
+            .block_on(restore::require_security(config))
+            .context("empty the directory, and restore again")?;
+    }
     let Restored { cluster_id, generation, revision, raft_id } = restored;
+    let security_dir = extras.security.as_ref().map(|security| security.dir.as_path());
+    let steps = restore::next_steps(args, from, &config.client_url(config.listen), security_dir);
     let mut stdout = std::io::stdout();
     writeln!(
         stdout,
-        "restored {} for {} (raft id {raft_id}): cluster {cluster_id}, generation {generation}, revision {revision}\n\
-         next: start it with `server` and the same options, then the other control nodes with empty directories; when \
-         all data nodes are back, run `ruvector-cluster cluster resume`",
+        "restored {} for {} (raft id {raft_id}): cluster {cluster_id}, generation {generation}, revision {revision}\n{steps}",
         config.data_dir.display(),
         config.node_id
     )
@@ -178,7 +183,7 @@ fn start(
     let own = runtime("control", cores.min(MAX_OWN_THREADS))?;
     let clients = runtime("clients", cores)?;
     let ran = own.block_on(run(options, security, announce, log.clone(), clients.handle().clone()));
-    // Whoever is still being answered was waited for.
+    // The server has already waited for in-flight requests.
     clients.shutdown_background();
     Ok(ran?)
 }
@@ -225,7 +230,7 @@ async fn run(
     Ok(())
 }
 
-/// The port is ours from here on; whoever connects is refused until it is listened to.
+/// Reserves the port. Connections are refused until the socket starts listening.
 fn bind(addr: SocketAddr) -> std::io::Result<TcpSocket> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
@@ -233,7 +238,7 @@ fn bind(addr: SocketAddr) -> std::io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Below what was logged before. On a thread of its own, since nobody may read standard output.
+/// Prints the URL after the pending log lines. Uses a separate thread, since the write blocks if nobody reads standard output.
 fn print_url(url: String, log: Log) -> std::io::Result<()> {
     let print = move || {
         log.drain();

@@ -1,23 +1,27 @@
-//! The replicated state: nodes, shards, migrations, policy; changed by [`apply`] alone.
+//! The replicated state: nodes, shards, migrations and the policy. Only [`apply`] changes it.
 //!
-//! Pure: no clock, no randomness, no float, no iteration over hash maps, no I/O; std, serde and the client's wire types only.
-//! Two control nodes that applied the same entries hold equal states, byte for byte in their rows.
+//! The module is pure: it uses no clock, randomness, floats, iteration over hash maps or I/O. It depends only on std, serde and
+//! the client's wire types. Two control nodes that applied the same entries hold equal states, and their rows are byte-identical.
 
 mod applied;
 mod apply;
 mod bounds;
 pub mod check;
+mod checkpoints;
 mod command;
 mod cow;
 mod daytime;
+mod entry;
 mod events;
 mod logged;
+pub(crate) mod members;
 mod migration;
 mod node;
 mod outcome;
 mod places;
 mod promotion;
 mod read;
+mod recovery;
 mod restore;
 mod rows;
 mod security;
@@ -28,18 +32,24 @@ mod state;
 pub mod view;
 
 pub use applied::{Applied, Changed};
-pub use apply::{COMMAND_VERSION, DRAIN_OUTLASTS_MAINTENANCE, MAX_BATCH, apply, end_the_drain};
+pub use apply::{COMMAND_VERSION, DRAIN_OUTLASTS_MAINTENANCE, MAX_BATCH, apply, apply_entry, end_the_drain};
+pub(crate) use checkpoints::KEEPS_CHECKPOINTS;
+pub use checkpoints::RaiseCheckpoints;
 pub use command::{
     Change, Choice, Command, Envelope, FIRST_VERSION, HeardNode, NewMigration, Register, RequestKey, Resume,
     Step, Wish,
 };
 pub use daytime::{DayOffset, KNOWS_DAYTIME};
+pub use entry::{Entry, Extension, Operation};
 pub use events::EventRow;
 pub(crate) use events::{ACTOR_FROM, KEEPS_HISTORY, StoredEvent};
+pub use members::RecordMembers;
 pub use migration::MigrationRow;
 pub use node::{NodeRow, Verdict};
 pub use outcome::{Answer, Outcome, Rejection, RejectionCode};
 pub(crate) use places::ChangedPlace;
+pub(crate) use recovery::KNOWS_RECOVERY;
+pub use recovery::RecoveryCommand;
 pub use restore::RESTORE_STEP;
 pub use rows::{RowKey, RowsError, superseded};
 pub use security::{FirstTokens, KNOWS_SECURITY, SecurityChange, SecurityState, TokenRow};

@@ -1,7 +1,8 @@
-//! The metrics that a control node keeps; `api/scrape.rs` adds those of health and of each data node. Exposed in OpenMetrics text; `_total` and units are added there.
+//! A control node's accumulated metrics. `api/scrape.rs` adds those for health and for each data node. They are exposed as
+//! OpenMetrics text, whose encoder appends `_total` and the units.
 //!
-//! Names are `ruvector_cluster_<what>_<unit>`. Label values come from closed sets (routes, methods, statuses), never from ids
-//! of nodes or shards, so that the number of series is bounded. Gauges are read off the published state when asked for.
+//! Names are `ruvector_cluster_<what>_<unit>`. Label values come from closed sets (routes, methods, statuses) and never from node
+//! or shard ids, so the number of series is bounded. Gauges are read from the published state at scrape time.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,38 +46,38 @@ struct Kind {
 type Count = Gauge<u64, AtomicU64>;
 type CertificateEnds = Family<[(&'static str, String); 1], Gauge>;
 
-/// What is read off the state when metrics are asked for.
+/// The values that are read from the node at scrape time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Levels {
-    /// Raft's term.
+    /// The Raft term.
     pub term: u64,
     /// Whether this control node leads.
     pub leads: bool,
-    /// Highest log index known to be committed.
+    /// The highest log index known to be committed.
     pub committed: u64,
-    /// Highest log index applied here.
+    /// The highest log index applied locally.
     pub applied: u64,
-    /// Syncs of the log's files since this process began.
+    /// The number of log syncs since this process started.
     pub log_syncs: u64,
-    /// Entries made durable by them.
+    /// The number of entries that those syncs made durable.
     pub log_entries: u64,
-    /// Revision published here.
+    /// The locally published revision.
     pub revision: u64,
-    /// Control nodes.
+    /// The number of control nodes.
     pub members: u64,
-    /// Data nodes not committed down.
+    /// The number of data nodes that are not committed as down.
     pub nodes_alive: u64,
-    /// Data nodes committed down.
+    /// The number of data nodes that are committed as down.
     pub nodes_down: u64,
-    /// Of those, the ones that gossip hears.
+    /// The number of down data nodes that gossip sees as alive.
     pub heard_by_others: u64,
-    /// Control nodes that gossip hears, this one included.
+    /// The number of control nodes that gossip sees, including this one.
     pub gossip_control: u64,
-    /// Data nodes that gossip hears.
+    /// The number of data nodes that gossip sees.
     pub gossip_data: u64,
-    /// Shards by status.
+    /// The number of shards by status.
     pub shards: ShardCounts,
-    /// Migrations that have not ended.
+    /// The number of active migrations.
     pub active_migrations: u64,
 }
 
@@ -104,7 +105,7 @@ pub struct Metrics {
     pub(crate) work: Work,
 }
 
-/// What the control node has done since its start.
+/// Metrics of the work that the control node has done since it started.
 pub(crate) struct Work {
     pub(crate) sync_seconds: Histogram,
     pub(crate) commit_seconds: Histogram,
@@ -146,7 +147,7 @@ impl Work {
     }
 }
 
-/// What is wrong with data nodes that are alive.
+/// Gauges for the faults of live data nodes.
 struct Troubles {
     unreachable: Count,
     copies_failing: Count,
@@ -172,7 +173,7 @@ impl Troubles {
     }
 }
 
-/// 0.5 ms to 16 s, doubling: from a stale read to a long forwarded write. Long polls fall into the last.
+/// Returns buckets that double from 0.5 ms to 16 s, from a stale read to a slow forwarded write. Long polls fall into the last.
 fn latency_buckets() -> Histogram {
     Histogram::new(std::iter::successors(Some(0.000_5), |bound| Some(bound * 2.0)).take(16))
 }
@@ -269,9 +270,9 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Counts an answered request. `route` is the pattern, not the path.
+    /// Counts a completed request. `route` is the route's pattern, not the actual path.
     pub fn observe_request(&self, route: &str, method: &Method, status: StatusCode, elapsed: Duration) {
-        // Methods that nobody knows would be labels that anybody makes up.
+        // Collapse unknown methods, or any client could create new label values.
         let known = [Method::GET, Method::PUT, Method::POST, Method::PATCH, Method::DELETE, Method::HEAD];
         let method = if known.contains(method) { method.as_str() } else { "other" };
         let (method, route) = (method.to_owned(), route.to_owned());
@@ -294,7 +295,7 @@ impl Metrics {
         counter.inc();
     }
 
-    /// A backup of that time, in milliseconds since 1970, was sent whole.
+    /// Records that a backup was sent completely. `at_ms` is its creation time, in milliseconds since the Unix epoch.
     pub(crate) fn observe_backup(&self, at_ms: u64) {
         self.work.last_backup_s.set(at_ms / 1_000);
     }
@@ -303,7 +304,7 @@ impl Metrics {
         Some(self.work.last_backup_s.get() * 1_000).filter(|at_ms| *at_ms > 0)
     }
 
-    /// Sets when each kind of certificate ends, in seconds since 1970.
+    /// Sets the expiry of each kind of certificate, in seconds since the Unix epoch.
     pub(crate) fn observe_certificates(&self, ends: Vec<(String, i64)>) {
         self.certificate_ends.clear();
         for (kind, at_s) in ends {
@@ -311,16 +312,16 @@ impl Metrics {
         }
     }
 
-    /// Sets how many data nodes can't be reached, and how many copies fail, as the leader heard.
+    /// Sets the numbers of unreachable data nodes and failing copies, as reported to the leader.
     pub fn observe_troubles(&self, unreachable: u64, copies_failing: u64) {
         self.troubles.unreachable.set(unreachable);
         self.troubles.copies_failing.set(copies_failing);
     }
 
-    /// All metrics as OpenMetrics text, the gauges at `levels`.
+    /// Sets the gauges to `levels`, and encodes all metrics as OpenMetrics text.
     ///
     /// # Errors
-    /// When a metric has no text form: a bug.
+    /// If a metric can't be encoded, which is a bug.
     pub fn encode(&self, levels: &Levels) -> Result<String, fmt::Error> {
         self.term.set(levels.term);
         self.leads.set(u64::from(levels.leads));

@@ -1,11 +1,15 @@
-//! The next step of each migration (docs/migration.md, "The phases"). Pure.
+//! Decides the next step of each migration (docs/concepts/migration.md, "The phases"). Pure.
 //!
-//! Data nodes complete phases by their reports; what is left to the leader is decided here: queued migrations start where there
-//! are free slots, a hand-over is cut over once the old primary's lease for the shard is over, and taken back when its target is
-//! gone, a move of a primary ends once the new one was heard, and whatever makes no progress is aborted. Slots are counted from rows and never stored, so that a new leader counts the
-//! same.
+//! Data nodes complete phases by their reports. The leader decides the remaining steps:
 //!
-//! Invariant: at most one step for a migration in one decision.
+//! - It starts queued migrations when slots are free.
+//! - It completes a hand-over once the old primary's lease for the shard has expired, or rolls it back if the target is gone.
+//! - It finishes a primary's move once the new primary has reported.
+//! - It aborts migrations that make no progress.
+//!
+//! Slots are counted from rows and never stored, so a new leader gets the same counts.
+//!
+//! Invariant: one decision has at most one step per migration.
 
 mod budget;
 
@@ -17,26 +21,27 @@ use ruvector_cluster_client::wire::{Intent, MigrationKind, Phase};
 use budget::Budget;
 
 use crate::leader_view::{Ailment, Fitness, LeaderView, Now};
+use crate::metadata::view::awaited;
 use crate::metadata::{Change, Metadata, MigrationRow, ShardRow, Step};
 
-/// After the first failure a shard is left alone for so long; each further one doubles it.
+/// The backoff after a shard's first failed migration. Each further failure doubles it.
 const FIRST_RETRY_MS: u64 = 1_000;
 
-/// The longest that a shard is left alone after failures.
+/// The maximum backoff.
 const LAST_RETRY_MS: u64 = 300_000;
 
-/// So long after its last migration a shard is not moved to even something out: until sizes and rates of many heartbeats show
-/// what that one did. What restores a rule never waits for it.
+/// After a migration, a shard is not moved for balancing for this long, so that the sizes and rates from many heartbeats reflect
+/// the move. Moves that restore a placement rule never wait for it.
 const COOL_DOWN_MS: u64 = 60_000;
 
-/// Shards that are not levelled for now.
+/// The shards that are in their balancing cool-down.
 #[derive(Clone, Debug, Default)]
 pub struct Cooling {
     copies: BTreeMap<ShardId, u64>,
     primaries: BTreeMap<ShardId, u64>,
 }
 
-/// Who answers, as it will be once the verdicts that are being decided are committed.
+/// Node liveness as it will be once the pending verdicts are committed.
 #[derive(Clone, Copy, Debug)]
 pub struct Answering<'a> {
     /// The state.
@@ -48,30 +53,30 @@ pub struct Answering<'a> {
 }
 
 impl Answering<'_> {
-    /// Whether the node is alive then.
+    /// Returns whether the node will be alive after the pending verdicts.
     pub fn is_alive(&self, node: &NodeId) -> bool {
         !self.going_down.contains(node) && (self.returning.contains(node) || self.metadata.is_alive(node))
     }
 }
 
-/// When something that needs a slot is to use it.
+/// When a migration that requests a slot will use it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// Now; this leader has known of it for so long.
+    /// It starts now.
     Start {
-        /// Milliseconds.
+        /// How long this leader has known of the migration.
         known_ms: u64,
     },
     /// As soon as it is queued.
     Queue,
-    /// Together with one that was let in: the other half of an exchange.
+    /// Together with a migration that was just admitted, as the other half of a swap.
     QueueToo,
-    /// Once copying is not too fast. One at a time waits so, ahead of whatever an operator queued.
+    /// Once the rate limit allows it. Only one migration at a time waits this way, ahead of those that an operator queued.
     QueueAhead,
 }
 
 impl Turn {
-    /// That of a migration that is queued.
+    /// Returns the turn for starting a queued migration.
     pub fn to_start(row: &MigrationRow, leader_view: &LeaderView, now: Now) -> Self {
         let since_ms = leader_view.progress.get(&row.id).map(|progress| progress.changed_boot_ms);
         Self::Start { known_ms: since_ms.map_or(0, |since_ms| now.boot_ms.saturating_sub(since_ms)) }
@@ -85,13 +90,13 @@ impl Turn {
     }
 }
 
-/// Which migrations may run at once.
+/// Enforces the limits on concurrent migrations.
 #[derive(Clone, Debug)]
 pub struct Slots<'a> {
     metadata: &'a Metadata,
     leader_view: &'a LeaderView,
     max: Limits,
-    /// None: copying is as fast as it may be.
+    /// `None` if the transfer rate is not limited.
     budget: Option<Budget>,
     all: u32,
     into: BTreeMap<NodeId, u32>,
@@ -108,54 +113,54 @@ struct Limits {
 /// What keeps a migration from starting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lacking {
-    /// The cluster's.
+    /// The cluster-wide slots are taken.
     Any {
-        /// How many there are.
+        /// The number of slots.
         max: u32,
     },
-    /// For copies out of a node.
+    /// A node's slots for outgoing transfers are taken.
     Out {
         /// The node.
         node: NodeId,
-        /// How many there are.
+        /// The number of slots.
         max: u32,
     },
-    /// For copies into a node.
+    /// A node's slots for incoming transfers are taken.
     Into {
         /// The node.
         node: NodeId,
-        /// How many there are.
+        /// The number of slots.
         max: u32,
     },
-    /// No slot: copying is as fast as it may be.
+    /// The transfer rate limit is reached.
     Rate {
         /// The policy's `max_bytes_per_s`.
         bytes_per_s: u64,
-        /// When the next copy may begin, milliseconds since 1970; none while that rests on sizes that nobody told yet.
+        /// When the next transfer may start, in milliseconds since 1970. `None` while that depends on sizes not yet reported.
         from_ms: Option<u64>,
     },
 }
 
-/// Who copies what from whom.
+/// The shard, kind, source and target of a migration.
 #[derive(Clone, Copy, Debug)]
 pub struct Parties<'a> {
     /// The shard.
     pub shard: &'a ShardRow,
-    /// What is done.
+    /// The kind of migration.
     pub kind: MigrationKind,
-    /// Who gives.
+    /// The source.
     pub from: Option<&'a NodeId>,
-    /// Who takes.
+    /// The target.
     pub to: Option<&'a NodeId>,
 }
 
 impl<'a> Parties<'a> {
-    /// Those of a migration.
+    /// Returns the parties of a migration.
     pub fn of(row: &'a MigrationRow, shard: &'a ShardRow) -> Self {
         Self { shard, kind: row.kind, from: row.from.as_ref(), to: row.to.as_ref() }
     }
 
-    /// From whom chunks are pulled, and by whom; none where nothing is copied.
+    /// Returns the nodes whose outgoing and incoming slot the transfer takes, or `None` if nothing is copied.
     fn copying(&self) -> Option<(&'a NodeId, &'a NodeId)> {
         match self.kind {
             MigrationKind::Move | MigrationKind::Add => {
@@ -168,19 +173,19 @@ impl<'a> Parties<'a> {
 }
 
 impl<'a> Slots<'a> {
-    /// The slots that running migrations leave free.
+    /// Counts the slots that running migrations take.
     pub fn taken(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
         let (queued, running): (Vec<_>, Vec<_>) =
             metadata.live_migrations().partition(|row| row.phase == Phase::Queued);
-        // The budget is worth counting where something waits for it.
+        // Compute the budget only if a migration waits for it.
         let budget = if queued.is_empty() { None } else { Budget::left(metadata, leader_view, now) };
         let mut slots = Self::empty(metadata, leader_view, budget);
         running.into_iter().for_each(|row| slots.count(row, None));
         slots
     }
 
-    /// The slots that running migrations and the coordinator's own queued ones leave free. An operator's long queue must not
-    /// keep lost copies from being rebuilt.
+    /// Counts the slots that running migrations and the coordinator's queued ones take. An operator's queued migrations don't
+    /// count, so that a long queue can't block the rebuilding of lost copies.
     pub fn wanted(metadata: &'a Metadata, leader_view: &'a LeaderView, now: Now) -> Self {
         let mut slots = Self::empty(metadata, leader_view, Budget::left(metadata, leader_view, now));
         for row in metadata.live_migrations() {
@@ -203,14 +208,14 @@ impl<'a> Slots<'a> {
         Self { metadata, leader_view, max, budget, all: 0, into: BTreeMap::new(), out: BTreeMap::new() }
     }
 
-    /// Counts what runs, or, with a turn, what the coordinator queued.
+    /// Counts a running migration or, if `turn` is set, one that the coordinator queued.
     fn count(&mut self, row: &MigrationRow, turn: Option<Turn>) {
         if let Some(shard) = self.metadata.shard(row.shard) {
             self.take(Parties::of(row, shard), turn);
         }
     }
 
-    /// What runs, and so comes without a turn, was counted by the budget.
+    /// Takes the slots. A running migration has no `turn`, and the budget already includes it.
     fn take(&mut self, parties: Parties<'_>, turn: Option<Turn>) {
         self.all += 1;
         if let Some((giver, taker)) = parties.copying() {
@@ -227,7 +232,7 @@ impl<'a> Slots<'a> {
         self.all >= self.max.all
     }
 
-    /// What `parties` need and can't have now.
+    /// Returns the limit that currently blocks `parties`, if any.
     pub fn lacking(&self, parties: Parties<'_>, turn: Turn) -> Option<Lacking> {
         if self.is_full() {
             return Some(Lacking::Any { max: self.max.all });
@@ -254,7 +259,7 @@ impl<'a> Slots<'a> {
     }
 }
 
-/// The steps that are due. Of those that wait for a slot the coordinator's own come first: it never queues more than fit.
+/// Returns the steps that are due. The coordinator's queued migrations get slots first, since it never queues more than fit.
 pub fn steps(answering: &Answering<'_>, leader_view: &LeaderView, now: Now) -> Vec<Change> {
     let metadata = answering.metadata;
     let mut slots = Slots::taken(metadata, leader_view, now);
@@ -287,7 +292,7 @@ fn start(
     now: Now,
 ) -> Option<Step> {
     if !shard.primary.as_ref().is_some_and(|primary| answering.is_alive(primary)) {
-        // A failover is due and settles it, or the shard waits for a copy to come back.
+        // Either a failover is due and will settle the migration, or the shard waits for a copy to return.
         return None;
     }
     if let Some(why) = obstacle(answering, row, shard) {
@@ -299,14 +304,14 @@ fn start(
     }
     let is_unfit = |primary: &NodeId| leader_view.fitness(primary, shard.id) == Fitness::Unfit;
     if row.kind == MigrationKind::Promote && shard.primary.as_ref().is_some_and(is_unfit) {
-        // Repair: it copies nothing, and waits for nothing that does.
+        // This promotion is a repair. It transfers nothing, so it does not wait for a slot.
         return Some(Step::Start);
     }
     let turn = Turn::to_start(row, leader_view, now);
     slots.try_take(Parties::of(row, shard), turn).then_some(Step::Start)
 }
 
-/// Why the target can't play its part although it is alive: others can't reach it, or, before anything has begun, its store fails.
+/// Returns why a live target is unfit: other nodes can't reach it, or its store fails while the migration is still queued.
 fn unfit_target(leader_view: &LeaderView, row: &MigrationRow) -> Option<String> {
     let to = row.to.as_ref()?;
     let unreached =
@@ -318,7 +323,7 @@ fn unfit_target(leader_view: &LeaderView, row: &MigrationRow) -> Option<String> 
     Some(format!("{to} {}", ailment.sentence()))
 }
 
-/// Why a queued migration can't start any more.
+/// Returns why a queued migration can no longer start.
 fn obstacle(answering: &Answering<'_>, row: &MigrationRow, shard: &ShardRow) -> Option<&'static str> {
     let to = row.to.as_ref();
     if to.is_some_and(|to| !answering.is_alive(to)) {
@@ -344,7 +349,7 @@ fn obstacle(answering: &Answering<'_>, row: &MigrationRow, shard: &ShardRow) -> 
             (is_deleting || !takes).then_some("the target takes no copy")
         }
         MigrationKind::Promote => {
-            // Whether it is alive is known: see above.
+            // The target's liveness was checked above.
             let is_fit = to.is_some_and(|to| shard.may_promote(to, |_| true));
             let gives = row.from == shard.primary;
             (!is_fit || !gives).then_some("primaryship can't go that way any more")
@@ -374,7 +379,8 @@ fn give_up(
     if idle_ms < timeout_ms {
         return None;
     }
-    abort(format!("no progress for {idle_ms} ms"))
+    let awaited = awaited::joined(&awaited::by_migration(answering.metadata, row));
+    abort(format!("no progress for {idle_ms} ms: {awaited}"))
 }
 
 fn hand_over(
@@ -386,7 +392,7 @@ fn hand_over(
 ) -> Option<Step> {
     let primary = shard.primary.as_ref()?;
     if !answering.is_alive(primary) {
-        // A failover is due and settles it.
+        // A failover is due and will settle the migration.
         return None;
     }
     let idle_ms = leader_view.progress.get(&row.id).map_or(0, |progress| progress.idle_ms(now.boot_ms));
@@ -395,12 +401,12 @@ fn hand_over(
         return is_heard().then_some(Step::CutOver);
     }
     if row.to.as_ref().is_some_and(|to| answering.going_down.contains(to)) {
-        // The verdict takes it back in its own command, or the primary does, told of it.
+        // Either the `Down` command rolls the hand-over back, or the primary does once it learns of the verdict.
         return None;
     }
     let is_fit = row.to.as_ref().is_some_and(|to| shard.may_promote(to, |node| answering.is_alive(node)));
     if !is_fit {
-        // Since a verdict alone does not end a move, the primary may be silent, too.
+        // A move waits for the primary to report, because the primary may be unresponsive too.
         let take_back = Step::TakeBack { error: "the target is down or no longer in sync".to_owned() };
         return Some(take_back).filter(|_| row.kind == MigrationKind::Promote || is_heard());
     }
@@ -408,8 +414,8 @@ fn hand_over(
     leader_view.liveness.is_lease_over_below(primary, taken, now.boot_ms).then_some(Step::CutOver)
 }
 
-/// Shards that moved a moment ago, and until when (milliseconds since 1970) they are not levelled again: as copies, and as
-/// primaries. Ended rows are kept for 10,000 migrations; of more in one `COOL_DOWN_MS` the earliest are forgotten.
+/// Returns the recently migrated shards, with the end of their cool-down (milliseconds since 1970) for copies and for primaries.
+/// Only 10,000 ended migrations are retained, so if more end within `COOL_DOWN_MS`, the earliest lose their cool-down.
 pub fn cooling(metadata: &Metadata) -> Cooling {
     let mut cooling = Cooling::default();
     for row in metadata.migrations().filter(|row| row.phase == Phase::Done) {
@@ -426,7 +432,7 @@ pub fn cooling(metadata: &Metadata) -> Cooling {
 }
 
 impl Cooling {
-    /// Until when the shard may not be levelled by such a migration; none where it may at `now_ms`.
+    /// Returns the end of the shard's cool-down for this kind of migration, or `None` if it is not cooling down at `now_ms`.
     pub fn until_ms(&self, shard: ShardId, kind: MigrationKind, now_ms: u64) -> Option<u64> {
         let of_kind = match kind {
             MigrationKind::Move | MigrationKind::Add | MigrationKind::Remove => &self.copies,
@@ -435,13 +441,13 @@ impl Cooling {
         of_kind.get(&shard).copied().filter(|until_ms| now_ms < *until_ms)
     }
 
-    /// Whether the shard may not be levelled by such a migration yet.
+    /// Returns whether the shard is still in its cool-down for this kind of migration.
     pub fn is_cooling(&self, shard: ShardId, kind: MigrationKind, now_ms: u64) -> bool {
         self.until_ms(shard, kind, now_ms).is_some()
     }
 }
 
-/// Shards whose last migrations by the coordinator failed, and until when (milliseconds since 1970) they are left alone.
+/// Returns the shards whose latest automatic migrations failed, with the end of their backoff (milliseconds since 1970).
 pub fn retry_waits(metadata: &Metadata) -> BTreeMap<ShardId, u64> {
     let mut failures: BTreeMap<ShardId, (u32, u64)> = BTreeMap::new();
     for row in metadata.migrations().filter(|row| !row.by_operator) {

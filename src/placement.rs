@@ -1,14 +1,19 @@
-//! Where copies of shards stand: from the state, a plan.
+//! The placement planner: computes from the state where the copies of shards should be.
 //!
-//! Pure, deterministic, integers: the same state in any order gives the same plan, and planning the plan's result gives none.
-//! The state is first told as an abstract problem of numbered nodes, racks and shards; a solver in named phases turns it into
-//! steps; these are told again in the domain's words.
+//! The planner is pure, deterministic and uses only integers. The same state gives the same plan in any input order, and planning
+//! a plan's result gives an empty plan. It translates the state into an abstract problem of numbered nodes, racks and shards,
+//! solves that in named phases, and translates the resulting steps back.
 //!
-//! Hard rules, kept by every step's result and, where it can be, on the way: at most one copy of a shard a node; copies in
-//! different zones, then racks, as far as these suffice; no new copy on a node that is down, drained, in maintenance, over its
-//! disk watermark or without capacity. Then, in order: fewest moves, copies and primaries by capacity weight, then load, then bytes.
+//! Hard rules hold after every step and, where possible, during it:
 //!
-//! Invariant: a plan never fails. What can't be placed is reported with a reason and left as it is.
+//! - A node has at most one copy of a shard.
+//! - A shard's copies are spread over zones, then racks, as far as there are enough.
+//! - No new copy goes to a node that is down, drained, in maintenance, over its disk watermark or without capacity.
+//!
+//! Within these rules the goals are, in order: fewest moves, copies and primaries proportional to capacity weight, even load,
+//! even bytes.
+//!
+//! Invariant: planning never fails. A copy that can't be placed is left as it is, and reported with a reason.
 
 mod bound;
 mod build;

@@ -1,75 +1,119 @@
-//! From a command to its outcome.
+//! Proposes commands and returns their outcomes.
 //!
-//! The one way into the log, and so the one gate: a command with something of a newer version is refused until the rules of that
-//! version hold, since control nodes that don't know it would stop. Only [`propose_upgrade`] and the founding of a secure
-//! cluster raise the version.
+//! This is the only way into the log, so it also checks command versions. A command that uses a newer version is rejected until
+//! that version is in force, since control nodes that don't support it would stop. Only [`propose_upgrade`] and the bootstrap of
+//! a secure cluster raise the version.
 
 use bytes::Bytes;
-use ruvector_cluster_client::ids::Revision;
-use ruvector_cluster_raft::{Committed, Leadership, Node, ProposeError};
+use ruvector_cluster_client::ids::{NodeId, Revision};
+use ruvector_cluster_raft::{Committed, Leadership, MemberRole, Node, ProposeError};
 
-use crate::metadata::{COMMAND_VERSION, Command, Envelope, Outcome, Rejection, RejectionCode};
+use crate::metadata::members::{MemberChange, RECORDS_MEMBERS, RecordMembers, SeenMember, SeenMembers};
+use crate::metadata::{
+    COMMAND_VERSION, Command, Entry, Envelope, Extension, Metadata, Outcome, Rejection, RejectionCode,
+};
 use crate::state_machine::encode;
 
-/// Proposes a command and waits for its outcome. Only the leader can.
+/// Proposes a command and waits for its outcome. Works only on the leader.
 ///
 /// # Errors
-/// Why there is no outcome.
+/// The reason why there is no outcome.
 pub async fn propose(node: &Node, envelope: &Envelope) -> Result<Outcome, ProposeError> {
-    if let Some(refused) = too_new(envelope, node.version_in_force()) {
-        return Ok(refused);
-    }
-    outcome(node.propose(encoded(envelope)?).await?)
+    propose_entry(node, None, &envelope.clone().into()).await
 }
 
-/// As [`propose`], refused unless this node still leads in that very term.
+/// Like [`propose`], but only if this node still leads in the term of `leadership`.
 ///
 /// # Errors
-/// As there.
+/// The same as for `propose`.
 pub async fn propose_fenced(
     node: &Node,
     leadership: Leadership,
     envelope: &Envelope,
 ) -> Result<Outcome, ProposeError> {
-    if let Some(refused) = too_new(envelope, node.version_in_force()) {
-        return Ok(refused);
-    }
-    outcome(node.propose_fenced(leadership, encoded(envelope)?).await?)
+    propose_entry(node, Some(leadership), &envelope.clone().into()).await
 }
 
-/// Proposes the first command of this build's version, which changes nothing else: from it on its rules hold. For the caller to be
-/// sure of: all control nodes know them.
+/// Proposes an entry of any version and waits for its outcome. With a `fence`, behaves like [`propose_fenced`].
 ///
 /// # Errors
-/// As [`propose`].
+/// The same as for [`propose`].
+pub async fn propose_entry(
+    node: &Node,
+    fence: Option<Leadership>,
+    entry: &Entry,
+) -> Result<Outcome, ProposeError> {
+    if let Some(refused) = too_new(entry, node.version_in_force()) {
+        return Ok(refused);
+    }
+    let bytes = encoded(entry)?;
+    outcome(match fence {
+        Some(leadership) => node.propose_fenced(leadership, bytes).await?,
+        None => node.propose(bytes).await?,
+    })
+}
+
+/// Proposes a no-op command of this build's version, which puts that version in force. The caller must ensure that all control
+/// nodes support it.
+///
+/// # Errors
+/// The same as for [`propose`].
 pub async fn propose_upgrade(node: &Node, leadership: Leadership) -> Result<Outcome, ProposeError> {
     let command = Command::Coordinate { changes: Vec::new() };
     let envelope = Envelope { version: COMMAND_VERSION, ..Envelope::new("coordinator", None, command) };
-    outcome(node.propose_fenced(leadership, encoded(&envelope)?).await?)
+    outcome(node.propose_fenced(leadership, encoded(&envelope.into())?).await?)
 }
 
-/// The refusal of a command that has more, or says more, than the version in force.
-fn too_new(envelope: &Envelope, in_force: u32) -> Option<Outcome> {
-    let needed = envelope.version.max(envelope.command.since());
+/// Returns the command that records the control nodes and `requested`, with its fence. Returns `None` if there is nothing new to
+/// record, this node does not lead, or the cluster's version doesn't support it yet.
+///
+/// Hold [`Node::hold_members`] from this call until the command is proposed, so that an older view never follows a newer one.
+pub(crate) fn members_to_record(
+    node: &Node,
+    state: &Metadata,
+    requested: Vec<MemberChange>,
+) -> Option<(Leadership, Extension)> {
+    let leadership =
+        node.leadership().borrow().mine.filter(|_| state.command_version() >= RECORDS_MEMBERS)?;
+    let members = node.members().into_iter().filter_map(|member| {
+        Some(SeenMember {
+            raft_id: member.info.raft_id,
+            name: NodeId::new(&member.info.name).ok()?,
+            is_voter: member.role == MemberRole::Voter,
+            client_url: member.info.client_url,
+        })
+    });
+    let seen = SeenMembers {
+        term: leadership.term,
+        leader: NodeId::new(node.name()).ok()?,
+        members: members.collect(),
+    };
+    let is_new = !requested.is_empty() || state.members().is_none_or(|row| row.seen != seen);
+    is_new.then_some((leadership, Extension::RecordMembers(RecordMembers { seen, requested })))
+}
+
+/// Returns a rejection if the entry uses or declares a version above the one in force.
+fn too_new(entry: &Entry, in_force: u32) -> Option<Outcome> {
+    let needed = entry.version.max(entry.operation.since());
     let detail = || {
         format!(
             "this needs command version {needed}, and version {in_force} is in force until all control nodes run a build that knows \
              the newer one: upgrade them, and ask again"
         )
     };
-    // Its founders have met over TLS alone, which no build does that lacks the command.
-    let is_known = matches!(envelope.command, Command::FoundSecure { .. });
+    // The bootstrapping nodes have connected over TLS, so all their builds support this command.
+    let is_known = matches!(entry.operation.as_command(), Some(Command::FoundSecure { .. }));
     (needed > in_force && !is_known).then(|| Outcome {
         revision: Revision(0),
         result: Err(Rejection { code: RejectionCode::Conflict, detail: detail() }),
     })
 }
 
-fn encoded(envelope: &Envelope) -> Result<Bytes, ProposeError> {
-    encode(envelope).map_err(|_| ProposeError::Unknown)
+fn encoded(entry: &Entry) -> Result<Bytes, ProposeError> {
+    encode(entry).map_err(|_| ProposeError::Unknown)
 }
 
-/// As the machine handed it over.
+/// Extracts the outcome that the state machine returned.
 fn outcome(committed: Committed) -> Result<Outcome, ProposeError> {
     let outcome = committed.outcome.and_then(|outcome| outcome.downcast().ok());
     outcome.map(|outcome| *outcome).ok_or(ProposeError::Unknown)
@@ -80,10 +124,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_newer_version_has_waits_until_its_rules_hold() {
-        let old = Envelope::new("client", None, Command::SetPaused { paused: true });
+    fn newer_command_is_rejected_until_its_version_is_in_force() {
+        let old = Entry::new("client", None, Command::SetPaused { paused: true });
         assert_eq!(too_new(&old, 1), None);
-        let newer = Envelope { version: COMMAND_VERSION, ..old };
+        let mut newer = old;
+        newer.version = COMMAND_VERSION;
         assert_eq!(too_new(&newer, COMMAND_VERSION), None);
         let refused = too_new(&newer, COMMAND_VERSION - 1).unwrap().result.unwrap_err();
         assert!(refused.detail.contains("upgrade them"), "{refused}");

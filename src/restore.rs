@@ -1,9 +1,12 @@
-//! `ruvector-cluster snapshot restore`: a backup becomes the data directory of the first control node of a new cluster.
+//! `ruvector-cluster snapshot restore`: turns a backup into the data directory of a new cluster's first control node.
+
+mod steps;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ruvector_cluster_client::clock::{Clock, SystemClock};
 use ruvector_cluster_client::ids::Revision;
 use ruvector_cluster_raft::{Beginning, RestoreDirectoryError, restore_directory};
 use ruvector_cluster_storage::{Disk, OpenOptions, RealDisk, Rows, SledRows};
@@ -11,69 +14,84 @@ use ruvector_cluster_storage::{Disk, OpenOptions, RealDisk, Rows, SledRows};
 use crate::backup::{self, Backup, BackupError};
 use crate::config::Config;
 use crate::metadata::RowsError;
+use crate::security::enforcement::Marker;
 
-/// What was made.
+pub use steps::next_steps;
+
+/// The result of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
-    /// The new cluster's.
+    /// The new cluster's id.
     pub cluster_id: String,
-    /// One above the backup's.
+    /// One above the backup's generation. It rises further if data nodes know of another restore.
     pub generation: u64,
-    /// Above every revision of the old cluster.
+    /// The initial revision, which is above every revision of the old cluster.
     pub revision: Revision,
-    /// The control node's, drawn with the directory.
+    /// The control node's random Raft id, which is created with the directory.
     pub raft_id: u64,
 }
 
-/// Why nothing was restored.
+/// Why a restore failed.
 #[derive(thiserror::Error)]
 pub enum RestoreError {
-    /// The file.
+    /// The backup file is unusable.
     #[error("the backup cannot be used")]
     Backup(#[from] BackupError),
-    /// The new state: a bug.
+    /// The new state could not be built, which is a bug.
     #[error("the backup's state cannot be carried over")]
     State(#[from] RowsError),
-    /// The backup was made before its cluster was founded: a bug, since none is made then.
+    /// The backup predates its cluster's bootstrap. This is a bug, since no backup is made before then.
     #[error("the backup holds no founded cluster")]
     NotFounded,
-    /// The new cluster's id can't be drawn.
+    /// The new cluster's random id can't be generated.
     #[error("the system has no random numbers: {0}")]
     Random(String),
-    /// The directory.
+    /// The data directory could not be restored.
     #[error("the data directory cannot be restored")]
     Directory(#[from] RestoreDirectoryError),
 }
 
 ruvector_cluster_client::debug_with_causes!(RestoreError);
 
-/// Restores into the data directory that `config` names, which is empty or missing, for the control node that it describes.
+/// Restores a backup for the control node that `config` describes. Its data directory must be empty or missing.
 ///
 /// # Errors
-/// [`RestoreError`]. A directory in which a restore began and did not end is refused by everybody until it is emptied.
+/// [`RestoreError`]. After an interrupted restore, the directory is unusable until it is emptied.
 pub async fn restore(from: &Path, config: &Config) -> Result<Restored, RestoreError> {
     let target = Target {
         disk: Arc::new(RealDisk::new(config.data_dir.clone())),
         rows: Arc::new(SledRows::new(config.data_dir.join("rows"))),
         options: OpenOptions::new(config.node_id.as_str()),
     };
-    restore_into(target, backup::read(from)?, config, draw_cluster_id()?).await
+    let backup = backup::read(from)?;
+    let random = getrandom::u32().map_err(|error| RestoreError::Random(error.to_string()))?;
+    let cluster_id = backup.state.restored_id(SystemClock.wall_ms().saturating_mul(1_000), random);
+    restore_into(target, backup, config, cluster_id.ok_or(RestoreError::NotFounded)?).await
 }
 
-/// Where a backup is restored to.
+/// Makes a restored directory refuse to start without a security directory, as that of a secure cluster does.
+///
+/// # Errors
+/// If the directory can't be written.
+pub async fn require_security(config: &Config) -> std::io::Result<()> {
+    Marker::create(Arc::new(RealDisk::new(config.data_dir.clone()))).await
+}
+
+/// The storage that a backup is restored to.
 pub struct Target {
-    /// The files.
+    /// The disk for the node's files.
     pub disk: Arc<dyn Disk>,
-    /// The stored rows.
+    /// The row store.
     pub rows: Arc<dyn Rows>,
-    /// How they are opened.
+    /// The options for opening them.
     pub options: OpenOptions,
 }
 
-/// As [`restore`], from a backup that was read, under a cluster id that is drawn.
+/// Like [`restore`], but from a loaded backup, and with an id from
+/// [`Metadata::restored_id`](crate::metadata::Metadata::restored_id).
 ///
 /// # Errors
-/// As there.
+/// The same as for `restore`.
 pub async fn restore_into(
     target: Target,
     from: Backup,
@@ -94,9 +112,4 @@ pub async fn restore_into(
     let raft_id = restore_directory(disk, rows, options, beginning, Box::new(content)).await?;
     let generation = state.founded().map_or(0, |founded| founded.generation);
     Ok(Restored { cluster_id, generation, revision: state.revision(), raft_id })
-}
-
-fn draw_cluster_id() -> Result<String, RestoreError> {
-    let draw = || getrandom::u64().map_err(|error| RestoreError::Random(error.to_string()));
-    Ok(format!("{:016x}{:016x}", draw()?, draw()?))
 }

@@ -1,9 +1,11 @@
-//! A control node's security: its directory, its own certificate, and the roster of the replicated state (docs/security.md).
+//! A control node's security state: its security directory, its certificate, and the replicated roster
+//! (docs/operating/security.md).
 //!
-//! Invariants: the security directory is only read. The node's key lives in memory alone. A set of files that is bad, of another
-//! trust id or of an earlier stage is reported, and the last good one stays in use.
+//! Invariants: the security directory is never written. The node's key exists only in memory. If the files are invalid, have
+//! another trust id or are of an earlier stage, the node reports that and keeps using the last good ones.
 
 pub(crate) mod enforcement;
+pub(crate) mod handshakes;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,18 +23,18 @@ use tokio::time::Instant;
 pub use crate::config::SecurityOptions;
 use crate::metadata::{FirstTokens, Metadata};
 
-/// How long a data node's report counts: three of its intervals.
+/// How long a data node's report stays valid: three reporting intervals.
 const REPORT_COUNTS: Duration = Duration::from_secs(30);
 
-/// The security of one control node.
+/// The security state of one control node.
 pub struct Security {
     name: NodeId,
-    /// `None` where it has no files.
+    /// `None` if the node has no security files.
     options: Option<SecurityOptions>,
     clock: Arc<dyn Clock>,
     key: NodeKey,
     credentials: Credentials,
-    /// Enforces whatever the state says, since that may be behind ([`enforcement`]).
+    /// Enforces security regardless of the replicated state, which may be stale ([`enforcement`]).
     is_strict: AtomicBool,
     held: Mutex<Held>,
 }
@@ -40,12 +42,16 @@ pub struct Security {
 struct Held {
     dir: Arc<SecurityDir>,
     fault: Option<String>,
-    /// Of data nodes, while this control node leads.
+    /// The data nodes' reports. Only the leader receives them.
     reports: BTreeMap<NodeId, (Instant, SecurityReport)>,
+    /// Why the last [handshake](handshakes) with another control node failed, by that node's name.
+    refusals: BTreeMap<NodeId, String>,
+    /// Whether this node serves on a socket. A simulated node has no addresses for handshakes.
+    is_on_network: bool,
 }
 
 impl Security {
-    /// Reads the files of control node `name`, and mints its certificate.
+    /// Reads the files of control node `name`, and issues its certificate.
     ///
     /// # Errors
     /// If a file can't be used.
@@ -59,16 +65,17 @@ impl Security {
         Ok(Self { options: Some(options.clone()), ..security })
     }
 
-    /// The same without files, for simulations.
+    /// Like `open`, but without files, for simulations.
     ///
     /// # Errors
-    /// If the system gives no random bytes.
+    /// If the system's random source fails.
     pub fn new(name: &NodeId, dir: Arc<SecurityDir>, clock: Arc<dyn Clock>) -> Result<Self, SecurityError> {
         let key = NodeKey::generate()?;
         let issued =
             dir.authority.issue(NodeKind::Control, name.as_str(), key.public_pem(), clock.wall_ms())?;
         let credentials = Credentials::of_node(&key, &issued)?;
-        let held = Mutex::new(Held { dir, fault: None, reports: BTreeMap::new() });
+        let (reports, refusals) = (BTreeMap::new(), BTreeMap::new());
+        let held = Mutex::new(Held { dir, fault: None, reports, refusals, is_on_network: false });
         Ok(Self { name: name.clone(), options: None, clock, key, credentials, is_strict: true.into(), held })
     }
 
@@ -76,17 +83,17 @@ impl Security {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What this node shows and trusts.
+    /// Returns this node's certificate and what it trusts.
     pub fn credentials(&self) -> &Credentials {
         &self.credentials
     }
 
-    /// The last good security directory.
+    /// Returns the last good security directory.
     pub(crate) fn dir(&self) -> Arc<SecurityDir> {
         self.held().dir.clone()
     }
 
-    /// The machine's time of day. Log time is not used here: it may differ by hours.
+    /// Returns the machine's wall-clock time. Log time is unsuitable here, since it may differ by hours.
     pub(crate) fn now_ms(&self) -> u64 {
         self.clock.wall_ms()
     }
@@ -103,7 +110,7 @@ impl Security {
         }
     }
 
-    /// The roster of `state`, or a newer one.
+    /// Returns the roster of `state`, or a newer one.
     pub(crate) fn roster(&self, state: &Metadata) -> Arc<Roster> {
         let revision = state.security().revision().0;
         let enforced = || state.security().is_enforced() || self.is_strict.load(Ordering::Acquire);
@@ -113,7 +120,7 @@ impl Security {
                 .then_some(roster)
         };
         current().unwrap_or_else(|| {
-            // One at a time, so that an older roster never replaces a newer one.
+            // Update under the lock, so that an older roster never replaces a newer one.
             let _held = self.held();
             if current().is_none() {
                 let mut roster = roster_of(state);
@@ -124,7 +131,7 @@ impl Security {
         })
     }
 
-    /// This node's report.
+    /// Builds this node's security report.
     pub(crate) fn report(&self, state: &Metadata) -> SecurityReport {
         let authority = &self.dir().authority;
         let mut report = SecurityReport::new(
@@ -134,10 +141,16 @@ impl Security {
             Some(authority.validity()),
         );
         report.fault = self.other_trust(state).or_else(|| self.held().fault.clone());
+        report.clock_ms = Some(self.now_ms());
         report
     }
 
-    /// The fault of a node whose directory is not the one that the cluster enforces.
+    /// Returns the control nodes with which a new TLS handshake fails, on either side, and why.
+    pub(crate) fn refusals(&self) -> BTreeMap<NodeId, String> {
+        self.held().refusals.clone()
+    }
+
+    /// Returns a fault if this node's security directory is not the one that the cluster enforces.
     fn other_trust(&self, state: &Metadata) -> Option<String> {
         let (dir, theirs) = (self.dir(), state.security().trust()?);
         let ours = dir.authority.trust();
@@ -156,7 +169,7 @@ impl Security {
         }
     }
 
-    /// The recent report of a data node.
+    /// Returns a data node's report, if it is recent.
     pub(crate) fn report_of(&self, node: &NodeId) -> Option<SecurityReport> {
         let held = self.held();
         held.reports
@@ -165,7 +178,7 @@ impl Security {
             .map(|(_, report)| report.clone())
     }
 
-    /// Follows the files, and renews the certificate. Never returns.
+    /// Reloads the files periodically, and renews the certificate. Never returns.
     pub(crate) async fn follow_files(self: Arc<Self>) {
         loop {
             tokio::time::sleep(REREAD_EVERY).await;
@@ -212,11 +225,16 @@ fn successor(
     } else {
         return Ok(Arc::new(new));
     };
-    Err(SecurityError::of_file(&options.dir, format!("{why}: put the present security directory back")))
+    Err(SecurityError::of_file(
+        &options.dir,
+        format!(
+            "{why}: put the present security directory back, or restart this node if the change is intended"
+        ),
+    ))
 }
 
-/// A public key whose private key nobody has: the point of P-256 with x = 0. The data node of an embedded cluster acts as its
-/// control node, and has this one recorded, so that no join token can take its name.
+/// A public key whose private key nobody has: the P-256 point with x = 0. An embedded data node uses its control node's
+/// credentials. It records this key so that no join token can take its name.
 pub(crate) const NO_KEY_PEM: &str = "\
 -----BEGIN PUBLIC KEY-----
 MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEAAAAAAAAAAAAAAAAAAAAAAAAAAAA
@@ -224,12 +242,12 @@ AAAAAAAAAAAAAABmSFx4Di+D1yQzvV2EoGu2VBwq8x2uhxcov4VqF0+T9A==
 -----END PUBLIC KEY-----
 ";
 
-/// The hash of [`NO_KEY_PEM`].
+/// Returns the hash of [`NO_KEY_PEM`].
 pub(crate) fn no_key() -> Option<Digest> {
     NodeKey::sha256_of(NO_KEY_PEM)
 }
 
-/// The roster as the state has it.
+/// Builds the roster from the replicated state.
 pub(crate) fn roster_of(state: &Metadata) -> Roster {
     let (mut roster, security) = (Roster::default(), state.security());
     (roster.revision, roster.enforced) = (security.revision().0, security.is_enforced());

@@ -1,13 +1,15 @@
-//! A control node's parts put together: files, consensus, state, coordinator, API.
+//! Assembles a control node from its storage, Raft node, state machine, coordinator and API.
 //!
-//! Everything that reaches outside comes in through [`Parts`], so that tests and simulations embed a node with their own
-//! disk, transport and clock. [`run`] ends when it is told to, or when the node can no longer be relied on.
+//! All external dependencies are passed in through [`Parts`], so tests and simulations can supply their own disk, transport and
+//! clock. [`run`] returns on shutdown or after a fatal error.
 
+mod checkpoints;
 mod chronicle;
 mod daytime;
 mod error;
 mod forwarding;
 mod founder;
+mod members;
 mod parts;
 #[cfg(test)]
 mod tests;
@@ -41,8 +43,8 @@ use crate::gossip;
 use crate::metadata::{COMMAND_VERSION, Envelope, Metadata, Outcome, Settings};
 use crate::metrics::Metrics;
 use crate::proposer;
-use crate::security::Security;
 use crate::security::enforcement::{self, Marker};
+use crate::security::{Security, handshakes};
 use crate::state_machine::{self, LogClock, Machine};
 pub use error::ServerError;
 use forwarding::Forwarding;
@@ -52,18 +54,18 @@ pub(crate) use parts::transport;
 /// How long a stopping node waits for requests to finish.
 const FINISH_WAIT: Duration = Duration::from_secs(10);
 
-/// How long a member that starts waits for its leader before it listens to clients: many elections.
+/// How long a starting member waits for contact with its leader before it accepts clients. This covers many elections.
 const SETTLE_WAIT: Duration = Duration::from_secs(1);
-/// Connections that wait to be accepted.
+/// The listen backlog.
 const BACKLOG: u32 = 1_024;
-/// Connections of clients at once: all watches and long polls that there are places for, and as many again that come and go.
+/// The maximum number of client connections: one for each permitted watch or long poll, and as many again for other requests.
 const MAX_CONNECTIONS: usize = 40_000;
-/// Requests at once on one of them, where it speaks HTTP/2; the client holds back what is more.
+/// The maximum number of concurrent requests on one HTTP/2 connection. The client queues any further ones.
 const MAX_STREAMS: u32 = 200;
-/// File descriptors for other control nodes, the log, the rows, and what is sent to others.
+/// The file descriptors reserved for peers, the log, the row store and outgoing requests.
 const OWN_DESCRIPTORS: usize = 1_024;
 
-/// The node as the coordinator sees it.
+/// Adapts the Raft node to the coordinator's interface.
 struct ControlledNode(Node);
 
 #[async_trait]
@@ -85,13 +87,13 @@ impl Control for ControlledNode {
     }
 }
 
-/// A control node that runs, without a client listener: requests are put to its `router`.
+/// A running control node without a client listener. Send requests to its `router`.
 pub struct Running {
-    /// Consensus.
+    /// The Raft node.
     pub node: Node,
     /// The client API.
     pub router: Router,
-    /// The replicated state, as published last.
+    /// The latest published replicated state.
     pub state: watch::Receiver<Arc<Metadata>>,
     ending: CancellationToken,
     forwarding: Arc<Forwarding>,
@@ -100,19 +102,19 @@ pub struct Running {
     tasks: Vec<(JoinHandle<()>, &'static str)>,
 }
 
-/// Starts a control node that tells others `client_addr` as where its client API is, unless the options say another.
+/// Starts a control node. It advertises `client_addr` for its client API, unless the configuration overrides that.
 ///
 /// # Errors
-/// [`ServerError`]; nothing keeps running then.
+/// [`ServerError`], in which case nothing is left running.
 pub async fn start(config: &Config, client_addr: SocketAddr, parts: Parts) -> Result<Running, ServerError> {
     start_with(config, Extras::default(), None, client_addr, parts).await
 }
 
-/// The same with all options. The transport of `parts` has to admit control nodes alone if there is `security`, as that of
+/// Like `start`, with all options. With `security`, the transport in `parts` must admit only control nodes, as that of
 /// [`Parts::with_security`] does.
 ///
 /// # Errors
-/// As there, and without `security` where the cluster enforces it.
+/// The same as for `start`. Also fails if `security` is missing and the cluster enforces it.
 pub async fn start_with(
     config: &Config,
     extras: Extras,
@@ -142,12 +144,13 @@ pub async fn start_with(
     let (coordinator, coordinating) = Coordinator::new(control, state.clone(), clock.clone(), ending.clone());
     let first = security.as_deref().filter(|_| marker.is_set).map(Security::first_tokens);
     let founding = founder::run(node.clone(), state.clone(), config.settings.clone(), first, ending.clone());
-    let upgrading = upgrade::run(node.clone(), state.clone(), ending.clone());
     let mut tasks = vec![
         (node.spawn(chronicle::run(node.clone(), state.clone(), metrics.clone(), ending.clone())), "the log"),
         (node.spawn(coordinating), "the coordinator"),
+        (node.spawn(checkpoints::run(node.clone(), coordinator.clone(), ending.clone())), "checkpoints"),
         (node.spawn(founding), "founding"),
-        (node.spawn(upgrading), "the upgrade"),
+        (node.spawn(upgrade::run(node.clone(), state.clone(), ending.clone())), "the upgrade"),
+        (node.spawn(members::run(node.clone(), state.clone(), ending.clone())), "recording members"),
         (node.spawn(daytime::run(node.clone(), log_clock, ending.clone())), "the time of day"),
     ];
     if let Some(security) = &security {
@@ -185,7 +188,7 @@ pub async fn start_with(
     Ok(Running { node, router, state, ending, forwarding, clients, security, tasks })
 }
 
-/// Refuses options that need `security` where there is none.
+/// Rejects options that need `security` if there is none.
 fn setup(config: &Config, extras: &Extras, security: Option<&Security>) -> Result<Setup, ServerError> {
     if security.is_none() {
         extras.check_dispensable().map_err(|error| ServerError::Setup(error.into()))?;
@@ -200,7 +203,7 @@ fn metrics_of(storage: &Storage) -> Arc<Metrics> {
     Arc::new(metrics)
 }
 
-/// Refuses a node without `security` whose cluster enforces it, before it listens to anybody.
+/// Opens the enforcement marker. Fails before the node listens if the marker is set and `security` is missing.
 async fn open_marker(storage: &Storage, security: Option<&Security>) -> Result<Marker, ServerError> {
     let error = match Marker::open(storage, security).await {
         Ok(marker) if marker.is_set && security.is_none() => {
@@ -216,23 +219,23 @@ async fn open_marker(storage: &Storage, security: Option<&Security>) -> Result<M
 }
 
 impl Running {
-    /// Ends everything at once, as a crash would, and frees it.
+    /// Stops everything immediately, as a crash would, and releases its resources.
     pub fn abort(&self) {
         self.node.abort();
         self.forwarding.set(None);
     }
 
-    /// Cancelled once requests are no longer answered.
+    /// Returns a token that is cancelled when the node stops serving requests.
     pub fn ending(&self) -> CancellationToken {
         self.ending.clone()
     }
 
-    /// Ends watches and long polls; other requests finish.
+    /// Ends watches and long polls. Other requests may finish.
     fn begin_ending(&self) {
         self.ending.cancel();
     }
 
-    /// Ends the rest: in good order, or, where the node can no longer be relied on, at once.
+    /// Shuts down the remaining parts: gracefully, or immediately after a fatal error.
     async fn end(mut self, fatal: Option<FatalError>) -> Result<(), ServerError> {
         match fatal {
             Some(_) => self.forwarding.set(None),
@@ -255,23 +258,27 @@ impl Running {
         }
     }
 
-    /// Answers clients on `listener` until `shutdown`; then hands leadership over, finishes requests and ends everything. The
-    /// directory is free when this returns.
+    /// Serves clients on `listener` until `shutdown`. Then transfers leadership, finishes requests and shuts down. The data
+    /// directory is unlocked when this returns.
     ///
     /// # Errors
-    /// [`ServerError`] when the node can no longer be relied on, or the listener failed.
+    /// [`ServerError`] after a fatal error, or if the listener fails.
     pub async fn serve(self, listener: TcpListener, shutdown: CancellationToken) -> Result<(), ServerError> {
         let node = self.node.clone();
-        tracing::info!(node = node.name(), url = %node.info().client_url, peers = %node.peer_addr(), tls = self.security.is_some(), "listening");
+        let scheme = if self.security.is_some() { "https:" } else { "http:" };
+        let url = node.info().client_url.replacen("http:", scheme, 1);
+        tracing::info!(node = node.name(), %url, peers = %node.peer_addr(), tls = self.security.is_some(), "listening");
         let serving = CancellationToken::new();
         let tls = self.security.as_ref().map(|security| Tls::ForClients(security.credentials().clone()));
-        let files = OptionFuture::from(self.security.clone().map(Security::follow_files));
+        let upkeep = OptionFuture::from(self.security.clone().map(|security| {
+            futures::future::join(security.clone().follow_files(), handshakes::run(security, node.clone()))
+        }));
         let accepting =
             serving::serve_with(listener, self.router.clone(), client_bounds(), tls, serving.clone());
         let server = self.clients.spawn(accepting);
         let fatal = tokio::select! {
             error = node.fatal() => Some(error),
-            Some(()) = files => None,
+            Some(_) = upkeep => None,
             () = shutdown.cancelled() => None,
         };
         if fatal.is_none() {
@@ -285,7 +292,7 @@ impl Running {
         served
     }
 
-    /// Hands leadership over, then ends everything; the directory is free when this returns.
+    /// Transfers leadership and shuts down. The data directory is unlocked when this returns.
     pub async fn stop(self) {
         hand_over(&self.node).await;
         self.begin_ending();
@@ -295,18 +302,18 @@ impl Running {
     }
 }
 
-/// Whoever drops it, or its runtime, leaves nothing that holds its files.
+/// Aborts the node, so that dropping it or its runtime leaves no task that holds its files.
 impl Drop for Running {
     fn drop(&mut self) {
         self.abort();
     }
 }
 
-/// Runs a control node on a bound client socket until `shutdown`; then hands leadership over and finishes requests. Clients are
-/// listened to, and `listening` is told, once they can be answered.
+/// Runs a control node on a bound client socket until `shutdown`, then transfers leadership and finishes requests. Starts
+/// listening and calls `listening` once the node can serve.
 ///
 /// # Errors
-/// [`ServerError`] when it does not start, or can no longer be relied on.
+/// [`ServerError`] if the node fails to start, or after a fatal error.
 pub async fn run(
     config: Config,
     socket: TcpSocket,
@@ -317,10 +324,10 @@ pub async fn run(
     run_with((config, Extras::default()), None, socket, parts, listening, shutdown).await
 }
 
-/// The same with all options, as for [`start_with`].
+/// Like `run`, with all options as for [`start_with`].
 ///
 /// # Errors
-/// As there.
+/// The same as for `run` and `start_with`.
 pub async fn run_with(
     (config, extras): (Config, Extras),
     security: Option<Arc<Security>>,
@@ -343,7 +350,8 @@ pub async fn run_with(
     running.serve(listener, shutdown).await
 }
 
-/// Where others serve, requests are better refused, and sent to those at once, than held until this node hears who leads.
+/// Waits briefly for contact with the leader. Until then it is better to refuse connections than to hold requests, since clients
+/// can try another node immediately.
 async fn settled(node: &Node) {
     let has_others = node.members().len() > 1;
     if has_others && tokio::time::timeout(SETTLE_WAIT, node.hears_leader()).await.is_err() {
@@ -351,7 +359,8 @@ async fn settled(node: &Node) {
     }
 }
 
-/// Connections of clients at once. Each is a file descriptor, of which the rest of the process keeps some; where there are few, half.
+/// Returns the limit on client connections: the file descriptor limit minus the process's reserve, but at least half of that
+/// limit.
 fn max_connections() -> usize {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let descriptors = limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
@@ -411,7 +420,7 @@ fn node_config(
     })
 }
 
-/// The options in which two founders differ, with both values.
+/// Describes the settings in which two bootstrapping nodes differ, with both values.
 fn settings_diff(mine: &[u8], theirs: &[u8]) -> Vec<String> {
     let (Ok(mine), Ok(theirs)) =
         (state_machine::decode::<Settings>(mine), state_machine::decode::<Settings>(theirs))

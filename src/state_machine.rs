@@ -1,9 +1,10 @@
-//! The replicated state as raft/ drives it: bytes in, [`Metadata`] inside, an immutable copy out after each batch.
+//! The state machine that raft/ drives. It decodes entries, applies them to [`Metadata`], and publishes an immutable copy after
+//! each batch.
 //!
-//! One task applies; readers take the published copy without locks. What watches tell is noted when it is applied, as it then
-//! was, so that a watcher who is behind still sees each state.
+//! One task applies entries, and readers use the published copy without locks. Changes for watches are captured at apply time, so
+//! a lagging watcher still sees each intermediate state.
 //!
-//! An entry that this build does not understand stops the process: to skip it would make this copy differ from the others.
+//! An entry that this build can't decode stops the process, because skipping it would make this replica diverge.
 
 mod changes;
 mod codec;
@@ -20,14 +21,14 @@ use ruvector_cluster_raft::{Applied, RestoreError, StateMachine, StoredState};
 use tokio::sync::watch;
 
 use crate::metadata::{
-    COMMAND_VERSION, Changed, Envelope, FIRST_VERSION, Metadata, RowKey, RowsError, apply, superseded,
+    COMMAND_VERSION, Changed, Entry, FIRST_VERSION, Metadata, RowKey, RowsError, apply_entry, superseded,
 };
 
 pub use changes::{ChangeLog, Compacted, Logged};
 pub use codec::{CodecError, decode, encode};
 pub use log_clock::LogClock;
 
-/// Is told each entry that is applied, with its index and log time.
+/// A callback for each applied entry, with its index and log time.
 pub type Observer = Arc<dyn Fn(u64, u64, &[u8]) + Send + Sync>;
 
 /// Drives [`Metadata`].
@@ -36,12 +37,12 @@ pub struct Machine {
     state: Metadata,
     published: watch::Sender<Arc<Metadata>>,
     changes: Arc<ChangeLog>,
-    /// Stored rows of an older form, and where their content is stored now: told as changed by the next entry.
+    /// The keys of stored rows in an older format, and of the rows that replace them. The next entry reports both as changed.
     outdated: BTreeSet<Vec<u8>>,
 }
 
 impl Machine {
-    /// An empty state, its readers' end, and the log of its changes.
+    /// Creates an empty state machine, the receiver of its published state, and its change log.
     pub fn new(observer: Option<Observer>) -> (Self, watch::Receiver<Arc<Metadata>>, Arc<ChangeLog>) {
         let state = Metadata::new();
         let (published, reader) = watch::channel(Arc::new(state.clone()));
@@ -51,22 +52,22 @@ impl Machine {
     }
 }
 
-/// How a command of the first version begins, as nearly all do: by it they are known at a glance.
+/// The prefix of a version 1 command. Nearly all commands have it, and skip the separate decoding of their version.
 const FIRST: &[u8] = b"\x01{\"version\":1,";
 const _: () = assert!(FIRST_VERSION == 1, "FIRST says another version");
 
-/// What is known of a command of any version.
+/// The field that commands of all versions have in common.
 #[derive(serde::Deserialize)]
 struct Versioned {
     version: u32,
 }
 
-/// An entry's command.
+/// Decodes a log entry.
 ///
 /// # Panics
-/// Where this build does not know its version, which is looked at first: a newer command may be anything; where it has a field or a
-/// variant that this build does not know; or where it is damaged.
-fn understand(index: u64, command: &[u8]) -> Envelope {
+/// If this build does not support the entry's version, if the entry has an unknown field or variant, or if it is damaged. The
+/// version is checked first, because a newer command may have any shape.
+fn understand(index: u64, command: &[u8]) -> Entry {
     if !command.starts_with(FIRST)
         && let Ok(Versioned { version }) = decode(command)
     {
@@ -76,22 +77,22 @@ fn understand(index: u64, command: &[u8]) -> Envelope {
              `command_version` (GET /version) is at least {version}; nothing is lost, it goes on where it is"
         );
     }
-    let envelope: Envelope = match decode(command) {
-        Ok(envelope) => envelope,
+    let entry: Entry = match decode(command) {
+        Ok(entry) => entry,
         Err(error) => {
             panic!("log entry {index} is not understood ({}): run the newest build", in_full(&error))
         }
     };
     assert!(
-        envelope.is_of_its_version(),
+        entry.version >= entry.operation.since(),
         "log entry {index} has command version {}, and something of version {} in it: run the newest build",
-        envelope.version,
-        envelope.command.since()
+        entry.version,
+        entry.operation.since()
     );
-    envelope
+    entry
 }
 
-/// The fail points of tests that kill a control node which has applied a phase, and told nobody yet.
+/// Passes the fail points at which tests kill a control node that has applied a phase change but not yet published it.
 fn pass_fail_points(state: &Metadata, changes: &[Changed]) {
     for change in changes {
         if let Changed::Migration(id) = change
@@ -104,11 +105,11 @@ fn pass_fail_points(state: &Metadata, changes: &[Changed]) {
 
 impl StateMachine for Machine {
     fn apply(&mut self, index: u64, time_ms: u64, command: &[u8], asked: bool) -> Applied {
-        let envelope = understand(index, command);
+        let entry = understand(index, command);
         if let Some(observer) = &self.observer {
             observer(index, time_ms, command);
         }
-        let applied = apply(&mut self.state, index, time_ms, &envelope);
+        let applied = apply_entry(&mut self.state, index, time_ms, &entry);
         self.changes.note(&self.state, &applied.changes);
         pass_fail_points(&self.state, &applied.changes);
         let outcome = asked.then(|| Box::new(applied.outcome) as ruvector_cluster_raft::Outcome);
@@ -141,7 +142,7 @@ impl StateMachine for Machine {
     }
 }
 
-/// Rows that are not stored under these keys any more, with the keys under which they are.
+/// Returns the keys of rows in an older format, and the keys that replace them.
 fn outdated(rows: &[(Vec<u8>, Bytes)]) -> BTreeSet<Vec<u8>> {
     let moved = rows.iter().filter_map(|(key, _)| superseded(key).map(|to| [key.clone(), to.bytes()]));
     moved.flatten().collect()
@@ -167,7 +168,7 @@ fn restore_error(error: RowsError) -> RestoreError {
     RestoreError { row, why: in_full(&error) }
 }
 
-/// An error with its causes.
+/// Formats an error with its causes.
 fn in_full(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))

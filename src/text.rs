@@ -1,21 +1,30 @@
-//! Sizes, durations, lists and shell words, as people read them.
+//! Formats sizes, durations, lists and shell words for display.
 
 use std::fmt::Display;
 
-/// Most items that a sentence names; the rest is counted.
+/// The maximum number of items that a list names. The rest are only counted.
 pub(crate) const MAX_NAMED: usize = 8;
 
-/// `512 B`, `1.5 GiB`.
+/// Formats a size like `512 B` or `1.5 GiB`, rounded down.
 pub(crate) fn bytes(bytes: u64) -> String {
+    size(bytes, |tenths, unit| tenths / unit)
+}
+
+/// Like [`bytes`], but rounded up, for a size that must be sufficient.
+pub(crate) fn bytes_needed(bytes: u64) -> String {
+    size(bytes, u128::div_ceil)
+}
+
+fn size(bytes: u64, divide: fn(u128, u128) -> u128) -> String {
     let power = bytes.checked_ilog2().unwrap_or(0) / 10;
-    let tenths = (u128::from(bytes) * 10) >> (10 * power);
+    let tenths = divide(u128::from(bytes) * 10, 1 << (10 * power));
     match ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"][power as usize] {
         "B" => format!("{bytes} B"),
         unit => format!("{}.{} {unit}", tenths / 10, tenths % 10),
     }
 }
 
-/// `42s`, `3m05s`, `2h10m`, `6d03h`; rounded up to a second.
+/// Formats a duration like `42s`, `3m05s`, `2h10m` or `6d03h`, rounded up to a second.
 pub(crate) fn duration(ms: u64) -> String {
     match ms.div_ceil(1_000) {
         s @ ..60 => format!("{s}s"),
@@ -25,12 +34,20 @@ pub(crate) fn duration(ms: u64) -> String {
     }
 }
 
-/// How many percent `part` is of `whole`, rounded down.
+/// Returns `part` as a percentage of `whole`, rounded down.
 pub(crate) fn percent(part: u64, whole: u64) -> u128 {
     (u128::from(part) * 100).checked_div(whole.into()).unwrap_or(100)
 }
 
-/// The first items, and how many more there are.
+/// Formats a share like `90%` or `85.5%`.
+pub(crate) fn share(thousandths: u64) -> String {
+    match (thousandths / 10, thousandths % 10) {
+        (whole, 0) => format!("{whole}%"),
+        (whole, tenths) => format!("{whole}.{tenths}%"),
+    }
+}
+
+/// Joins the first items, and appends the number omitted.
 pub(crate) fn some(all: impl IntoIterator<Item = impl Display>) -> String {
     let mut all = all.into_iter().fuse();
     let named = all.by_ref().take(MAX_NAMED).map(|item| item.to_string()).collect::<Vec<_>>().join(", ");
@@ -40,7 +57,7 @@ pub(crate) fn some(all: impl IntoIterator<Item = impl Display>) -> String {
     }
 }
 
-/// A word as a shell needs it.
+/// Quotes a word for a shell, if necessary.
 pub(crate) fn quoted(word: &str) -> String {
     let is_plain =
         !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:,=".contains(c));
@@ -57,6 +74,8 @@ mod tests {
             [0, 1_023, 1_024, 3 << 29, u64::MAX].map(bytes),
             ["0 B", "1023 B", "1.0 KiB", "1.5 GiB", "15.9 EiB"]
         );
+        assert_eq!([1_023, 1_024, 1_025].map(bytes_needed), ["1023 B", "1.0 KiB", "1.1 KiB"]);
+        assert_eq!([900, 1].map(share), ["90%", "0.1%"]);
         assert_eq!(
             [0, 1, 59_001, 3_600_000, 97_200_000].map(duration),
             ["0s", "1s", "1m00s", "1h00m", "1d03h"]

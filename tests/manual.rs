@@ -19,7 +19,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use support::process::program;
 use support::{DEADLINE, wait_for};
 
-const PAGES: [&str; 2] = ["README.md", "docs/operations.md"];
+const PAGES: [&str; 3] = ["README.md", "docs/start/tutorial.md", "docs/operating/operations.md"];
 /// Of control nodes, of their peers, of data nodes; each pair includes both ends.
 const PORTS: [(u16, u16); 3] = [(7000, 7004), (8000, 8004), (7100, 7104)];
 /// For one page: several times what it takes.

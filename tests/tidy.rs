@@ -1,4 +1,4 @@
-//! The rules of docs/architecture.md that a compiler does not check, checked on the sources' text.
+//! The rules of docs/internals/architecture.md that a compiler does not check, checked on the sources' text.
 //!
 //! Each rule is a function from a file to what is wrong with it. A check that can't fail is a defect, so each has a
 //! test on a sample that breaks it. Text is judged after comments, strings and `#[cfg(test)]` items are blanked out.
@@ -28,7 +28,16 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("bench/processes", &[]),
     ("bench/control", &["axum"]),
     ("verify/checkers", &["ruvector-cluster-client"]),
-    ("verify/released", &["ruvector-cluster", "ruvector-cluster-client", "axum"]),
+    (
+        "verify/released",
+        &[
+            "ruvector-cluster",
+            "ruvector-cluster-client",
+            "ruvector-cluster-raft",
+            "ruvector-cluster-storage",
+            "axum",
+        ],
+    ),
     ("verify/recorder", &["ruvector-cluster-check", "ruvector-cluster-client"]),
     (
         "verify/simulation",
@@ -76,14 +85,14 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("liveness", &["metadata"]),
     ("load", &[]),
     ("leader_view", &["metadata", "liveness", "load"]),
-    ("placement", &["metadata", "leader_view", "load"]),
+    ("placement", &["metadata", "leader_view", "load", "text"]),
     ("migration", &["metadata", "leader_view"]),
-    ("coordinator", &["metadata", "liveness", "load", "leader_view", "placement", "migration"]),
+    ("coordinator", &["metadata", "liveness", "load", "leader_view", "placement", "migration", "text"]),
     ("text", &[]),
     ("health", &["metadata", "leader_view", "placement", "coordinator", "text"]),
     ("state_machine", &["metadata"]),
     ("backup", &["metadata"]),
-    ("restore", &["metadata", "backup", "config"]),
+    ("restore", &["metadata", "backup", "config", "security", "text"]),
     ("metrics", &[]),
     ("proposer", &["metadata", "state_machine"]),
     ("config", &["metadata"]),
@@ -170,7 +179,7 @@ const SEAMS: &[(&str, &str)] = &[
 /// Decisions and replicated state use integers. (Jump hash, in clients/rust/, is defined over doubles.)
 const FLOATS: &[&str] = &["f32", "f64"];
 
-/// The data node that authors of others begin with, and its longest length, in lines (docs/data-nodes.md).
+/// The data node that authors of others begin with, and its longest length, in lines (docs/operating/data-nodes.md).
 const SHORT_EXAMPLE: (&str, usize) = ("examples/data-node/src/main.rs", 100);
 
 /// What data nodes must not get with the client library.

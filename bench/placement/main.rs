@@ -1,8 +1,8 @@
-//! What a plan costs and how good it is: one command prints every figure of docs/placement.md.
+//! Measures the planner's running time and the quality of its plans. Its figures are in docs/reference/performance.md.
 //!
-//! `cargo bench --bench placement` prints a table (best time of some runs, moves, lower bound, fullest and emptiest node), and
-//! then measures the cases of 100,000 shards by criterion. `-- --table` prints the table alone, `-- --table --large` adds a
-//! million shards on ten thousand nodes, `-- --strategies` prints how the strategies compare.
+//! `cargo bench --bench placement` prints a table (best time of several runs, moves, lower bound, fullest and emptiest node),
+//! then measures the cases with 100,000 shards using criterion. `-- --table` prints only the table. `-- --table --large` adds a
+//! million shards on ten thousand nodes. `-- --strategies` compares the strategies.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 

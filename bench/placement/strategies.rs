@@ -1,11 +1,11 @@
-//! What the strategies copy, and how even they leave a cluster, when nodes join and leave: a table for the README.
+//! Compares the placement strategies as nodes join and leave: how much each copies, and how balanced it leaves the cluster.
 //!
-//! The product's strategies plan through the same call as in service. Consistent hashing with bounded loads (Mirrokni,
-//! Thorup, Zadimoghaddam 2016) is here alone, to compare with: on libketama's ring, shards in ascending order, a node full at
-//! c times its share; under the same rule on racks, or it would be given an advantage.
+//! The product's strategies use the same planning call as in production. Consistent hashing with bounded loads (Mirrokni, Thorup,
+//! Zadimoghaddam 2016) is implemented only here, as a baseline. It uses libketama's ring, places shards in ascending order, and
+//! treats a node as full at c times its share. It follows the same rack rule, since it would otherwise have an advantage.
 //!
-//! Each begins with a cluster that it laid out itself. The least that can be copied is what an even result asks for: the
-//! newcomer's share, and what the leaver held.
+//! Each strategy starts from a cluster that it laid out itself. The lower bound on copying is what an even result requires: a
+//! joining node's share, or everything that a leaving node held.
 
 use std::collections::BTreeSet;
 

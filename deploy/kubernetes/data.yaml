@@ -1,4 +1,4 @@
-# Data nodes. Set the dimensions, memory and storage first: docs/data-nodes.md#memory-and-disk.
+# Data nodes. Set the dimensions, memory and storage first: docs/operating/data-nodes.md#memory-and-disk.
 apiVersion: v1
 kind: Service
 metadata:
@@ -55,7 +55,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: vector-node}
       containers:
         - name: vector-node
-          image: ruvector-cluster:0.1.0
+          image: vector-node:0.1.1  # kustomization.yaml names the real image
           command: [vector-node]
           args:
             - --node-id=$(POD)

@@ -1,10 +1,15 @@
-# Create the two secrets first (docs/deploy.md#kubernetes), then: kubectl apply -k deploy/kubernetes
+# Create the two secrets first (docs/operating/deploy.md#kubernetes), then: kubectl apply -k deploy/kubernetes
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
   - control.yaml
   - data.yaml
+# Both entries name the image of deploy/Containerfile. They have separate tags, so that an upgrade can finish the control nodes before
+# it begins with the data nodes. Keep this order: kustomize applies each entry to the result of the one before.
 images:
-  - name: ruvector-cluster
-    newName: ruvector-cluster  # where you pushed the image of deploy/Containerfile
-    newTag: 0.1.0
+  - name: ruvector-cluster  # control nodes
+    newName: ruvector-cluster  # where you pushed the image
+    newTag: 0.1.1
+  - name: vector-node  # data nodes
+    newName: ruvector-cluster  # the same place
+    newTag: 0.1.1

@@ -19,7 +19,7 @@ tests:
             exp_annotations:
               summary: "Cluster bad is unavailable: suspended"
               remedy: ruvector-cluster cluster resume
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#unavailable
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#unavailable
 
   - interval: 1m
     input_series:
@@ -38,7 +38,7 @@ tests:
             exp_annotations:
               summary: "Cluster bad is degraded: nodes_down"
               remedy: ruvector-cluster nodes show d2
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#degraded
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#degraded
 
   - interval: 1m
     input_series:
@@ -55,7 +55,7 @@ tests:
             exp_annotations:
               summary: "Cluster bad needs attention: rebalancing_paused"
               remedy: ruvector-cluster rebalance resume
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#needs-attention
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#needs-attention
 
   - interval: 1m
     input_series:
@@ -78,7 +78,7 @@ tests:
             exp_annotations:
               summary: "No control node of cluster bad reports a leader"
               remedy: ruvector-cluster status
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#no-leader
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#no-leader
 
   - interval: 1m
     input_series:
@@ -97,7 +97,7 @@ tests:
             exp_annotations:
               summary: "Control node n1 has no leader, though others have one"
               remedy: ruvector-cluster members list
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#control-node-cut-off
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#control-node-cut-off
 
   - interval: 1m
     input_series:
@@ -116,7 +116,7 @@ tests:
             exp_annotations:
               summary: "Prometheus can't scrape d1"
               remedy: ruvector-cluster status
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#scrape-failing
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#scrape-failing
 
   - interval: 1m
     input_series:
@@ -133,7 +133,7 @@ tests:
             exp_annotations:
               summary: "d1 restarted more than 3 times in 30 minutes"
               remedy: journalctl -u vector-node --since=-30min
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#restarting
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#restarting
 
   - interval: 1m
     input_series:
@@ -150,7 +150,7 @@ tests:
             exp_annotations:
               summary: "Cluster bad had more than 4 elections in 15 minutes"
               remedy: ruvector-cluster members list
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#frequent-elections
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#frequent-elections
 
   - interval: 1m
     input_series:
@@ -173,7 +173,7 @@ tests:
             exp_annotations:
               summary: "1% of the fsyncs on n1 take over 100 ms"
               remedy: iostat -x 1 10
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#slow-disk
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#slow-disk
 
   - interval: 1m
     input_series:
@@ -196,7 +196,7 @@ tests:
             exp_annotations:
               summary: "1% of the commits on n1 take over 500 ms"
               remedy: ruvector-cluster members list
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#slow-commits
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#slow-commits
 
   - interval: 1m
     input_series:
@@ -217,7 +217,7 @@ tests:
             exp_annotations:
               summary: "The disk of d1 is over 85% full"
               remedy: df -h /var/lib/vector-node
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#disk-filling
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#disk-filling
 
   - interval: 1m
     input_series:
@@ -238,7 +238,7 @@ tests:
             exp_annotations:
               summary: "d1 uses over 80% of its file descriptors"
               remedy: systemctl edit vector-node
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#descriptors-low
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#descriptors-low
 
   - interval: 1m
     input_series:
@@ -257,7 +257,7 @@ tests:
             exp_annotations:
               summary: "Cluster bad keeps aborting migrations"
               remedy: ruvector-cluster migrations list
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#migrations-failing
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#migrations-failing
 
   - interval: 1m
     input_series:
@@ -280,7 +280,7 @@ tests:
             exp_annotations:
               summary: "Cluster bad fails or sheds over 5% of its requests"
               remedy: ruvector-cluster status
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#requests-failing
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#requests-failing
 
   - interval: 1m
     input_series:
@@ -297,7 +297,7 @@ tests:
             exp_annotations:
               summary: "Cluster bad had no backup for 36 hours"
               remedy: ruvector-cluster snapshot save backup.snapshot
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#backup-old
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#backup-old
 
   - interval: 1m
     input_series:
@@ -318,4 +318,4 @@ tests:
             exp_annotations:
               summary: "The control nodes of cluster bad have run different versions for a day"
               remedy: ruvector-cluster status
-              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#mixed-versions
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#mixed-versions

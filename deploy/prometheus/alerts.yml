@@ -13,7 +13,7 @@ groups:
           remedy: &remedy_of_health >-
             {{ $reason := printf "ruvector_cluster_health_reason{cluster=%q,code=%q}" $labels.cluster $labels.code -}}
             {{ with printf "%s or last_over_time(%s[2m])" $reason $reason | query }}{{ . | first | label "remedy" }}{{ end }}
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#unavailable
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#unavailable
 
       # The range bridges a change of leader, during which no node reports the reason.
       - alert: RuvectorDegraded
@@ -23,7 +23,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} is degraded: {{ $labels.code }}"
           remedy: *remedy_of_health
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#degraded
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#degraded
 
       - alert: RuvectorNeedsAttention
         expr: max by (cluster, code) (max_over_time(ruvector_cluster_health_reason{status="healthy"}[1m])) == 1
@@ -32,7 +32,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} needs attention: {{ $labels.code }}"
           remedy: *remedy_of_health
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#needs-attention
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#needs-attention
 
       # Based on `up`, so that it also fires when all control nodes are dead.
       - alert: RuvectorNoLeader
@@ -42,7 +42,7 @@ groups:
         annotations:
           summary: "No control node of cluster {{ $labels.cluster }} reports a leader"
           remedy: ruvector-cluster status
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#no-leader
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#no-leader
 
       - alert: RuvectorControlNodeCutOff
         expr: ruvector_cluster_raft_has_leader == 0 and on (cluster) ruvector_cluster_raft_has_leader == 1
@@ -51,7 +51,7 @@ groups:
         annotations:
           summary: "Control node {{ $labels.instance }} has no leader, though others have one"
           remedy: ruvector-cluster members list
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#control-node-cut-off
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#control-node-cut-off
 
       - alert: RuvectorScrapeFailing
         expr: up{job=~"ruvector-cluster|vector-node"} == 0
@@ -60,7 +60,7 @@ groups:
         annotations:
           summary: "Prometheus can't scrape {{ $labels.instance }}"
           remedy: ruvector-cluster status
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#scrape-failing
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#scrape-failing
 
       - alert: RuvectorRestarting
         expr: changes(process_start_time_seconds{job=~"ruvector-cluster|vector-node"}[30m]) > 3
@@ -69,7 +69,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} restarted more than 3 times in 30 minutes"
           remedy: journalctl -u {{ $labels.job }} --since=-30min
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#restarting
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#restarting
 
       - alert: RuvectorFrequentElections
         expr: max by (cluster) (changes(ruvector_cluster_raft_term[15m])) > 4
@@ -78,7 +78,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} had more than 4 elections in 15 minutes"
           remedy: ruvector-cluster members list
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#frequent-elections
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#frequent-elections
 
       - alert: RuvectorSlowDisk
         expr: histogram_quantile(0.99, rate(ruvector_cluster_raft_log_sync_duration_seconds_bucket[5m])) > 0.1
@@ -87,7 +87,7 @@ groups:
         annotations:
           summary: "1% of the fsyncs on {{ $labels.instance }} take over 100 ms"
           remedy: iostat -x 1 10
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#slow-disk
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#slow-disk
 
       - alert: RuvectorSlowCommits
         expr: histogram_quantile(0.99, rate(ruvector_cluster_commit_duration_seconds_bucket[5m])) > 0.5
@@ -96,7 +96,7 @@ groups:
         annotations:
           summary: "1% of the commits on {{ $labels.instance }} take over 500 ms"
           remedy: ruvector-cluster members list
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#slow-commits
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#slow-commits
 
       # Before the default disk_watermark of 0.9.
       - alert: RuvectorDiskFilling
@@ -106,7 +106,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is over 85% full"
           remedy: df -h /var/lib/{{ $labels.job }}
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#disk-filling
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#disk-filling
 
       - alert: RuvectorDescriptorsLow
         expr: process_open_fds{job=~"ruvector-cluster|vector-node"} / process_max_fds > 0.8
@@ -115,7 +115,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses over 80% of its file descriptors"
           remedy: systemctl edit {{ $labels.job }}
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#descriptors-low
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#descriptors-low
 
       # `for` exceeds the range, so that the aborts of one dead node don't fire it.
       - alert: RuvectorMigrationsFailing
@@ -125,7 +125,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} keeps aborting migrations"
           remedy: ruvector-cluster migrations list
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#migrations-failing
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#migrations-failing
 
       - alert: RuvectorRequestsFailing
         expr: |
@@ -136,7 +136,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} fails or sheds over 5% of its requests"
           remedy: ruvector-cluster status
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#requests-failing
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#requests-failing
 
       # A control node forgets its last backup when it restarts. The range remembers it.
       - alert: RuvectorBackupOld
@@ -146,7 +146,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} had no backup for 36 hours"
           remedy: ruvector-cluster snapshot save backup.snapshot
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#backup-old
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#backup-old
 
       - alert: RuvectorMixedVersions
         expr: count by (cluster) (count by (cluster, version) (ruvector_cluster_build_info{kind="control"})) > 1
@@ -155,4 +155,4 @@ groups:
         annotations:
           summary: "The control nodes of cluster {{ $labels.cluster }} have run different versions for a day"
           remedy: ruvector-cluster status
-          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/monitoring.md#mixed-versions
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#mixed-versions

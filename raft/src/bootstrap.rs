@@ -1,23 +1,27 @@
-//! How a node finds its cluster: it resumes the one it belongs to, joins one that runs, or founds one with its peers.
+//! Cluster bootstrap: a node resumes its cluster, joins a running one, or creates one with its peers.
 //!
-//! A fresh node asks its seeds who they are and recognises itself by its random Raft id. Where a seed belongs to a cluster, it
-//! asks to join that. Otherwise, once as many fresh nodes answer as shall found the cluster, the one with the lowest id
-//! proposes {cluster id, members, settings}; all of them promise themselves to it, durably (`promise`); the proposer last of
-//! all, then it binds its directory to the cluster and starts Raft with those members. The others are bound by the first
-//! message under that cluster id. Where nodes have different seeds there may be several proposers; then all but one give up.
+//! A fresh node sends a hello to its seeds, and recognizes itself by its random Raft id. If a seed belongs to a cluster, the node
+//! asks to join that cluster. Otherwise it waits until the expected number of fresh nodes respond, and then:
 //!
-//! Where the seeds are not enough (each node may have been given one only), other addresses are asked too: those of
-//! [`Node::set_more_seeds`](crate::Node::set_more_seeds), and those of members that announced themselves (`announcements`). Of
-//! the control nodes found there, fresh ones count where the number of founders is configured, and members of a running cluster
-//! where no seed but the node itself answers. All founders must agree as before.
+//! 1. The node with the lowest id proposes {cluster id, members, settings}.
+//! 2. Each proposed member persists a promise to that proposal (`promise`). The proposer promises last.
+//! 3. The proposer binds its data directory to the cluster, and initializes Raft with those members.
+//! 4. The other members bind theirs when they receive the first message with that cluster id.
 //!
-//! A member that was removed does not join by itself again: an operator decided that. The directory remembers whether it has been a
-//! member's, and a leader that a quorum confirms says whether it still is.
+//! Nodes with different seeds may produce several proposers. All but one then withdraw.
 //!
-//! A crash anywhere leaves a state from which the same procedure goes on, as long as founders keep their addresses: a proposer
-//! that is bound and whose log is empty starts what it promised itself to; everything before that is repeated.
+//! If the seeds are not enough (each node may have only one), the node also queries the addresses from
+//! [`Node::set_more_seeds`](crate::Node::set_more_seeds) and those of members that announced themselves (`announcements`). Fresh
+//! nodes found this way count only if `bootstrap_expect` is set. Members of a running cluster count only if no seed other than
+//! the node itself responds. All initial members must still agree.
 //!
-//! Nodes wait for each other without end, since people start them; what they wait for is in [`Phase`].
+//! A removed member doesn't rejoin automatically, because an operator decided to remove it. The data directory records whether
+//! the node was ever a member, and a leader confirmed by a quorum reports whether it still is.
+//!
+//! The procedure resumes after a crash at any point, as long as the initial members keep their addresses. A proposer with a bound
+//! directory and an empty log initializes Raft from its promise. All earlier steps are repeated.
+//!
+//! Nodes wait for each other indefinitely, since people start them. [`Phase`] reports what a node is waiting for.
 
 pub(crate) mod announce;
 pub(crate) mod announcements;
@@ -40,10 +44,10 @@ use seeds::{Seeds, find_nodes};
 pub use phase::Phase;
 pub use seeds::greet;
 
-/// Between two attempts: short, since a cluster's start waits for it; each is a handful of requests.
+/// The retry interval. It is short because it delays cluster startup, and an attempt costs only a few requests.
 const TRY_EVERY: Duration = Duration::from_millis(100);
 
-/// Brings the node into its cluster, then returns.
+/// Retries bootstrap until this node is a member of its cluster.
 pub(crate) async fn run(core: Arc<Core>) {
     let mut last = String::new();
     loop {
@@ -68,7 +72,7 @@ pub(crate) async fn run(core: Arc<Core>) {
     tracing::info!(node = core.config.name, cluster_id = core.links.cluster_id(), "member of its cluster");
 }
 
-/// `Ok` when this node is a member.
+/// Makes one bootstrap attempt. Returns `Ok` once this node is a member.
 async fn attempt(core: &Arc<Core>) -> Result<(), BootstrapError> {
     if core.is_member() {
         return moved::announce_addresses(core).await;
@@ -93,7 +97,7 @@ async fn attempt(core: &Arc<Core>) -> Result<(), BootstrapError> {
     found::found(core, seeds).await
 }
 
-/// It has been a member, and by its log is none: it was removed. Where the entry that removes it was never committed it still is one.
+/// Handles a former member whose log shows its removal. It is still a member if that entry was never committed.
 async fn stay_out(core: &Core, seeds: &Seeds) -> Result<(), BootstrapError> {
     let members = seeds.found.values().map(|hello| hello.member.clone());
     match core.ask_for_standing(members).await {

@@ -1,19 +1,20 @@
-//! Small questions to another node as numbered messages of one conversation, instead of a request each.
+//! Multiplexes small RPCs to a peer as numbered messages on one long-lived stream (a `Conversation`).
 //!
-//! A request of its own costs HTTP/2's headers, a stream and several wake-ups on both sides; a message in an open conversation
-//! costs its bytes, and those that are ready together are written at once. There are two conversations to each node, each on a
-//! connection of its own: one for the layer above, one for what must not wait behind that (heartbeats, read indices). They are
-//! opened when first used, and again after they broke or the node's address changed. They are answered in any order.
+//! A separate request costs HTTP/2 headers, a stream and several wake-ups on both sides. A message on an open stream costs only
+//! its bytes, and messages that are ready together share one write. There are two streams to each peer, each on its own
+//! connection: one for the application, and one for RPCs that must not queue behind it (heartbeats, read indices). A stream is
+//! opened on first use, and reopened after a failure or an address change. Responses arrive in any order.
 //!
-//! What a call means does not change: [`TransportError::Unreachable`] and [`TransportError::Refused`] say that nothing was done,
-//! anything else leaves it open. A conversation that breaks leaves open what was written to it. The other side is asked who it is,
-//! and which cluster is meant, when a conversation is opened, and both are fixed for as long as it lives.
+//! Errors mean the same as for a separate request: [`TransportError::Unreachable`] and [`TransportError::Refused`] guarantee that
+//! the call had no effect. After any other error the outcome is unknown, as it is for every call written to a stream that breaks.
+//! The peer's identity and cluster are checked when the stream opens, and are fixed for its lifetime.
 //!
-//! Bounds: [`CALLS_AT_ONCE`] on both sides; a question of more than [`QUESTION_LIMIT_BYTES`] is a request of its own; answers are
-//! sent in parts, among those of others. Where answers are owed and nothing comes, the other side is pinged, then given up.
+//! Bounds: both sides allow [`CALLS_AT_ONCE`] calls in flight. A request larger than [`QUESTION_LIMIT_BYTES`] is sent separately.
+//! Responses are split into parts and interleaved. If responses are outstanding and nothing arrives, the caller pings the peer,
+//! and then closes the stream.
 //!
-//! Caveat: a build that does not know such conversations refuses them, and is sent requests, as before. It is asked again after
-//! [`UNKNOWN_FOR`], since it may have been replaced by a newer one.
+//! Caveat: an older build refuses multiplexed streams, and gets separate requests. The caller tries a stream again after
+//! [`UNKNOWN_FOR`], since the peer may have been upgraded.
 
 mod conversation;
 mod message;
@@ -32,25 +33,25 @@ use crate::transport::{Envelope, RpcKind, Transport, TransportError};
 use conversation::{Conversation, Ending};
 pub(crate) use serve::serve;
 
-/// Calls to, and from, one node that are under way at once in a conversation; more wait. The layer above has limits of its own
-/// below this.
+/// The maximum number of calls in flight on one stream, on either side. Further calls wait. The application's own limits are
+/// lower.
 const CALLS_AT_ONCE: usize = 8_192;
-/// Larger questions would hold up those behind them.
+/// Larger requests would cause head-of-line blocking.
 const QUESTION_LIMIT_BYTES: usize = 128 << 10;
-/// How long a node that does not know conversations is not asked for one.
+/// How long to wait before trying a stream again with a peer that doesn't support them.
 const UNKNOWN_FOR: Duration = Duration::from_secs(10);
 
-/// Which of the two conversations.
+/// Selects one of the two streams to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
-    /// What is answered at once, and must be.
+    /// Latency-sensitive RPCs, which the peer answers immediately.
     Urgent,
-    /// The layer above's; an answer may take seconds.
+    /// Application RPCs, whose responses may take seconds.
     App,
 }
 
 impl Lane {
-    /// In which a message of that kind goes; None: in a request of its own.
+    /// Returns the lane for this kind of message, or `None` if it is sent as a separate request.
     pub(crate) fn of(kind: RpcKind) -> Option<Self> {
         match kind {
             RpcKind::Append | RpcKind::ReadIndex => Some(Self::Urgent),
@@ -69,7 +70,8 @@ impl Lane {
         }
     }
 
-    /// How long opening may take, however short the deadlines of the calls that wait for it: otherwise a busy node is never reached.
+    /// Returns the timeout for opening the stream. It ignores the deadlines of waiting calls, which may be too short to ever
+    /// reach a busy node.
     fn open_timeout(self) -> Duration {
         match self {
             Self::Urgent => Duration::from_millis(500),
@@ -85,19 +87,19 @@ impl Lane {
     }
 }
 
-/// When a conversation was begun.
+/// Whether a stream was opened for this call or already existed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Begun {
     Now,
     Before,
 }
 
-/// The conversations of one node, by the other node and the lane.
+/// A node's multiplexed streams, by peer and lane.
 pub(crate) struct Calls {
     transport: Arc<dyn Transport>,
     scope: Arc<Scope>,
     conversations: Mutex<BTreeMap<(u64, Lane), Arc<Conversation>>>,
-    /// That of the transport when the conversations were opened.
+    /// The transport's credentials version when the streams were opened.
     credentials_version: AtomicU64,
 }
 
@@ -106,7 +108,7 @@ impl Calls {
         Self { transport, scope, conversations: Mutex::default(), credentials_version: AtomicU64::new(0) }
     }
 
-    /// Asks the node `to`, which is at `peer_url`, as [`Transport::rpc`] does.
+    /// Sends a request to node `to` at `peer_url`, with the semantics of [`Transport::rpc`].
     pub(crate) async fn ask(
         &self,
         to: u64,
@@ -123,7 +125,7 @@ impl Calls {
             && let Some((mut conversation, begun)) = self.with(to, lane, peer_url, &envelope)
         {
             let mut answered = conversation.ask(kind, body.clone(), timeout).await;
-            // It was about to end when it was joined: what ended it says nothing of now, and it took nothing from here.
+            // An existing stream may have been about to fail. Its error is stale and the request was not written, so retry once.
             if matches!(answered, Err(TransportError::Unreachable { .. }))
                 && begun == Begun::Before
                 && !left().is_zero()
@@ -137,12 +139,12 @@ impl Calls {
             if !is_unknown {
                 return answered;
             }
-            // Nothing was done, and it did not say so of this very message.
+            // The peer refused the stream, not this message, so the call had no effect. Fall back to a separate request.
         }
         self.transport.rpc(peer_url, kind, envelope, body, left()).await
     }
 
-    /// The conversation with `to`, opened where there is none; None where it knows none.
+    /// Returns the stream to `to`, opening it if needed. Returns `None` if the peer doesn't support streams.
     fn with(
         &self,
         to: u64,
@@ -167,7 +169,7 @@ impl Calls {
             }
         }
         let conversation = Conversation::new(peer_url, lane);
-        // Those that nobody asks again would stay.
+        // Evict closed streams, which would leak if their peer is never called again.
         conversations.retain(|_, known| known.over().is_none_or(|over| over.at.elapsed() < UNKNOWN_FOR));
         conversations.insert((to, lane), conversation.clone());
         let (ending, transport) = (Ending(conversation.clone()), self.transport.clone());

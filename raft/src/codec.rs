@@ -1,10 +1,10 @@
 //! The encoding of everything that this crate stores or sends.
 //!
-//! It begins with a one-byte format tag. Small values are JSON behind that, so that fields can be added. Log entries
-//! are framed by hand, so that commands stay raw bytes: tag, kind, term, index, and, for a command, its stamp; then the
-//! payload. An append request is its JSON head and its entries, each behind its length.
+//! Every value begins with a one-byte format tag. Small values follow as JSON, so that fields can be added. Log entries use a
+//! binary layout, so that commands stay raw bytes: tag, kind, term, index, timestamp (commands only), payload. An append request
+//! is a JSON header followed by its entries, each length-prefixed.
 //!
-//! Integers are little-endian. Golden bytes of each format stand in the tests below.
+//! Integers are little-endian. The tests below hold golden bytes for each format.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::raft::AppendEntriesRequest;
@@ -23,20 +23,20 @@ const ENTRY_HEAD_BYTES: usize = 18;
 /// Why bytes cannot be encoded or decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// Written by a newer version, or not by this program.
+    /// The bytes were written by a newer version, or by another program.
     #[error("unknown format {tag} of {what}")]
     Format {
-        /// Of what.
+        /// The kind of value.
         what: &'static str,
         /// The tag found.
         tag: u8,
     },
-    /// It ends too early or its parts contradict each other.
+    /// The bytes are truncated or inconsistent.
     #[error("malformed {what}: {why}")]
     Malformed {
-        /// Of what.
+        /// The kind of value.
         what: &'static str,
-        /// How.
+        /// What is wrong.
         why: String,
     },
 }
@@ -51,7 +51,7 @@ fn malformed(what: &'static str, why: impl ToString) -> CodecError {
     CodecError::Malformed { what, why: why.to_string() }
 }
 
-/// JSON behind a tag.
+/// Encodes a value as the format tag followed by JSON.
 pub(crate) fn encode<T: Serialize>(what: &'static str, value: &T) -> Result<Bytes, CodecError> {
     let mut out = vec![TAG];
     serde_json::to_writer(&mut out, value).map_err(|error| malformed(what, error))?;
@@ -67,7 +67,7 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> R
     }
 }
 
-/// One log entry.
+/// Encodes one log entry.
 pub(crate) fn encode_entry(entry: &Entry) -> Result<Bytes, CodecError> {
     let mut out = BytesMut::with_capacity(ENTRY_HEAD_BYTES + 8 + payload_hint(&entry.payload));
     out.put_u8(TAG);
@@ -101,7 +101,7 @@ fn payload_hint(payload: &Payload) -> usize {
     }
 }
 
-/// The id alone of an encoded entry.
+/// Decodes only the log id of an entry.
 pub(crate) fn decode_entry_id(bytes: &[u8]) -> Result<LogId, CodecError> {
     let mut head = bytes;
     if head.len() < ENTRY_HEAD_BYTES {
@@ -116,7 +116,7 @@ pub(crate) fn decode_entry_id(bytes: &[u8]) -> Result<LogId, CodecError> {
     Ok(LogId::new(term.into(), head.get_u64_le()))
 }
 
-/// The reverse of [`encode_entry`]; a command's body shares the bytes given.
+/// The reverse of [`encode_entry`]. A command's body shares the input buffer.
 pub(crate) fn decode_entry(mut bytes: Bytes) -> Result<Entry, CodecError> {
     let log_id = decode_entry_id(&bytes)?;
     let kind = bytes[1];
@@ -148,7 +148,7 @@ struct AppendHead {
     entries: u32,
 }
 
-/// A leader's append request.
+/// Encodes a leader's append request.
 pub(crate) fn encode_append(request: &AppendEntriesRequest<TypeConfig>) -> Result<Bytes, CodecError> {
     const WHAT: &str = "append request";
     let head = AppendHead {
@@ -189,14 +189,14 @@ pub(crate) fn decode_append(mut bytes: Bytes) -> Result<AppendEntriesRequest<Typ
     Ok(AppendEntriesRequest { vote: head.vote, prev_log_id: head.prev, entries, leader_commit: head.commit })
 }
 
-/// Appends a part behind its length.
+/// Appends a length-prefixed part.
 pub(crate) fn put_part(out: &mut BytesMut, part: &[u8], what: &'static str) -> Result<(), CodecError> {
     out.put_u32_le(u32::try_from(part.len()).map_err(|error| malformed(what, error))?);
     out.put_slice(part);
     Ok(())
 }
 
-/// Takes a part off the front.
+/// Splits a length-prefixed part off the front of `bytes`.
 pub(crate) fn take_part(bytes: &mut Bytes, what: &'static str) -> Result<Bytes, CodecError> {
     if bytes.len() < 4 {
         return Err(malformed(what, "ends inside a length"));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_request_survives_the_wire() {
+    fn append_request_round_trips() {
         let request = AppendEntriesRequest {
             vote: Vote::new_committed(3, 9),
             prev_log_id: Some(LogId::new(3.into(), 6)),
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_or_foreign_bytes_are_refused() {
+    fn truncated_or_unknown_bytes_are_rejected() {
         let request = AppendEntriesRequest {
             vote: Vote::new_committed(3, 9),
             prev_log_id: None,

@@ -7,68 +7,68 @@ use bytes::Bytes;
 
 use crate::error::StartError;
 
-/// Names the settings in which two founders differ, given (mine, theirs); empty when they agree.
+/// Given (mine, theirs), lists the bootstrap settings in which two nodes differ. The list is empty if they agree.
 pub type SettingsDiff = Arc<dyn Fn(&[u8], &[u8]) -> Vec<String> + Send + Sync>;
 
-/// Milliseconds since 1970 in UTC, as the machine believes; stamped on commands by the leader.
+/// Returns the local wall clock in milliseconds since the Unix epoch. The leader stamps commands with it.
 pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// A control node's settings.
 #[derive(Clone)]
 pub struct NodeConfig {
-    /// Its name, 1 to 64 bytes.
+    /// The node's name, 1 to 64 bytes.
     pub name: String,
-    /// The base URL of its client API, as others know it.
+    /// The advertised base URL of the client API.
     pub client_url: String,
-    /// The base URL of its peer listener, as others know it. Port 0 stands for the port that was bound.
+    /// The advertised base URL of the peer listener. Port 0 is replaced by the bound port.
     pub peer_url: String,
-    /// Where it listens for control nodes.
+    /// The bind address of the peer listener.
     pub listen_peer: SocketAddr,
-    /// `host:port` of control nodes' client APIs, itself included or not. Empty: a cluster of one.
+    /// The client addresses (`host:port`) of control nodes, optionally including this one. Empty for a single-node cluster.
     pub seeds: Vec<String>,
-    /// How many nodes found the cluster. None: the number of distinct seeds, itself included; all of them must answer.
+    /// The number of initial members. `None` means all distinct seeds and this node, and all of them must respond.
     pub bootstrap_expect: Option<usize>,
-    /// What all founders must agree on; opaque here.
+    /// The settings that all initial members must agree on. Opaque to this crate.
     pub bootstrap_settings: Bytes,
-    /// Names the settings in which founders differ.
+    /// Compares the bootstrap settings of two nodes.
     pub settings_diff: SettingsDiff,
-    /// The newest version of commands that the state machine understands.
+    /// The highest command version that the state machine supports.
     pub command_version: u32,
-    /// The version of commands in use, by the applied state: a node that does not understand it can't be a member.
+    /// Returns the command version in force according to the applied state. A node that doesn't support it can't be a member.
     pub version_in_force: Arc<dyn Fn() -> u32 + Send + Sync>,
-    /// Beyond these, members stay learners.
+    /// The maximum number of voters. Further members remain learners.
     pub max_voters: usize,
-    /// Raft's clockwork.
+    /// Raft's intervals and timeouts.
     pub timing: Timing,
-    /// When snapshots are made and how much log stays.
+    /// When to take snapshots, and how much log to retain.
     pub compaction: Compaction,
-    /// Stamps commands.
+    /// The clock for command timestamps.
     pub wall_clock: WallClock,
-    /// For everything random in Raft; None draws from the system. A simulation sets it, to another one for each run: what an
-    /// earlier run proposed must not be proposed again.
+    /// The RNG seed for everything random in Raft. `None` uses system entropy. A simulation must set a different seed for each
+    /// run of a node, so that the node doesn't repeat the proposals of an earlier run.
     pub seed: Option<u64>,
 }
 
-/// Raft's clockwork.
+/// Raft's intervals and timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Between two heartbeats of the leader. Milliseconds.
+    /// The leader's heartbeat interval, in milliseconds.
     pub heartbeat_ms: u64,
-    /// The shortest time without a leader before an election. Milliseconds.
+    /// The minimum election timeout, in milliseconds.
     pub election_min_ms: u64,
-    /// The longest, and the length of the leader's lease. Milliseconds.
+    /// The maximum election timeout, which is also the length of the leader lease, in milliseconds.
     pub election_max_ms: u64,
     /// A proposal without an outcome after this time is reported as unknown. Milliseconds.
     pub propose_timeout_ms: u64,
     /// A linearizable read without an index after this time fails. Milliseconds.
     pub read_timeout_ms: u64,
-    /// Sending and installing a snapshot. Milliseconds.
+    /// The timeout for sending and installing a snapshot, in milliseconds.
     pub snapshot_timeout_ms: u64,
 }
 
 impl Default for Timing {
-    /// A killed leader is noticed after its lease (150 ms) and a random part below it, so that it is replaced in well under
-    /// 500 ms; five heartbeats fit into the lease, so that a busy machine does not depose a live leader.
+    /// Followers detect a dead leader after its lease (150 ms) plus a shorter random timeout, so failover takes well under 500
+    /// ms. Five heartbeats fit into the lease, so a busy machine doesn't depose a live leader.
     fn default() -> Self {
         Self {
             heartbeat_ms: 30,
@@ -81,13 +81,13 @@ impl Default for Timing {
     }
 }
 
-/// When snapshots are made and how much log stays.
+/// When to take snapshots, and how much log to retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
-    /// The next snapshot is made after this many entries, unless the log above the last one is still smaller than that snapshot: then
-    /// after as many again.
+    /// The number of entries between snapshots. If the log since the last snapshot is still smaller than that snapshot, the next
+    /// one is postponed by another interval.
     pub snapshot_every_entries: u64,
-    /// Entries kept below a snapshot, for followers that are a little behind and against openraft issue 2116.
+    /// The number of entries retained below a snapshot, for slightly lagging followers and to work around openraft issue 2116.
     pub keep_entries: u64,
 }
 
@@ -98,7 +98,7 @@ impl Default for Compaction {
 }
 
 impl NodeConfig {
-    /// Checks what can be checked before anything is opened.
+    /// Runs the checks that need no open file or socket.
     ///
     /// # Errors
     /// [`StartError::Config`] with the field and what is wrong.

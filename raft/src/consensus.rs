@@ -1,12 +1,13 @@
-//! Calls on openraft. One that is dropped while openraft's core ends goes on in the background.
+//! Cancellation-safe wrappers for calls into openraft.
 //!
-//! A call that finds openraft's core gone waits, inside openraft, for the end of the core's task, to return why it ended. Where the first
-//! such wait is dropped half way, the next call panics ("RaftCore should have already quit"), which ends the process before it has logged
-//! why it stops. And calls are dropped at any time: clients hang up, deadlines pass, a node is aborted.
+//! If a call finds that openraft's core has stopped, openraft joins the core's task to return the cause. If the first such join
+//! is cancelled, the next call panics ("RaftCore should have already quit"), and the process exits before it logs why it stops.
+//! Calls can be cancelled at any time: by a client disconnect, a deadline, or an abort of the node.
 //!
-//! Invariant: nothing else calls openraft once it runs. Reading its metrics waits for no task.
+//! So a call that is dropped while the core is stopping continues in the background, at most until the core has stopped. While
+//! the core runs normally, dropping a call cancels it.
 //!
-//! Such calls are bounded by the core's end. While the core runs and is not being stopped, a dropped call is simply dropped.
+//! Invariant: once openraft runs, only this module calls it. Reading its metrics joins no task.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -37,17 +38,20 @@ use crate::types::{Command, CommittedLeaderId, Peer, TypeConfig, Vote};
 type Snapshot = openraft::Snapshot<CommittedLeaderId, u64, Peer, SnapshotFile>;
 type RaftResult<T, E> = Result<T, RaftError<TypeConfig, E>>;
 
-/// openraft, running. Clones are handles to the same one.
+/// How long the core may take to finish one pass of its loop, and to publish its metrics.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A running openraft instance. Clones are handles to the same instance.
 #[derive(Clone)]
 pub(crate) struct Consensus {
     raft: Raft<TypeConfig, MachineStore>,
-    /// True before the core is shut down or aborted.
+    /// Set to true before the core is shut down or aborted.
     stopping: watch::Receiver<bool>,
-    /// Where dropped calls go on.
+    /// The runtime on which dropped calls continue.
     runtime: Handle,
 }
 
-/// A call under way.
+/// A call in flight.
 struct Call<'a, T: Send + 'static> {
     consensus: &'a Consensus,
     future: Option<BoxFuture<'static, T>>,
@@ -77,7 +81,7 @@ impl<T: Send + 'static> Drop for Call<'_, T> {
 }
 
 impl Consensus {
-    /// In a runtime.
+    /// Must be called inside a tokio runtime.
     pub(crate) fn new(raft: Raft<TypeConfig, MachineStore>, stopping: watch::Receiver<bool>) -> Self {
         Self { raft, stopping, runtime: Handle::current() }
     }
@@ -86,7 +90,7 @@ impl Consensus {
         let mut metrics = self.raft.metrics();
         *self.stopping.borrow()
             || metrics.borrow_and_update().running_state.is_err()
-            // The sender goes with a core that panicked.
+            // A core that panics drops the sender.
             || matches!(metrics.changed().now_or_never(), Some(Err(_)))
     }
 
@@ -106,18 +110,18 @@ impl Consensus {
         self.raft.server_metrics()
     }
 
-    /// Waits on the metrics.
+    /// Returns a handle that waits for a condition on the metrics.
     pub(crate) fn wait(&self, patience: Option<Duration>) -> Wait<TypeConfig> {
         self.raft.wait(patience)
     }
 
-    /// Ends the core, and waits until it has ended.
+    /// Shuts the core down and waits until it has stopped.
     pub(crate) async fn shutdown(&self) {
-        // A core that was aborted has ended, too.
+        // The error is ignored: an aborted core has stopped, too.
         drop(self.call(|raft| async move { raft.shutdown().await }).await);
     }
 
-    /// Proposes a command, under the leadership of `term` where one is named; the responder gets the outcome.
+    /// Proposes a command, fenced by `term` if given. The responder receives the outcome.
     pub(crate) async fn write(
         &self,
         command: Command,
@@ -148,16 +152,22 @@ impl Consensus {
         self.call(|raft| async move { raft.initialize(members).await }).await
     }
 
-    /// Voters that it removes stay as learners where `stays` is set.
+    /// Changes the membership. Removed voters remain as learners if `stays` is set. Returns once the metrics show the change,
+    /// since callers read the members from them, and the core publishes them after it has responded.
     pub(crate) async fn change_membership(
         &self,
         change: ChangeMembers<u64, Peer>,
         stays: bool,
     ) -> RaftResult<ClientWriteResponse<TypeConfig>, ClientWriteError<TypeConfig>> {
-        self.call(|raft| async move { raft.change_membership(change, stays).await }).await
+        let response = self.call(|raft| async move { raft.change_membership(change, stays).await }).await?;
+        let changed = Some(response.log_id);
+        let is_shown = move |metrics: &RaftMetrics<_>| *metrics.membership_config.log_id() >= changed;
+        // The change is committed, even if the core stops or hangs before it publishes.
+        drop(self.wait(Some(PUBLISH_TIMEOUT)).metrics(is_shown, "the membership is published").await);
+        Ok(response)
     }
 
-    /// Begins to transfer leadership.
+    /// Starts a leadership transfer.
     pub(crate) async fn transfer_leader(&self, to: u64) -> Result<(), Fatal<TypeConfig>> {
         self.call(|raft| async move { raft.trigger().transfer_leader(to).await }).await
     }
@@ -169,7 +179,7 @@ impl Consensus {
         self.call(|raft| async move { raft.append_entries(request).await }).await
     }
 
-    /// Ends after the first answer that is no success.
+    /// Appends a stream of requests. The response stream ends after the first unsuccessful response.
     pub(crate) fn stream_append(
         &self,
         requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
@@ -203,11 +213,19 @@ impl Consensus {
         self.call(|raft| async move { raft.handle_transfer_leader(request).await }).await
     }
 
-    /// Installs the leader's snapshot, unless the log has its entries.
+    /// Returns the last index of the log, including all proposals sent so far. The metrics may not show those yet.
+    pub(crate) async fn last_log_index(&self) -> Result<Option<u64>, Fatal<TypeConfig>> {
+        self.call(|raft| async move {
+            raft.with_raft_state(|state| state.log_ids.last().map(|last| last.index())).await
+        })
+        .await
+    }
+
+    /// Installs the leader's snapshot, unless the log already has its entries.
     ///
-    /// openraft's alpha mishandles matching entries that it doesn't know to be committed: a snapshot that ends among them takes the
-    /// log's progress back, they may be applied ahead of it, and a former leader panics over their purged proposals. So the core
-    /// first gets the heartbeat that the snapshot implies, and commits them.
+    /// openraft's alpha mishandles matching entries that it doesn't know to be committed. A snapshot that ends among them moves
+    /// the log's progress backwards, they may be applied ahead of it, and a former leader panics on their purged proposals. So
+    /// this first sends the core the heartbeat that the snapshot implies, which commits those entries.
     pub(crate) async fn install_full_snapshot(
         &self,
         vote: Vote,
@@ -217,10 +235,10 @@ impl Consensus {
         let logged = self.call(|raft| async move {
             raft.with_raft_state(move |state| state.log_ids.get(last?.index())).await
         });
-        // A heartbeat that conflicts would cut off less of the log than the installation has to.
+        // A conflicting heartbeat would truncate less of the log than the installation has to.
         let prev_log_id = logged.await?.filter(|logged| Some(*logged) == last);
         let heartbeat = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: last };
-        // A higher vote, or the core's end, shows in the next call too.
+        // The next call also reports a higher vote or a stopped core.
         drop(self.append_entries(heartbeat).await);
         self.call(|raft| async move { raft.install_full_snapshot(vote, snapshot).await }).await
     }

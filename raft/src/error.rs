@@ -5,13 +5,13 @@ use crate::member::MemberInfo;
 /// Why a proposal has no outcome.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// This node does not lead, or not under the leadership named. Nothing was appended.
+    /// This node is not the leader, or not in the fenced term. Nothing was appended.
     #[error("this control node does not lead")]
     NotLeader {
-        /// The leader, where it is known.
+        /// The leader, if known.
         leader: Option<MemberInfo>,
     },
-    /// It was appended, and may or may not commit. Never to be reported as failed.
+    /// The command was appended, and may or may not commit. Callers must never report this as a failure.
     #[error("the outcome is unknown: the proposal may still commit")]
     Unknown,
     /// The log's disk is full; nothing was appended.
@@ -20,12 +20,12 @@ pub enum ProposeError {
     /// Too many proposals are in flight; nothing was appended.
     #[error("too many proposals are in flight")]
     Overloaded,
-    /// The command is larger than an entry may be; nothing was appended.
+    /// The command exceeds the size limit of an entry; nothing was appended.
     #[error("a command has at most {limit} bytes, this one {len}")]
     TooLarge {
-        /// Bytes of the command.
+        /// The size of the command, in bytes.
         len: usize,
-        /// Bytes allowed.
+        /// The limit, in bytes.
         limit: usize,
     },
     /// This node is stopping; nothing was appended.
@@ -33,13 +33,13 @@ pub enum ProposeError {
     Stopped,
 }
 
-/// Why a linearizable read got no index.
+/// Why a linearizable read failed to get a read index.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// No leader is known or it cannot be reached.
     #[error("no leader is known")]
     NoLeader,
-    /// A leader was asked, and no quorum confirmed it, or this node did not catch up, in time.
+    /// No quorum confirmed the leader in time, or this node did not catch up in time.
     #[error("no quorum confirmed the read in time")]
     Timeout,
     /// Too many reads are waiting.
@@ -53,46 +53,46 @@ pub enum ReadError {
     Removed,
 }
 
-/// The message of a node that its cluster has removed.
+/// The error message of a node that was removed from its cluster.
 pub const REMOVED: &str = "this control node was removed from the cluster, and no longer takes part: ask another one; stop it, and \
                            empty its directory if it is to join again";
 
-/// The message of a removed node that is started again with the directory that it had as a member.
+/// The error message of a removed node that is restarted with its old data directory.
 pub const REMOVED_BEFORE: &str = "this control node was removed from the cluster, which does not take its data directory back: to \
                                   join again it needs a new, empty directory";
 
-/// Why another control node gave no answer.
+/// Why a call to another control node got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// No member has that Raft id.
     #[error("no member has the raft id {raft_id}")]
     UnknownMember {
-        /// The id asked for.
+        /// The requested Raft id.
         raft_id: u64,
     },
-    /// It certainly did not receive the message.
+    /// The peer certainly did not receive the message.
     #[error("the control node cannot be reached")]
     Unreachable(#[source] crate::transport::TransportError),
-    /// It may have received the message and acted on it.
+    /// The peer may have received and processed the message.
     #[error("the control node did not answer")]
     NoAnswer(#[source] crate::transport::TransportError),
 }
 
-/// Why a control node did not answer a greeting.
+/// Why a hello request to a control node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum GreetError {
-    /// There was no answer, or a refusal.
+    /// The request got no response, or was refused.
     #[error("no answer")]
     NoAnswer(#[source] crate::transport::TransportError),
-    /// Another service answers there, or a version that is not understood.
+    /// The response is from another service, or from an incompatible version.
     #[error("what answers there is no control node of this kind")]
     Foreign(#[source] serde_json::Error),
 }
 
-/// Why a node does not start.
+/// Why a node failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A setting that makes no sense.
+    /// A setting is invalid.
     #[error("{key}: {why}")]
     Config {
         /// The field of `NodeConfig`.
@@ -109,13 +109,13 @@ pub enum StartError {
         #[source]
         source: std::io::Error,
     },
-    /// The files are not enough to go on, or contradict each other.
+    /// The files are incomplete or inconsistent.
     #[error("the data directory cannot be used: {why}")]
     State {
         /// What is wrong, and what to do.
         why: String,
     },
-    /// The stored rows are not understood.
+    /// The state machine can't restore the stored rows.
     #[error("the stored state is not understood")]
     Restore(#[from] crate::machine::RestoreError),
     /// A file operation failed.
@@ -135,16 +135,16 @@ pub enum MembershipError {
     /// Only the leader changes the membership.
     #[error("this control node does not lead")]
     NotLeader {
-        /// The leader, where it is known.
+        /// The leader, if known.
         leader: Option<MemberInfo>,
     },
-    /// Another change is not yet committed; repeat it later.
+    /// Another change is not committed yet. Retry later.
     #[error("another membership change is in progress")]
     InProgress,
-    /// Another data directory has that name.
+    /// A member with another data directory has that name.
     #[error(
-        "the name {name} is taken by the control node with raft id {raft_id}: remove that one first (DELETE /v1/members/{name}) or \
-         add this one with \"replaces\""
+        "the name {name} is taken by the control node with raft id {raft_id}: remove that one first with `ruvector-cluster members \
+         remove {name}` (DELETE /v1/members/{name}), or add this one with `members add --replaces` (\"replaces\")"
     )]
     NameTaken {
         /// The name.
@@ -152,10 +152,10 @@ pub enum MembershipError {
         /// The Raft id of the member that has it.
         raft_id: u64,
     },
-    /// Another member is reached there.
+    /// Another member has that address.
     #[error(
-        "`{field}` {url} is that of the control node {name}: give this one its own, or remove {name} first (DELETE \
-         /v1/members/{name}), or add this one with \"replaces\""
+        "`{field}` {url} is that of the control node {name}: give this one its own, or remove {name} first with `ruvector-cluster \
+         members remove {name}` (DELETE /v1/members/{name}), or add this one with `members add --replaces` (\"replaces\")"
     )]
     AddressTaken {
         /// `client_url` or `peer_url`.
@@ -165,17 +165,17 @@ pub enum MembershipError {
         /// The name of the member that has it.
         name: String,
     },
-    /// It does not understand the commands in use, and would stop at the first.
+    /// The new node doesn't support the command version in force, and would stop at the first unknown command.
     #[error(
         "the build of {name} understands commands up to version {known}, and this cluster's are of version {needed}: run one whose \
          `command_version` (GET /version) is at least {needed}"
     )]
     Outdated {
-        /// The newcomer.
+        /// The name of the new node.
         name: String,
-        /// The newest version that it understands.
+        /// The highest command version that it supports.
         known: u32,
-        /// The version that holds.
+        /// The command version in force.
         needed: u32,
     },
     /// No such member.
@@ -184,36 +184,36 @@ pub enum MembershipError {
         /// The name or the Raft id.
         name: String,
     },
-    /// The members that would remain, and can be reached, are no quorum.
+    /// The remaining reachable voters would not form a quorum.
     #[error("the remaining voters that can be reached are no quorum: {why}")]
     QuorumLost {
-        /// Which voters do not answer.
+        /// Which voters don't respond.
         why: String,
     },
-    /// Without it nobody would vote, and nothing be decided any more, not even that a member is added.
+    /// The member is the last voter. Without it the cluster could commit nothing, not even a new member.
     #[error(
-        "{name} is the last voter, and is not removed: add another control node first (POST /v1/members), and wait until it is a \
+        "{name} is the last voter, and is not removed: add another control node first (`members add`, POST /v1/members), and wait until it is a \
          voter; to give the cluster up, stop {name}"
     )]
     LastVoter {
-        /// Its name.
+        /// The voter's name.
         name: String,
     },
-    /// It was proposed, and may or may not commit.
+    /// The change was proposed, and may or may not commit.
     #[error("the outcome is unknown: the change may still commit")]
     Unknown,
-    /// The target of a transfer cannot lead, or there is none. Nothing was done.
+    /// The target of a leadership transfer can't lead, or there is no target. Nothing was changed.
     #[error("leadership was not transferred: {why}")]
     NotTransferred {
-        /// Why.
+        /// The reason.
         why: String,
     },
 }
 
-/// Why a node must stop. The process exits, and a supervisor starts it again where that helps.
+/// Why a node must stop. The process exits, and a supervisor restarts it if that can help.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum FatalError {
-    /// The consensus core stopped: a failed fsync, damage, or a bug.
+    /// The Raft core stopped because of a failed fsync, corruption or a bug.
     #[error("the consensus core stopped: {0}")]
     Core(String),
     /// The cluster refuses this node; an operator must act.

@@ -1,15 +1,18 @@
-//! The [`Transport`] between processes: HTTP/2 with prior knowledge, axum on the listening side, reqwest on the other.
+//! The [`Transport`] between processes: HTTP/2 with prior knowledge, with axum as server and reqwest as client.
 //!
-//! Every message is a POST to `/peer/v1/<kind>` with the wire version, the sender, the receiver and the cluster in headers.
-//! A conversation is one such request whose body and answer are streams of messages, each behind its length, in both directions
-//! at once. A refusal is a 409 with the reason as JSON.
+//! Every message is a POST to `/peer/v1/<kind>`. Headers carry the wire version, sender, receiver and cluster id. A duplex stream
+//! is one such request, whose request and response bodies carry length-prefixed messages concurrently. A refusal is a 409 with
+//! the reason as JSON.
 //!
-//! Invariants: heartbeats, votes and reads never wait behind log entries, snapshots or the layer above: each has a connection of
-//! its own. The runtime that first uses a connection drives it, so that theirs is never used for a request that a client caused.
-//! Messages of a conversation that are ready together are written together; a message of another wire version is refused before
-//! its body is read; bodies are bounded.
+//! Invariants:
+//! - Heartbeats, votes and reads never queue behind log entries, snapshots or application traffic, which use other connections.
+//! - The urgent connection is never used for a request caused by a client, because the runtime that first uses a connection
+//!   drives it.
+//! - Messages on a stream that are ready together are written together.
+//! - A message with another wire version is refused before its body is read.
+//! - Body sizes are bounded.
 //!
-//! Caveat: closing the listener ends the requests in flight, as a crash would.
+//! Caveat: closing the listener aborts the requests in flight, as a crash would.
 
 mod framing;
 mod server;
@@ -40,26 +43,26 @@ const HEADER_TO: &str = "x-ruvector-to";
 /// The sender's cluster.
 const HEADER_CLUSTER: &str = "x-ruvector-cluster";
 
-/// No message is larger: an append request holds at most a few MiB of entries, a piece of a snapshot less.
+/// The maximum message size. An append request holds at most a few MiB of entries, and a snapshot chunk is smaller.
 const MESSAGE_LIMIT_BYTES: usize = 64 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// A connection on which nothing comes back for this long, though pinged, is dropped.
+/// A connection is dropped if a ping gets no response for this long.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
-/// HTTP/2 to other processes.
+/// The HTTP/2 transport.
 pub struct HttpTransport {
     /// Never used for a request that a client caused.
     urgent: Pool,
     entries: Pool,
     calls: Pool,
-    /// Large messages and rare ones; also for requests that a client caused.
+    /// Carries large or rare messages, and requests caused by clients.
     bulk: Pool,
     credentials: Option<Credentials>,
-    /// Logs that a seed has refused this node.
+    /// Ensures that a seed's refusal of this node is logged only once.
     refused: Once,
 }
 
-/// One connection to each other node.
+/// One connection to each peer.
 struct Pool {
     plain: Client,
     tls: Option<Https>,
@@ -72,7 +75,7 @@ impl Pool {
 }
 
 impl HttpTransport {
-    /// Without any connection yet.
+    /// Creates a plaintext transport. Connections are opened on first use.
     ///
     /// # Errors
     /// When the HTTP client cannot be set up.
@@ -80,7 +83,7 @@ impl HttpTransport {
         Self::over(Client::builder)
     }
 
-    /// The same, with host names resolved by `resolver`.
+    /// Creates a plaintext transport that resolves host names with `resolver`.
     ///
     /// # Errors
     /// As [`HttpTransport::new`].
@@ -88,7 +91,7 @@ impl HttpTransport {
         Self::over(|| Client::builder().dns_resolver(resolver.clone()))
     }
 
-    /// The same over TLS. Until security is enforced it speaks plain with nodes that have none.
+    /// Creates a TLS transport. Until security is enforced, it falls back to plaintext for nodes without TLS.
     ///
     /// # Errors
     /// As [`HttpTransport::new`].
@@ -124,7 +127,7 @@ impl HttpTransport {
         })
     }
 
-    /// Sends a message, and returns once the other node has accepted it.
+    /// Sends a message, and returns once the peer has accepted it.
     async fn post(
         &self,
         peer_url: &str,
@@ -192,7 +195,7 @@ async fn accepted(peer: &str, response: Response) -> Result<Response, TransportE
                 .unwrap_or_else(|_| Refusal::Unable("an unreadable refusal".to_owned()));
             Err(TransportError::Refused { peer: peer.to_owned(), refusal })
         }
-        // Only a refusal says that nothing was done: a listener that closes gives up what it has begun.
+        // Only a refusal guarantees that the request had no effect. A closing listener aborts requests that it has started.
         status => {
             Err(TransportError::NoAnswer { peer: peer.to_owned(), why: format!("HTTP status {status}") })
         }
@@ -234,7 +237,7 @@ impl Transport for HttpTransport {
     }
 
     async fn hello(&self, seed: &str, timeout: Duration) -> Result<Bytes, TransportError> {
-        // The client listener speaks HTTP/1.1 as well; prior knowledge of HTTP/2 works on both.
+        // The client listener also accepts HTTP/1.1, but HTTP/2 with prior knowledge works on both listeners.
         let exchange = async {
             let request = self.bulk.plain.get(format!("http://{seed}/v1/hello"));
             let response = self.bulk.send(seed, request).await?;

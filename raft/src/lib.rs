@@ -1,8 +1,7 @@
-//! Replication of opaque commands. The only crate that names openraft, whose types stay inside.
+//! Raft replication of opaque commands. This is the only crate that uses openraft, and it doesn't expose openraft's types.
 //!
-//! A node proposes commands and returns their outcomes; the [`StateMachine`] that it drives gives
-//! them a meaning. No domain and no client API are known here, and no file is touched except through
-//! `ruvector-cluster-storage`.
+//! A node proposes commands and returns their outcomes. The [`StateMachine`] interprets the commands. This crate knows neither
+//! the domain nor the client API, and accesses files only through `ruvector-cluster-storage`.
 
 pub mod bootstrap;
 mod calls;

@@ -1,11 +1,11 @@
-//! openraft's log on the WAL, and its vote beside it.
+//! Implements openraft's log storage on the WAL and the vote file.
 //!
-//! Invariants, all openraft's:
-//! - An entry is readable when `append` returns, and reported only after the sync that covers it.
-//! - A vote is on disk before `save_vote` returns, and never before the appends that were submitted ahead of it: openraft
-//!   takes the completion of a vote as that of all earlier I/O.
-//! - The purged position is remembered with its log id, for the log state of an empty log.
-//! - `save_committed` waits for no disk.
+//! Invariants that openraft requires:
+//! - An entry is readable when `append` returns, and is reported as flushed only after the sync that covers it.
+//! - A vote is on disk before `save_vote` returns, but never before earlier appends are. openraft treats the completion of a vote
+//!   as the completion of all earlier I/O.
+//! - The purged position is stored with its log id, which provides the log state of an empty log.
+//! - `save_committed` doesn't wait for the disk.
 
 use std::fmt::Debug;
 use std::io;
@@ -20,7 +20,7 @@ use ruvector_cluster_storage::{VoteFile, Wal};
 use crate::codec;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
-/// The most that one read brings into memory, in bytes; also the size of an append request to a follower that is behind.
+/// The maximum size of one read, in bytes. It also bounds an append request to a lagging follower.
 const READ_BYTES: u64 = 1 << 20;
 
 /// The log and the vote; clones share them.
@@ -31,25 +31,25 @@ pub(crate) struct LogStore {
     vote: SavedVote,
 }
 
-/// The vote that is on disk. Clones share it.
+/// The persisted vote. Clones share it.
 pub(crate) type SavedVote = Arc<Mutex<Option<Vote>>>;
 
 impl LogStore {
-    /// On open files.
+    /// Creates the store from open files, and loads the vote.
     ///
     /// # Errors
-    /// When the stored vote is not understood.
+    /// If the stored vote can't be decoded.
     pub(crate) async fn open(wal: Wal, vote_file: VoteFile) -> Result<Self, io::Error> {
         let vote = vote_file.load().await.map(|bytes| codec::decode("vote", &bytes)).transpose()?;
         Ok(Self { wal, vote_file, vote: Arc::new(Mutex::new(vote)) })
     }
 
-    /// The vote as it is on disk, from now on too.
+    /// Returns a live handle to the persisted vote.
     pub(crate) fn saved_vote(&self) -> SavedVote {
         self.vote.clone()
     }
 
-    /// The id of the entry at `index`, or of the purge that covers exactly it.
+    /// Returns the log id at `index`, if that entry is in the log or is the last purged one.
     pub(crate) async fn log_id_at(&self, index: u64) -> Result<Option<LogId>, io::Error> {
         if let Some(purged) = self.purged()?
             && purged.index() == index
@@ -63,12 +63,12 @@ impl LogStore {
         }
     }
 
-    /// The vote, in memory.
+    /// Returns the cached vote.
     pub(crate) fn vote(&self) -> Option<Vote> {
         *self.vote.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The id of the last entry; `None` when there are no entries.
+    /// Returns the id of the last entry, or `None` if the log is empty.
     pub(crate) async fn last_entry(&self) -> Result<Option<LogId>, io::Error> {
         match self.wal.last_index() {
             Some(index) => self.log_id_at(index).await,
@@ -76,7 +76,7 @@ impl LogStore {
         }
     }
 
-    /// The highest purged log id.
+    /// Returns the highest purged log id.
     pub(crate) fn purged(&self) -> Result<Option<LogId>, io::Error> {
         self.wal
             .purged()
@@ -85,7 +85,7 @@ impl LogStore {
             .map_err(Into::into)
     }
 
-    /// Drops the log: a snapshot up to `log_id` replaces it.
+    /// Discards the log, which a snapshot up to `log_id` replaces.
     pub(crate) async fn reset(&self, log_id: LogId) -> Result<(), io::Error> {
         let meta = codec::encode("purged position", &log_id)?;
         self.wal.reset_to(log_id.index(), meta).await.map_err(io::Error::other)
@@ -124,7 +124,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let entries = self.read(start, end, READ_BYTES).await?;
-        // Entries purged meanwhile would leave a gap behind the previous one, which a follower with an empty log accepts.
+        // A concurrent purge would leave a gap after the previous entry, and a follower with an empty log would accept it.
         let follows = entries.first().is_some_and(|entry| entry.log_id.index() == start);
         Ok(if follows { entries } else { Vec::new() })
     }
@@ -147,8 +147,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        // On a full disk this waits behind held appends, and the node votes only when there is room again. It cannot vote
-        // before: openraft would take the appends as flushed, and this node would acknowledge what it may lose.
+        // On a full disk this waits for the blocked appends, so the node votes only once space is free. If it voted earlier,
+        // openraft would treat the appends as flushed, and this node would acknowledge entries that it may lose.
         if let Some(last) = self.wal.last_index() {
             self.wal.wait_durable(last).await.map_err(io::Error::other)?;
         }
@@ -167,7 +167,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         let Some((index, meta)) = self.wal.committed() else { return Ok(None) };
-        // A committed entry above a torn tail was not yet durable here; the leader sends it again.
+        // A committed entry beyond a torn tail was not yet durable here. The leader sends it again.
         let logged = self.log_id_at(index).await?;
         let committed: LogId = codec::decode("committed position", &meta)?;
         Ok(logged.filter(|logged| *logged == committed))

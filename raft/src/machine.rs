@@ -1,67 +1,69 @@
-//! The seam to the layer above: a deterministic state machine over opaque commands.
+//! The interface to the application: a deterministic state machine over opaque commands.
 //!
-//! openraft's generics stop here. The layer above implements [`StateMachine`] and never learns how
-//! commands are replicated; this crate drives it and never learns what they mean.
+//! openraft's generics stop here. The application implements [`StateMachine`] without knowing how commands are replicated. This
+//! crate drives it without knowing what they mean.
 //!
-//! Invariants that this crate keeps towards an implementation:
-//! 1. One task drives it: calls never overlap. `index` rises strictly, `time_ms` never falls.
-//! 2. `publish` follows each batch of `apply`, and precedes every answer to a proposer in that batch: a proposer that has its
-//!    outcome also reads it.
-//! 3. The rows that `apply` reports as changed are stored in the background, as they are in a state published later, never past the
-//!    durable end of the log. After a restart `restore` gets all rows of some applied position, and the entries above it are
-//!    applied again.
+//! This crate guarantees:
+//! 1. One task drives the state machine, so calls never overlap. `index` increases strictly, and `time_ms` never decreases.
+//! 2. `publish` follows each batch of `apply` calls, and precedes every response to a proposer in that batch. So a proposer can
+//!    read its own write.
+//! 3. The rows that `apply` reports as changed are persisted in the background. Their values come from a state published later,
+//!    never from one past the durable end of the log. After a restart, `restore` receives all rows as of some applied position,
+//!    and the entries after it are applied again.
 //!
-//! An implementation must not read clocks or random sources, nor iterate hash maps: two replicas that apply the same
-//! commands must hold equal rows.
+//! An implementation must not read clocks or random sources, nor iterate hash maps: two replicas that apply the same commands
+//! must hold equal rows.
 
 use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// The result of a command: a value of the layer above, passed to the proposer as it is, never written or sent.
+/// The result of a command. This crate passes it to the proposer unchanged, and never stores or sends it.
 pub type Outcome = Box<dyn Any + Send + Sync>;
 
-/// What applying one command did.
+/// The effects of applying one command.
 #[derive(Debug, Default)]
 pub struct Applied {
-    /// For the proposer alone; may be None where nobody waits for it.
+    /// The result for the proposer. May be `None` if no proposer is waiting.
     pub outcome: Option<Outcome>,
     /// The keys of stored rows that were changed or removed, 1 to 1,024 bytes each.
     pub rows: Vec<Vec<u8>>,
 }
 
-/// An immutable copy of the state, from which its rows are stored. Read on another thread.
+/// An immutable copy of the state, from which another thread reads the rows to persist.
 pub trait StoredState: Send + Sync {
-    /// The row under `key`; None where there is none.
+    /// Returns the row with this key, if it exists.
     fn row(&self, key: &[u8]) -> Option<Bytes>;
 
-    /// All rows, each once, in any order.
+    /// Returns each row once, in any order.
     fn rows(&self) -> Box<dyn Iterator<Item = (Vec<u8>, Bytes)> + Send>;
 }
 
-/// A replicated state. The module lists what this crate guarantees and what it requires.
+/// A replicated state machine. The module docs list what this crate guarantees and requires.
 pub trait StateMachine: Send + Sync + 'static {
-    /// Applies one committed command. The outcome may be left out unless `is_awaited`. `index` is its index in the log, `time_ms`
-    /// is log time: milliseconds since 1970 in UTC by the leaders' clocks, never below that of an earlier command. Deterministic.
+    /// Applies one committed command, deterministically. May omit the outcome unless `is_awaited` is set.
+    ///
+    /// `index` is the command's log index. `time_ms` is log time: milliseconds since the Unix epoch by the leaders' clocks, never
+    /// less than that of an earlier command.
     fn apply(&mut self, index: u64, time_ms: u64, command: &[u8], is_awaited: bool) -> Applied;
 
-    /// Makes the state visible to readers, as of the last applied index and log time. Entries that carry no command (a new
-    /// leader's no-op, membership) raise `applied` without an `apply`.
+    /// Makes the state visible to readers, as of the last applied index and log time. Entries without a command (a new leader's
+    /// no-op, membership changes) advance `applied` without a call to `apply`.
     fn publish(&mut self, applied: u64, time_ms: u64);
 
-    /// The state as of now, as it is stored: a cheap copy.
+    /// Returns a cheap copy of the current state in its stored form.
     fn stored(&self) -> Arc<dyn StoredState>;
 
-    /// All rows as of now, for a snapshot, in the form that other builds read: a consistent, cheap copy, iterated later on
-    /// another thread.
+    /// Returns all current rows for a snapshot, in the format that other builds read. The iterator must be a cheap, consistent
+    /// copy, because another thread consumes it later.
     fn rows(&self) -> Box<dyn Iterator<Item = (Vec<u8>, Bytes)> + Send>;
 
-    /// Replaces the whole state by rows that another instance gave, stored ones or a snapshot's, as of `applied` and `time_ms`.
-    /// Readers keep seeing the old state until the `publish` that follows.
+    /// Replaces the whole state with stored rows or a snapshot's rows, as of `applied` and `time_ms`. Readers see the old state
+    /// until the next `publish`.
     ///
     /// # Errors
-    /// When the rows are not a state that this version understands; the node then stops rather than diverge.
+    /// If this version doesn't understand the rows. The node then stops rather than diverge.
     fn restore(
         &mut self,
         applied: u64,
@@ -70,11 +72,11 @@ pub trait StateMachine: Send + Sync + 'static {
     ) -> Result<(), RestoreError>;
 }
 
-/// Rows that are not a state.
+/// The rows don't form a valid state.
 #[derive(Debug, thiserror::Error)]
 #[error("row {row}: {why}")]
 pub struct RestoreError {
-    /// The key, as text, of the row that is wrong.
+    /// The key of the invalid row, as text.
     pub row: String,
     /// What is wrong with it.
     pub why: String,

@@ -1,11 +1,15 @@
-//! openraft's state machine over [`StateMachine`]: the state is in memory, the log is the truth, the stored rows trail it.
+//! Adapts [`StateMachine`] to openraft. The state is in memory, the log is the source of truth, and the stored rows trail it.
 //!
-//! Invariants: within one batch, the state is published before any proposer is answered. Log time never falls. Nothing here
-//! waits for a disk while applying. A snapshot is built from a copy of the rows, off the apply path, and no sooner than the log has
-//! grown as large as the last one: a large state would otherwise be written again and again for little log.
+//! Invariants:
+//! - Within a batch, the state is published before any proposer gets its response.
+//! - Log time never decreases.
+//! - Applying never waits for the disk.
+//! - A snapshot is built from a copy of the rows, off the apply path.
+//! - A snapshot is built only once the log has grown as large as the last one. Otherwise a large state would be rewritten
+//!   repeatedly to compact little log.
 //!
-//! Caveat: openraft may apply entries that this node has submitted and not yet flushed; [`crate::rows_writer`] keeps the stored rows
-//! behind the durable log.
+//! Caveat: openraft may apply entries that this node has submitted but not yet flushed. [`crate::rows_writer`] keeps the stored
+//! rows behind the durable log.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};
@@ -27,9 +31,9 @@ use crate::types::{
     CommittedLeaderId, Entry, LogId, Outcome, Payload, Peer, SnapshotMeta, StoredMembership, TypeConfig,
 };
 
-/// Entries applied before the state is published and their proposers are answered.
+/// The maximum number of entries applied before the state is published and their proposers get responses.
 const BATCH_ENTRIES: usize = 512;
-/// Rows are written to a snapshot file in pieces of this size.
+/// Rows are written to a snapshot file in chunks of this size.
 const PIECE_BYTES: usize = 256 << 10;
 
 type MachineSnapshot = Snapshot<CommittedLeaderId, u64, Peer, SnapshotFile>;
@@ -38,7 +42,7 @@ fn term(position: &Position) -> u64 {
     position.applied.map_or(0, |applied| applied.committed_leader_id().term)
 }
 
-/// Applied entries whose rows are not queued yet, and whose proposers have no answer yet.
+/// Applied entries whose rows are not queued yet, and whose responses are not sent yet.
 #[derive(Default)]
 struct Batch {
     entries: usize,
@@ -59,7 +63,7 @@ pub(crate) struct MachineStore {
 }
 
 impl MachineStore {
-    /// Around a machine that stands at `position` and has published it.
+    /// Wraps a state machine that is at `position` and has published it.
     pub(crate) fn new(
         machine: Box<dyn StateMachine>,
         position: Position,
@@ -76,7 +80,7 @@ impl MachineStore {
         self.published_term.subscribe()
     }
 
-    /// The published index.
+    /// Subscribes to the published index.
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
@@ -99,7 +103,7 @@ impl MachineStore {
         }
     }
 
-    /// Copies a snapshot into this node's store. One that came from a peer is there already.
+    /// Copies a snapshot into this node's store. A snapshot received from a peer is already there.
     async fn import(&self, snapshot: &SnapshotFile) -> Result<(), io::Error> {
         if self.snapshots.latest().is_some_and(|latest| latest.meta == snapshot.meta) {
             return Ok(());
@@ -229,14 +233,14 @@ impl From<InstallError> for io::Error {
     }
 }
 
-/// A snapshot as openraft knows it.
+/// Converts a snapshot file to openraft's snapshot type.
 pub(crate) fn describe(file: SnapshotFile) -> Result<MachineSnapshot, io::Error> {
     let position = Position::decode(&file.meta)?;
     let meta = SnapshotMeta { last_log_id: position.applied, last_membership: position.membership };
     Ok(Snapshot { meta, snapshot: file })
 }
 
-/// All rows of a snapshot.
+/// Reads all rows of a snapshot.
 pub(crate) async fn read_rows(snapshot: &SnapshotFile) -> Result<Vec<(Vec<u8>, Bytes)>, io::Error> {
     const WHAT: &str = "snapshot row";
     let mut content = snapshot.reader().read_to_end().await.map_err(io::Error::other)?;
@@ -251,7 +255,7 @@ pub(crate) async fn read_rows(snapshot: &SnapshotFile) -> Result<Vec<(Vec<u8>, B
 /// Writes a snapshot from a copy of the rows.
 pub(crate) struct Builder {
     position: Position,
-    /// In a lock only because openraft wants builders to be shareable.
+    /// The mutex exists only because openraft requires builders to be `Sync`.
     rows: Mutex<Option<RowsIter>>,
     snapshots: SnapshotStore,
 }
@@ -266,7 +270,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let mut writer =
             self.snapshots.writer(self.position.index(), meta).await.map_err(io::Error::other)?;
         loop {
-            // Rows are read and encoded on a thread that may block, piece by piece, so that no worker is held for long.
+            // Encode the rows chunk by chunk on a blocking thread, so that no worker thread is blocked for long.
             let (piece, rest) = blocking(move || next_piece(rows)).await??;
             if piece.is_empty() {
                 break;
@@ -278,7 +282,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     }
 }
 
-/// The next piece of a snapshot's content, and the rest of the rows.
+/// Encodes the next chunk of a snapshot. Returns it with the remaining rows.
 pub(crate) fn next_piece(mut rows: RowsIter) -> Result<(BytesMut, RowsIter), io::Error> {
     let mut piece = BytesMut::new();
     while piece.len() < PIECE_BYTES {

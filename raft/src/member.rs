@@ -1,23 +1,23 @@
-//! Members and leadership, as Raft knows them.
+//! Raft members and leadership.
 
 use serde::{Deserialize, Serialize};
 
-/// A control node's standing in the Raft cluster.
+/// A control node's role in the Raft cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberRole {
-    /// Votes and counts for the quorum.
+    /// Votes and counts toward the quorum.
     Voter,
-    /// Only follows.
+    /// Replicates the log without voting.
     Learner,
 }
 
-/// How to reach a control node.
+/// A control node's identity and addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
     /// Its name, chosen by the operator.
     pub name: String,
-    /// The random id of its data directory (53 bits); a name may come back with another one, an id never returns.
+    /// The random id of its data directory (53 bits). A name may be reused with another id, but an id is never reused.
     pub raft_id: u64,
     /// The base URL of its client API, such as `http://127.0.0.1:7001`.
     pub client_url: String,
@@ -25,50 +25,51 @@ pub struct MemberInfo {
     pub peer_url: String,
 }
 
-/// A control node's answer to a greeting.
+/// A control node's response to a hello request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Greeting {
     /// Its name, id and addresses.
     pub member: MemberInfo,
     /// The cluster that its data directory belongs to, if any.
     pub cluster_id: Option<String>,
-    /// The newest commands that it understands.
+    /// The highest command version that it supports.
     pub command_version: u32,
 }
 
-/// A member, and how far it is.
+/// A member and its replication progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// Its name, id and addresses.
     pub info: MemberInfo,
-    /// Its standing.
+    /// Its role.
     pub role: MemberRole,
-    /// It stays a learner although there is room for voters.
+    /// Whether it remains a learner even if a voter slot is free.
     pub learner_only: bool,
-    /// The member that goes when this one is promoted.
+    /// The member to remove when this one is promoted.
     pub replaces: Option<u64>,
-    /// The last log index known to be on its disk; only the leader knows.
+    /// The last log index known to be on its disk. Available only on the leader.
     pub matched: Option<u64>,
-    /// Milliseconds since it last answered the leader; only the leader knows, None where it never did.
+    /// Milliseconds since its last response to the leader. Available only on the leader, and `None` if it never responded.
     pub last_contact_ms: Option<u64>,
 }
 
-/// The right to lead, of one term. Fences what is proposed under it.
+/// Leadership in one term. Acts as a fencing token for proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Leadership {
-    /// The term won.
+    /// The term in which the node was elected.
     pub term: u64,
 }
 
-/// The current leadership, as this node knows it.
+/// This node's view of the current leadership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeadershipState {
     /// The highest term seen.
     pub term: u64,
     /// The leader of that term, once known.
     pub leader: Option<MemberInfo>,
-    /// Set while this node leads, from when it has applied and published the no-op of its term (so that it holds all that
-    /// was ever acknowledged) until it learns of another vote. Behind a partition it may be outdated: decisions go through a fenced
-    /// proposal or a read-index round.
+    /// Set while this node is the leader. It is set once the node has applied and published its term's no-op entry, and so holds
+    /// every acknowledged write. It is cleared when the node learns of another vote.
+    ///
+    /// It may be stale during a partition, so decisions must go through a fenced proposal or a read-index round.
     pub mine: Option<Leadership>,
 }

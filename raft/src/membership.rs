@@ -1,11 +1,11 @@
-//! Changes of the membership, made by the leader: adding, promoting and removing members, and handing leadership over.
+//! Membership changes on the leader: adding, promoting and removing members, and transferring leadership.
 //!
-//! A node that joins is a learner first. While there is room below `max_voters`, the leader promotes learners that have caught up,
-//! one at a time; one that replaces another takes its seat in the same joint change. A Raft id never comes back: a wiped directory
-//! has a new one, and its old name is free only once the old member is removed or replaced.
+//! A node joins as a learner. While there are fewer than `max_voters` voters, the leader promotes learners that have caught up,
+//! one at a time. A learner that replaces a voter takes its slot in a single joint change. Raft ids are never reused: a wiped
+//! data directory gets a new id, and its old name is free only once the old member is removed or replaced.
 //!
-//! Caveat: two leaders of different terms may both try; openraft lets one change be uncommitted at a time, and each is checked
-//! against the membership that it changes.
+//! Caveat: leaders of two different terms may both attempt a change. openraft allows only one uncommitted change at a time, and
+//! each change is checked against the membership that it modifies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,23 +27,24 @@ use crate::types::{Peer, TypeConfig};
 
 pub use crate::seats::Seat;
 
-/// Between two checks whether a seat is to change.
+/// The interval between checks for a due change of the voters.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// How long a transfer of leadership may take.
+/// The timeout of a leadership transfer.
 const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
 /// How long a change may wait for its quorum.
 const CHANGE_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a change waits for the one before it.
+/// How long a change waits for the previous one.
 const IN_PROGRESS_PATIENCE: Duration = Duration::from_secs(2);
 const IN_PROGRESS_RETRY: Duration = Duration::from_millis(20);
 
 impl Node {
-    /// Adds a control node as a learner, which is promoted once it has caught up and there is a seat. A node that is a member already
-    /// gets these addresses and this seat; a voter that is to be a learner gives up its vote. `command_version`: the newest commands
-    /// that it understands.
+    /// Adds a control node as a learner. The leader promotes it once it has caught up and a voter slot is available.
+    ///
+    /// For an existing member, updates its addresses and `seat`, and demotes a voter that is to be a learner. `command_version`
+    /// is the highest command version that the node supports.
     ///
     /// # Errors
-    /// [`MembershipError`]; for a voter that is to be a learner, also those of [`Node::remove_member`].
+    /// [`MembershipError`]. Demoting a voter can also fail like [`Node::remove_member`].
     pub async fn add_member(
         &self,
         member: MemberInfo,
@@ -63,7 +64,7 @@ impl Node {
         if gives_up_vote { self.unseat(raft_id, true).await } else { Ok(()) }
     }
 
-    /// Whether a control node that greeted can be a member.
+    /// Checks that the node that sent this greeting supports the command version in force.
     ///
     /// # Errors
     /// [`MembershipError::Outdated`].
@@ -71,17 +72,18 @@ impl Node {
         self.core.check_understands(&newcomer.member.name, newcomer.command_version)
     }
 
-    /// While the guard is held, this node, as leader, adds and removes no member.
+    /// Blocks membership changes by this node while the returned guard is held.
     pub async fn hold_members(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.core.changing.lock().await
     }
 
-    /// Removes a member, whose process goes on outside the cluster. A leader doesn't remove itself: it hands over first.
+    /// Removes a member. Its process keeps running outside the cluster. A leader doesn't remove itself, but transfers leadership.
     ///
     /// # Errors
-    /// [`MembershipError::NotLeader`] also once it has handed over: its successor removes it.
-    /// [`MembershipError::LastVoter`], [`MembershipError::QuorumLost`] where the reachable rest would be no quorum of what remains;
-    /// and others.
+    /// - [`MembershipError::NotLeader`], also after this node has transferred leadership so that its successor can remove it.
+    /// - [`MembershipError::LastVoter`].
+    /// - [`MembershipError::QuorumLost`] if the reachable voters would not form a quorum of the remaining ones.
+    /// - Other membership errors.
     pub async fn remove_member(&self, raft_id: u64) -> Result<(), MembershipError> {
         let core = &self.core;
         let _changing = core.changing.lock().await;
@@ -96,7 +98,7 @@ impl Node {
         core.change(ChangeMembers::RemoveNodes(BTreeSet::from([raft_id])), false).await
     }
 
-    /// Removes a voter, which stays as a learner where `stays` is set. The caller holds `changing`.
+    /// Removes a voter, or demotes it to a learner if `stays` is set. The caller holds `changing`.
     async fn unseat(&self, raft_id: u64, stays: bool) -> Result<(), MembershipError> {
         let core = &self.core;
         core.check_quorum_without(&core.members(), raft_id).await?;
@@ -107,10 +109,11 @@ impl Node {
         core.change(ChangeMembers::RemoveVoters(BTreeSet::from([raft_id])), stays).await
     }
 
-    /// The voter to hand leadership to: the one named, else the one whose log is longest. None where that is this node.
+    /// Returns the target of a leadership transfer: `to`, or else the voter with the longest log. Returns `None` if `to` is this
+    /// node.
     ///
     /// # Errors
-    /// [`MembershipError`]; `NotTransferred` says what is wrong with the one named, or that there is none.
+    /// [`MembershipError`]. `NotTransferred` says why the named target can't lead, or that there is no target.
     pub async fn successor(&self, to: Option<u64>) -> Result<Option<u64>, MembershipError> {
         let core = &self.core;
         core.require_leadership()?;
@@ -121,10 +124,10 @@ impl Node {
         }
     }
 
-    /// Hands leadership to a voter: the one named, else the one whose log is longest. Returns when another node leads.
+    /// Transfers leadership to `to`, or else to the voter with the longest log. Returns once another node is the leader.
     ///
     /// # Errors
-    /// [`MembershipError`]; `Unknown` where it was begun and did not end in time.
+    /// [`MembershipError`]. `Unknown` means that the transfer started but did not finish in time.
     pub async fn transfer(&self, to: Option<u64>) -> Result<(), MembershipError> {
         let core = &self.core;
         let Some(target) = self.successor(to).await? else { return Ok(()) };
@@ -135,15 +138,15 @@ impl Node {
         };
         match tokio::time::timeout(TRANSFER_PATIENCE, leadership.wait_for(other)).await {
             Ok(Ok(_)) => Ok(()),
-            // Nothing takes it back: the other one may still take over, or a third one.
+            // A transfer can't be cancelled: the target or a third node may still take over.
             Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown),
         }
     }
 }
 
 impl Core {
-    /// Refuses to remove a voter without which no quorum would answer. Asks the others, so that one that died a moment ago does
-    /// not count.
+    /// Checks that a quorum still responds without the voter `removed`. Probes the others, so that a voter that just died doesn't
+    /// count.
     async fn check_quorum_without(&self, members: &[Member], removed: u64) -> Result<(), MembershipError> {
         let remaining: Vec<&Member> =
             members.iter().filter(|m| m.role == MemberRole::Voter && m.info.raft_id != removed).collect();
@@ -179,7 +182,7 @@ impl Core {
         furthest.ok_or(MembershipError::NotTransferred { why })
     }
 
-    /// Refuses a voter that cannot take over soon: a transfer that has begun is not taken back.
+    /// Rejects a target that can't take over soon, because a transfer can't be cancelled once it has started.
     async fn check_successor(&self, raft_id: u64) -> Result<(), MembershipError> {
         let members = self.members();
         let found = members.iter().find(|member| member.info.raft_id == raft_id);
@@ -204,8 +207,8 @@ impl Core {
         state.mine.ok_or(MembershipError::NotLeader { leader: state.leader })
     }
 
-    /// Carries a change to its end, both steps of a joint one, even when the caller goes away. Voters that it removes stay as learners
-    /// where `stays` is set.
+    /// Runs a change to completion, including both steps of a joint change, even if the caller is cancelled. Removed voters
+    /// remain as learners if `stays` is set.
     async fn change(&self, change: ChangeMembers<u64, Peer>, stays: bool) -> Result<(), MembershipError> {
         self.end_joint().await?;
         self.commit(change, stays).await
@@ -214,8 +217,8 @@ impl Core {
     async fn commit(&self, change: ChangeMembers<u64, Peer>, stays: bool) -> Result<(), MembershipError> {
         let begun = Instant::now();
         loop {
-            // One that was removed may lead for a moment yet; openraft takes no change from it.
-            // And a change that came before this leader's first entry could meet one of the term before that is taken back.
+            // A removed node may briefly remain the leader, but openraft accepts no change from it. And a change before this
+            // leader's first entry could conflict with an uncommitted change from the previous term.
             if !self.is_member() || self.leadership().mine.is_none() {
                 return Err(MembershipError::NotLeader { leader: self.leader() });
             }
@@ -224,10 +227,10 @@ impl Core {
             let error = match tokio::time::timeout(CHANGE_PATIENCE, changing).await {
                 Ok(Ok(Ok(_))) => return Ok(()),
                 Ok(Ok(Err(RaftError::APIError(error)))) => membership_error(error, self.leader()),
-                // The core may have ended after it appended the change.
+                // The core may have stopped after it appended the change.
                 Ok(Ok(Err(RaftError::Fatal(_))) | Err(_)) | Err(_) => MembershipError::Unknown,
             };
-            // A change that is under way, or a leader's first entry, is committed in a moment.
+            // Retry, because a pending change or a leader's first entry commits shortly.
             if !matches!(error, MembershipError::InProgress) || begun.elapsed() > IN_PROGRESS_PATIENCE {
                 return Err(error);
             }
@@ -235,8 +238,8 @@ impl Core {
         }
     }
 
-    /// Ends a joint change that a leader left half way, when it went away between the steps. Of the voters that it removes one that is to
-    /// be a learner stays, which any other change would drop.
+    /// Completes a joint change that a previous leader left unfinished. Keeps an outgoing voter that is to become a learner,
+    /// which any other change would drop.
     async fn end_joint(&self) -> Result<(), MembershipError> {
         let removed_stay = || {
             let metrics = self.raft.server_metrics();
@@ -252,7 +255,7 @@ impl Core {
         }
     }
 
-    /// Without a seat named, a member keeps the one that it has. The caller holds `changing`.
+    /// Adds or updates a member. If `seat` is `None`, an existing member keeps its setting. The caller holds `changing`.
     async fn add_locked(&self, member: MemberInfo, seat: Option<Seat>) -> Result<(), MembershipError> {
         self.require_leadership()?;
         let members = self.members();
@@ -263,18 +266,18 @@ impl Core {
             let same_seat = current.learner_only == peer.learner_only && current.replaces == peer.replaces;
             current.info == peer.info(raft_id) && same_seat
         });
-        // A member that comes back, or is to vote again, is not replaced once more.
+        // A member that rejoins, or is to become a voter again, must not be replaced a second time.
         let is_back = current.is_none() || seat == Some(Seat::Voter);
         let mut changed = if is_back { seats::without_replacing(&members, raft_id) } else { BTreeMap::new() };
         if is_unchanged && changed.is_empty() {
             return Ok(());
         }
-        // The Raft id is that of the data directory, so that it is the same node, under another address perhaps.
+        // The Raft id identifies the data directory, so this is the same node, possibly at a new address.
         changed.insert(raft_id, peer);
         self.change(ChangeMembers::SetNodes(changed), false).await
     }
 
-    /// Answers a node that asks to join, or, as a member, announces its new addresses.
+    /// Handles a join request from a new node, or from a member that announces new addresses.
     pub(crate) async fn answer_join(&self, sender: &Envelope, request: JoinRequest) -> JoinAnswer {
         let Some(cluster_id) = self.links.cluster_id() else {
             return JoinAnswer::Later { why: "it belongs to no cluster yet".to_owned() };
@@ -287,7 +290,7 @@ impl Core {
             Err(error @ (MembershipError::NameTaken { .. } | MembershipError::Outdated { .. })) => {
                 JoinAnswer::Refused { why: error.to_string() }
             }
-            // A leader that was deposed may not know.
+            // Confirm leadership first, because a deposed leader may have a stale membership.
             Err(MembershipError::UnknownMember { .. }) if self.standing_of(sender).await == Some(false) => {
                 JoinAnswer::Refused { why: REMOVED_BEFORE.to_owned() }
             }
@@ -295,7 +298,8 @@ impl Core {
         }
     }
 
-    /// Refuses a newcomer that does not understand the commands in use: it would stop at the first, and still count as a member.
+    /// Rejects a new node that doesn't support the command version in force. It would stop at the first unknown command, and
+    /// still count as a member.
     fn check_understands(&self, name: &str, known: u32) -> Result<(), MembershipError> {
         let needed = (self.config.version_in_force)();
         if known >= needed {
@@ -308,7 +312,7 @@ impl Core {
         &self,
         JoinRequest { member, is_member, command_version }: JoinRequest,
     ) -> Result<(), MembershipError> {
-        // At once: a change that waits for a quorum may need this very member, and no other change begins before it.
+        // Update the address before locking: a change that holds the lock may be waiting for this member to form a quorum.
         if seats::entry_for(&self.members(), member.clone(), None).is_ok() {
             self.links.set_address(member.raft_id, &member.peer_url);
         }
@@ -317,7 +321,7 @@ impl Core {
         if is_member && !self.members().iter().any(|known| known.info.raft_id == member.raft_id) {
             return Err(MembershipError::UnknownMember { name: member.name });
         }
-        // A member may be started with an older build: that is its operator's decision.
+        // An existing member may restart with an older build. That is the operator's decision.
         if !is_member {
             self.check_understands(&member.name, command_version)?;
         }
@@ -346,7 +350,7 @@ fn membership_error(error: ClientWriteError<TypeConfig>, leader: Option<MemberIn
     }
 }
 
-/// Promotes learners and removes voters, as their seats say, while this node leads.
+/// Promotes learners and removes or demotes voters while this node is the leader.
 pub(crate) async fn run(core: Arc<Core>) {
     let mut leadership = core.leadership_watch();
     let node = Node { core: core.clone() };
@@ -361,7 +365,7 @@ pub(crate) async fn run(core: Arc<Core>) {
     }
 }
 
-/// Takes the next step under the lock, so that a learner that an operator keeps as one meanwhile is not promoted.
+/// Decides and runs the next step under the lock, so that it can't promote a learner that an operator has just made learner-only.
 async fn change_next_seat(node: &Node) -> Result<(), MembershipError> {
     let core = &node.core;
     let _changing = core.changing.lock().await;

@@ -1,7 +1,8 @@
-//! Control nodes in one process: a [`Transport`] that hands messages over in memory, for tests and simulations.
+//! An in-memory [`Transport`] for tests and simulations that run several control nodes in one process.
 //!
-//! A network knows listeners by `host:port`. Links between two addresses can be cut, in both directions, which also ends the
-//! conversations on them. Nothing is delayed or reordered; tokio's clock and the callers' tasks decide about order.
+//! The network identifies listeners by `host:port`. The link between two addresses can be cut in both directions, which also
+//! closes the streams on it. The network neither delays nor reorders messages: tokio's clock and the callers' tasks determine the
+//! order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -17,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::transport::{Envelope, Listening, Messages, PeerHandler, RpcKind, Transport, TransportError};
 
-/// All listeners, and the links that are cut.
+/// An in-memory network: its listeners and its cut links.
 #[derive(Clone, Default)]
 pub struct MemoryNetwork {
     inner: Arc<Mutex<Inner>>,
@@ -48,26 +49,26 @@ impl Default for Cut {
 }
 
 impl MemoryNetwork {
-    /// An empty network.
+    /// Creates an empty network.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The transport of the node that listens on `addr` (`host:port`).
+    /// Returns a transport for the node that listens on `addr` (`host:port`).
     #[must_use]
     pub fn transport(&self, addr: &str) -> Arc<dyn Transport> {
         Arc::new(MemoryTransport { network: self.clone(), own: addr.to_owned() })
     }
 
-    /// Cuts all links of `addr`, or joins them again.
+    /// Cuts or restores all links of `addr`.
     pub fn set_isolated(&self, addr: &str, isolated: bool) {
         let others: Vec<String> =
             self.lock().listeners.keys().filter(|other| *other != addr).cloned().collect();
         others.iter().for_each(|other| self.set_cut(addr, other, isolated));
     }
 
-    /// Cuts the link between two, or joins it again.
+    /// Cuts or restores the link between two addresses.
     pub fn set_cut(&self, one: &str, other: &str, cut: bool) {
         let mut inner = self.lock();
         for (from, to) in [(one, other), (other, one)] {

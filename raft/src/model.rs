@@ -1,4 +1,4 @@
-//! A small state machine for tests: `key=value` sets, `key` alone removes, and the outcome is the value before.
+//! A key-value state machine for tests. `key=value` sets a key, `key` removes it, and the outcome is the previous value.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,7 +31,7 @@ impl KvView {
     }
 }
 
-/// Rows as they were.
+/// An immutable copy of the rows.
 struct KvStored(BTreeMap<Vec<u8>, Bytes>);
 
 impl StoredState for KvStored {
@@ -44,7 +44,7 @@ impl StoredState for KvStored {
     }
 }
 
-/// The machine.
+/// The key-value state machine.
 #[derive(Default)]
 pub(crate) struct KvMachine {
     rows: BTreeMap<Vec<u8>, Bytes>,

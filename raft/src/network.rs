@@ -1,12 +1,12 @@
-//! openraft's network over a [`Transport`]: to which address a request goes, as which message, with which deadline.
+//! Implements openraft's network on a [`Transport`]. Chooses the address, message kind and deadline of each request.
 //!
-//! [`Links`] holds how one node reaches the others: its own envelope and the latest address of each member. Addresses are looked up
-//! for each request, since a member may come back under another one while its replication stream lives on.
+//! [`Links`] holds this node's envelope and the latest address of each member. Each request looks the address up again, because a
+//! member may restart at a new address while its replication stream continues.
 //!
-//! Heartbeats go out as messages of one conversation (see [`crate::calls`]), votes as requests of their own.
+//! Heartbeats use a multiplexed stream (see [`crate::calls`]). Votes are separate requests.
 //!
-//! Caveat: openraft passes the heartbeat interval as the deadline of an append; that is too short for one that waits for a
-//! disk. Streams of entries have their own limit (see [`crate::pipeline`]).
+//! Caveat: openraft passes the heartbeat interval as the deadline of an append, which is too short to wait for a disk. Entry
+//! streams use their own timeout (see [`crate::pipeline`]).
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -37,11 +37,11 @@ use crate::types::{Peer, TypeConfig, Vote};
 
 type Snapshot = openraft::Snapshot<crate::types::CommittedLeaderId, u64, Peer, SnapshotFile>;
 
-/// The bytes of a snapshot that travel in one message.
+/// The size of one snapshot chunk on the wire.
 const SNAPSHOT_PIECE_BYTES: usize = 256 << 10;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How a node reaches the others.
+/// This node's transport and peer addresses.
 pub(crate) struct Links {
     transport: Arc<dyn Transport>,
     calls: Calls,
@@ -79,7 +79,7 @@ impl Links {
         self.state.write().unwrap_or_else(PoisonError::into_inner).cluster_id = Some(cluster_id);
     }
 
-    /// Sets the members, as of the newest membership seen.
+    /// Replaces the peers with those of the latest membership.
     pub(crate) fn set_peers(&self, peers: BTreeMap<u64, Peer>) {
         self.state.write().unwrap_or_else(PoisonError::into_inner).peers = peers;
     }
@@ -100,7 +100,7 @@ impl Links {
         Envelope { from: self.raft_id, to, cluster_id: self.cluster_id() }
     }
 
-    /// Sends a request to the node `to` at `peer_url`: in a conversation where that node supports them.
+    /// Sends a request to node `to` at `peer_url`, over a multiplexed stream if that node supports them.
     pub(crate) async fn ask(
         &self,
         to: u64,
@@ -120,7 +120,7 @@ enum Purpose {
     Heartbeat,
 }
 
-/// Makes links for openraft.
+/// openraft's network factory.
 pub(crate) struct Network {
     links: Arc<Links>,
 }
@@ -147,7 +147,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// openraft's connection to one other node.
+/// openraft's connection to one peer.
 #[derive(Clone)]
 pub(crate) struct Link {
     links: Arc<Links>,
@@ -225,7 +225,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         }
         let link = self.clone();
         let answers = async move {
-            // Nothing is opened before there is a request: openraft waits there between its attempts to reach a follower.
+            // Connect only after the first request arrives, because openraft applies its reconnect backoff in the request stream.
             let (first, rest) = input.into_future().await;
             match first {
                 Some(first) => link.stream_entries(futures::stream::iter([first]).chain(rest)).await,
@@ -278,7 +278,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
 }
 
 impl Link {
-    /// Streams requests to the follower, and returns the stream of answers; it is a single error where the follower is not reached.
+    /// Streams requests to the follower and returns the responses. Yields a single error if the follower is unreachable.
     async fn stream_entries<S>(&self, requests: S) -> BoxStream<'static, pipeline::Answer>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -292,7 +292,7 @@ impl Link {
         }
     }
 
-    /// Sends the vote, then the file as it is, whose header has everything else.
+    /// Sends the vote, then the raw snapshot file, whose header holds all other metadata.
     async fn send_snapshot(
         &self,
         vote: Vote,
@@ -310,7 +310,7 @@ impl Link {
     }
 }
 
-/// A snapshot file's bytes in pieces. A read error ends them early, which the receiver's checksum notices.
+/// Streams a snapshot file in chunks. A read error ends the stream early, which the receiver detects by the checksum.
 fn pieces(file: SnapshotFile, from: u64) -> impl Stream<Item = Bytes> + Send {
     futures::stream::unfold((file, from), |(file, at)| async move {
         match file.raw(at, SNAPSHOT_PIECE_BYTES).await {
@@ -334,9 +334,9 @@ mod tests {
     use super::*;
     use crate::memory::MemoryNetwork;
 
-    /// A leader that had lost a follower tried to reach it thousands of times a second, and logged each.
+    /// Connecting eagerly would bypass the backoff, and retry a dead follower thousands of times a second.
     #[tokio::test(start_paused = true)]
-    async fn a_follower_is_not_connected_to_before_there_is_a_request_for_it() {
+    async fn connects_to_follower_only_on_first_request() {
         let links = Links::new(MemoryNetwork::new().transport("leader:1"), Scope::new(Some(1)), 1, None);
         let node = Peer { peer_url: "http://nobody:1".to_owned(), ..Peer::default() };
         let mut link = Network::new(links).new_client(2, &node).await;

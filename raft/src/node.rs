@@ -1,10 +1,12 @@
-//! A control node: the handle by which the layer above uses it.
+//! The application's handle to a control node.
 //!
-//! What its tasks share is in `core`, how they start in `start`.
+//! `core` holds the state that the node's tasks share. `start` spawns the tasks.
 //!
-//! Invariants: a proposal is answered as failed only when nothing was appended; whatever was appended and has no outcome is
-//! unknown. [`LeadershipState::mine`] is set only while this node holds every acknowledged write. A fatal error is reported once, and
-//! nothing is answered after it.
+//! Invariants:
+//! - A proposal is reported as failed only if nothing was appended. An appended proposal without an outcome is reported as
+//!   unknown.
+//! - [`LeadershipState::mine`] is set only while this node holds every acknowledged write.
+//! - A fatal error is reported once, and the node answers nothing after it.
 
 pub(crate) mod core;
 mod hand_over;
@@ -35,75 +37,75 @@ pub use self::core::AppHandler;
 pub use propose::Committed;
 pub use status::Status;
 
-/// How long a stopping node tries to have its rows written; they are only a cache.
+/// How long shutdown waits for the rows to be flushed. They are only a cache.
 const STORE_PATIENCE: Duration = Duration::from_secs(3);
-/// How long a stopping node waits for the consensus core, then for the log; a disk may be full or hang. To end without either
-/// is to be killed, for which all files are made.
+/// How long shutdown waits for the Raft core, and then for the log, since a disk may be full or hang. Giving up on either is
+/// equivalent to a crash, which all files are designed to survive.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// A running control node. Clones are handles to the same one.
+/// A running control node. Clones are handles to the same node.
 #[derive(Clone)]
 pub struct Node {
     pub(crate) core: Arc<Core>,
 }
 
 impl Node {
-    /// The random id of its data directory.
+    /// Returns the Raft id, which is the random id of the data directory.
     #[must_use]
     pub fn raft_id(&self) -> u64 {
         self.core.raft_id
     }
 
-    /// Its name.
+    /// Returns this node's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.core.config.name
     }
 
-    /// How others know it.
+    /// Returns this node's name, Raft id and advertised addresses.
     #[must_use]
     pub fn info(&self) -> MemberInfo {
         self.core.info()
     }
 
-    /// Where it listens for control nodes.
+    /// Returns the address of the peer listener.
     #[must_use]
     pub fn peer_addr(&self) -> SocketAddr {
         self.core.peer_addr
     }
 
-    /// Its cluster, once it belongs to one.
+    /// Returns the cluster id, or `None` until this node belongs to a cluster.
     #[must_use]
     pub fn cluster_id(&self) -> Option<String> {
         self.core.links.cluster_id()
     }
 
-    /// Where it is on its way into a cluster.
+    /// Subscribes to the bootstrap phase.
     #[must_use]
     pub fn phase(&self) -> watch::Receiver<Phase> {
         self.core.phase.subscribe()
     }
 
-    /// Sets the client addresses (`host:port`) at which control nodes may be, beside the seeds. They need not be right: they are asked
-    /// only where the seeds are not enough to find the cluster or its founders (see `bootstrap.rs`), and their answers count as those
-    /// of seeds do.
+    /// Sets additional client addresses (`host:port`) at which to look for control nodes. They may be wrong. The node queries
+    /// them only if the seeds are not enough to find the cluster or its initial members (see `bootstrap.rs`), and treats their
+    /// responses like those of seeds.
     pub fn set_more_seeds(&self, addrs: Vec<String>) {
         *self.core.more_seeds.lock().unwrap_or_else(PoisonError::into_inner) = addrs;
     }
 
-    /// Who leads, as far as this node knows.
+    /// Subscribes to this node's view of the leadership.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<LeadershipState> {
         self.core.leadership.subscribe()
     }
 
-    /// Whether this node leads, as far as it knows.
+    /// Returns whether this node believes that it is the leader.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.core.leadership.borrow().mine.is_some()
     }
 
-    /// Returns once a message of a leader came in this run, or this node leads.
+    /// Waits until this node has received a message from a leader since it started, or is the leader.
     pub async fn hears_leader(&self) {
         let (mut contact, mut leadership) = (self.core.leader_contact.subscribe(), self.leadership());
         // Neither sender is dropped before this handle.
@@ -113,19 +115,19 @@ impl Node {
         }
     }
 
-    /// The index that readers see.
+    /// Subscribes to the applied index that is visible to readers.
     #[must_use]
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.core.applied.clone()
     }
 
-    /// All members of the newest membership that this node has, by Raft id.
+    /// Returns the members of this node's latest membership, ordered by Raft id.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         self.core.members()
     }
 
-    /// Resolves when this node must stop: nothing it says can be relied on any longer.
+    /// Waits for a fatal error. The node must then stop, because its responses are no longer reliable.
     pub async fn fatal(&self) -> FatalError {
         let mut fatal = self.core.fatal.subscribe();
         match fatal.wait_for(Option::is_some).await.map(|error| error.clone()) {
@@ -135,8 +137,7 @@ impl Node {
         }
     }
 
-    /// Hands leadership over where it can, then ends everything; the directory is free when this returns, unless its
-    /// disk hangs.
+    /// Transfers leadership if possible, then stops all tasks. The data directory is unlocked on return, unless the disk hangs.
     pub async fn shutdown(&self) {
         let core = &self.core;
         if self.leads()
@@ -147,7 +148,7 @@ impl Node {
         core.stopping.send_replace(true);
         match tokio::time::timeout(CLOSE_PATIENCE, core.raft.shutdown()).await {
             Ok(()) => {}
-            // It waits for the disk to take a vote.
+            // The core is waiting for a vote to be persisted.
             Err(_) => tracing::warn!("the consensus core did not end in time"),
         }
         if tokio::time::timeout(STORE_PATIENCE, core.rows_writer.flush()).await.is_err() {
@@ -163,7 +164,7 @@ impl Node {
         self.abort();
     }
 
-    /// Runs `future` as a part of this node: it ends with it.
+    /// Spawns `future` as a task that is aborted when this node stops.
     pub fn spawn<F>(&self, future: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
@@ -172,12 +173,12 @@ impl Node {
         self.core.scope.spawn(future)
     }
 
-    /// Stops all of this node where it is, as SIGSTOP stops a process, or lets it go on. Only a node with a seed can be paused.
+    /// Pauses all tasks of this node, like SIGSTOP, or resumes them. Works only if `NodeConfig::seed` is set.
     pub fn set_paused(&self, paused: bool) {
         self.core.scope.set_paused(paused);
     }
 
-    /// Ends everything at once, as a crash would: nothing more is written or answered.
+    /// Stops the node immediately, like a crash. It writes and answers nothing more.
     pub fn abort(&self) {
         self.core.stopping.send_replace(true);
         self.core.scope.end();

@@ -1,13 +1,13 @@
-//! When a member stops answering and when it answers again, for one log line each.
+//! Tracks when a member stops and resumes responding, so that each is logged once.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A busy member misses a heartbeat now and then, which is not worth a line.
+/// Shorter outages are not logged, because a busy member occasionally misses a heartbeat.
 const LOG_AFTER: Duration = Duration::from_secs(1);
 
-/// A member's requests in a row without an answer.
+/// A run of consecutive failed requests to a member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outage {
     since: Option<Instant>,
@@ -15,7 +15,7 @@ pub(crate) struct Outage {
 }
 
 impl Outage {
-    /// Records a request without an answer. Returns how long the outage has lasted when it is to be logged.
+    /// Records a failed request. Returns the outage's duration if it should be logged now.
     pub(crate) fn record_failure(&mut self, now: Instant) -> Option<Duration> {
         let lasted = now - *self.since.get_or_insert(now);
         let is_due = lasted >= LOG_AFTER && !self.is_logged;
@@ -23,7 +23,7 @@ impl Outage {
         is_due.then_some(lasted)
     }
 
-    /// Records an answer. Returns how long the outage lasted when it was logged.
+    /// Records a response. Returns the outage's duration if its start was logged.
     pub(crate) fn record_answer(&mut self, now: Instant) -> Option<Duration> {
         let Self { since, is_logged } = std::mem::take(self);
         since.filter(|_| is_logged).map(|since| now - since)
@@ -34,9 +34,9 @@ impl Outage {
 mod tests {
     use super::*;
 
-    /// A leader logged thirty lines a second for each member that was gone.
+    /// Logging every failed heartbeat would write thirty lines a second for each dead member.
     #[test]
-    fn an_outage_is_logged_once_and_so_is_its_end() {
+    fn outage_start_and_end_are_logged_once() {
         let (begun, mut outage) = (Instant::now(), Outage::default());
         let at = |ms| begun + Duration::from_millis(ms);
         let logged: Vec<_> = (0..100).filter_map(|n| outage.record_failure(at(n * 30))).collect();

@@ -1,8 +1,9 @@
-//! Answers the messages of other control nodes.
+//! Handles messages from other control nodes.
 //!
-//! Invariants: nothing meant for another Raft id is acted on, since an address may pass to another data directory; Raft traffic is
-//! accepted from this node's own cluster only, which a founder learns from the first such message that names the cluster it
-//! promised itself to.
+//! Invariants:
+//! - A message for another Raft id is never processed, because a new data directory may take over an address.
+//! - Raft traffic is accepted only from this node's cluster. An initial member binds to its cluster on the first such message
+//!   that carries the cluster id it promised to.
 
 use std::sync::{Arc, OnceLock};
 
@@ -22,7 +23,7 @@ use crate::node::core::Core;
 use crate::transport::{Envelope, Messages, PeerHandler, Refusal, RpcKind, TransportError};
 use crate::types::Vote;
 
-/// Refuses all messages until its node is set.
+/// The handler of the peer listener. Refuses all messages until its node is set.
 #[derive(Default)]
 pub(crate) struct PeerService {
     core: OnceLock<Arc<Core>>,
@@ -35,7 +36,8 @@ impl PeerService {
         }
     }
 
-    /// The node, if the message is for it and from its cluster. A hello, and what leads into a cluster, may come from any.
+    /// Returns the node if the message is addressed to it and comes from its cluster. Hello and bootstrap messages may come from
+    /// any cluster.
     async fn admit(&self, kind: RpcKind, envelope: &Envelope) -> Result<&Arc<Core>, Refusal> {
         let core = self.core.get().ok_or_else(|| Refusal::Unable("it is starting".to_owned()))?;
         if envelope.to.is_some_and(|to| to != core.raft_id) {
@@ -109,7 +111,7 @@ impl PeerHandler for PeerService {
 }
 
 impl Core {
-    /// Acts on one message that was admitted.
+    /// Processes one admitted message.
     async fn act(
         self: &Arc<Self>,
         kind: RpcKind,
@@ -172,7 +174,7 @@ fn answer_calls(core: Arc<Core>, lane: Lane, envelope: Envelope, messages: Messa
 
 fn append_stream(core: Arc<Core>, from: u64, messages: Messages) -> Messages {
     let raft = core.raft.clone();
-    // An unreadable request ends the stream; the leader begins a new one behind the last answer.
+    // An undecodable request ends the stream. The leader opens a new one, starting after the last response.
     let requests = messages
         .map(move |message| {
             core.record_leader_contact();
@@ -190,7 +192,8 @@ fn append_stream(core: Arc<Core>, from: u64, messages: Messages) -> Messages {
         .boxed()
 }
 
-/// The leader's vote, then the pieces of the file, which is checked as it arrives and durable before it is installed.
+/// Receives the leader's vote and a snapshot file, then installs it. The file is verified as it arrives, and is durable before
+/// the installation.
 async fn install(core: &Core, mut messages: Messages) -> Result<Bytes, Refusal> {
     let head = messages.next().await.ok_or_else(|| unable("a snapshot without its head"))?.map_err(unable)?;
     let vote: Vote = decode(RpcKind::Snapshot, &head)?;

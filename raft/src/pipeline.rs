@@ -1,17 +1,19 @@
-//! Entries to one follower as a stream: requests go out while earlier ones are still being answered.
+//! Pipelined replication to one follower: sends append requests without waiting for earlier responses.
 //!
-//! The stream of answers owns openraft's request stream, and sends the requests while it is polled. So when openraft drops the answers,
-//! because leadership or the follower's state changed, its request stream is dropped at once with them, and the log reader inside
-//! that is free for the next session.
+//! The response stream owns openraft's request stream, and sends requests while it is polled. openraft drops the response stream
+//! when the leadership or the follower's state changes. That drops the request stream immediately, and frees its log reader for
+//! the next session.
 //!
-//! Invariants: answers are given in the order of the requests; the first that is not a full success ends the stream; at most
-//! [`IN_FLIGHT`] requests are unanswered, and only one before the first answer: after failures openraft waits before it gives each
-//! request, until it sees one succeed. A follower that owes an answer for longer than [`ANSWER_TIMEOUT`] is given up.
+//! Invariants:
+//! - Responses are returned in request order. The first one that is not a full success ends the stream.
+//! - At most [`IN_FLIGHT`] requests are in flight, and only one before the first response. After failures, openraft backs off
+//!   before each request until it sees one succeed.
+//! - The stream fails if a response is outstanding for longer than [`ANSWER_TIMEOUT`].
 //!
-//! Of requests that end at the same entry only the last one's answer is given. openraft (0.10.0-alpha.37) counts an answer for
-//! all requests up to its entry, as if the follower had answered the last of them. A request without entries, which only carries
-//! the commit index, ends where the one before it does: the answer to that one would confirm a leader that was paused in between,
-//! and was replaced.
+//! If several requests end at the same entry, only the response to the last one is returned. openraft (0.10.0-alpha.37) credits a
+//! response to all requests up to its entry, as if the follower had answered the last of them. A request that only carries the
+//! commit index ends at the same entry as its predecessor. The predecessor's response could then confirm a leader that was paused
+//! and replaced between the two requests.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,15 +31,16 @@ use crate::codec;
 use crate::transport::{Messages, RpcKind};
 use crate::types::{LogId, TypeConfig};
 
-/// Unanswered requests to one follower. With 300 entries a request it covers any round trip times bandwidth here.
+/// The maximum number of requests in flight to one follower. At 300 entries per request, it covers any bandwidth-delay product
+/// here.
 const IN_FLIGHT: usize = 32;
-/// A follower answers after its fsync. Slow disks take hundreds of milliseconds under load; more than this is a dead one.
+/// A follower responds after its fsync. Slow disks take hundreds of milliseconds under load, so a longer wait means a dead one.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// openraft's result of one request.
 pub(crate) type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// The channel by which requests reach a transport's stream.
+/// Creates the channel that feeds requests to a transport's stream.
 pub(crate) fn channel() -> (mpsc::Sender<Bytes>, BoxStream<'static, Bytes>) {
     let (send, receive) = mpsc::channel(IN_FLIGHT);
     (send, ReceiverStream::new(receive).boxed())
@@ -47,16 +50,16 @@ struct Pipeline<S> {
     requests: S,
     send: Option<mpsc::Sender<Bytes>>,
     answers: Messages,
-    /// The last log id of each unanswered request.
+    /// The last log id of each request in flight.
     unanswered: VecDeque<Option<LogId>>,
-    /// Whether the follower has answered at all.
+    /// Whether the follower has responded at least once.
     has_answered: bool,
-    /// When the oldest of them is given up.
+    /// The deadline of the oldest request in flight.
     give_up_at: Instant,
     ended: bool,
 }
 
-/// Sends `requests` to the follower, and returns its answers.
+/// Sends `requests` to the follower, and returns its responses.
 pub(crate) fn run<S>(requests: S, send: mpsc::Sender<Bytes>, answers: Messages) -> BoxStream<'static, Answer>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -135,7 +138,7 @@ where
             Ok(message) => message,
             Err(error) => return Some(error.into()),
         };
-        // There is room for as many messages as may be unanswered, unless the transport is slower than the follower.
+        // The channel has a slot for every request in flight, so this waits only if the transport is slower than the follower.
         let sent = match &self.send {
             Some(send) => tokio::time::timeout(ANSWER_TIMEOUT, send.send(message)).await,
             None => return None,
@@ -204,14 +207,14 @@ mod tests {
         codec::encode("answer", &result).unwrap()
     }
 
-    /// The answer given next, which ends at this entry.
+    /// Returns the index at which the next response ends.
     async fn answered(results: &mut BoxStream<'static, Answer>) -> u64 {
         results.next().await.unwrap().unwrap().unwrap().unwrap().index()
     }
 
-    /// The first one waits for its answer. Found by review: what was written when a follower came back waited for a second.
+    /// The first request is sent alone. Otherwise openraft's backoff would delay writes for a second after a follower returns.
     #[tokio::test(start_paused = true)]
-    async fn requests_go_out_before_earlier_ones_are_answered_once_the_follower_has_answered() {
+    async fn requests_are_pipelined_after_first_response() {
         let (send, mut messages) = channel();
         let (answer, answers) = mpsc::channel(8);
         let (ask, asked) = mpsc::channel(8);
@@ -233,9 +236,9 @@ mod tests {
         assert_eq!([answered(&mut results).await, answered(&mut results).await], [6, 7]);
     }
 
-    /// Found by chaos: a leader that had been paused was confirmed by what a follower had answered before, and read what was old.
+    /// A response from before a leader's pause must not confirm its leadership afterwards, or it would serve stale reads.
     #[tokio::test(start_paused = true)]
-    async fn an_answer_is_not_taken_for_that_of_a_later_request_which_ends_at_the_same_entry() {
+    async fn response_is_not_credited_to_later_request_with_same_last_entry() {
         let (send, mut messages) = channel();
         let (answer, answers) = mpsc::channel(8);
         let committed = AppendEntriesRequest { entries: vec![], ..request(6) };
@@ -272,7 +275,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_follower_that_never_answers_is_given_up() {
+    async fn unresponsive_follower_times_out() {
         let (send, _messages) = channel();
         let requests = futures::stream::iter([request(5)]).chain(futures::stream::pending());
         let mut results = run(requests, send, futures::stream::pending().boxed());
@@ -281,7 +284,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn dropping_the_answers_drops_the_request_stream_at_once() {
+    async fn dropping_responses_drops_request_stream() {
         let (held, dropped) = tokio::sync::oneshot::channel::<()>();
         let requests = futures::stream::unfold(held, |held| async move {
             std::future::pending::<()>().await;

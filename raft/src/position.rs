@@ -1,4 +1,4 @@
-//! The position of a state in the log, which is kept beside stored rows and snapshots.
+//! The log position of a state, which is stored with rows and snapshots.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{self, CodecError};
 use crate::types::{LogId, StoredMembership};
 
-/// Where a state stands: the last entry in it, the newest membership, log time.
+/// A state's last applied entry, latest membership and log time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Position {
     pub(crate) applied: Option<LogId>,

@@ -1,10 +1,12 @@
 //! Recovers state machine, log and vote from a node's files, before Raft starts.
 //!
-//! Invariant: the newest snapshot covers all that was purged from the log, so that it can be sent to a follower that is behind.
+//! Invariant: the latest snapshot covers every purged entry, so that it can be sent to a lagging follower.
 //!
-//! The state comes from the rows when their position is in the log or below its beginning; else from the newest snapshot; else it is
-//! empty. openraft applies the committed rest of the log. A snapshot that was received and not yet installed at a crash counts:
-//! it holds committed state only, so whatever the log has at or above its end and contradicts it was never committed.
+//! The state is loaded from the rows if their position is in the log or just before its start. Otherwise it is loaded from the
+//! latest snapshot, or starts empty. openraft then applies the remaining committed entries.
+//!
+//! A snapshot that was received but not yet installed before a crash is valid. It holds only committed state, so any conflicting
+//! log entries at or after its end were never committed.
 
 use std::io;
 
@@ -55,10 +57,10 @@ fn failed<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
     move |source| StartError::Storage { what, source: source.into() }
 }
 
-/// Reads everything and brings the machine to where its files end.
+/// Loads the files, and restores the state machine from them.
 ///
 /// # Errors
-/// When something is not understood or cannot be read.
+/// If a file can't be read or decoded.
 pub(crate) async fn recover(
     storage: &mut Storage,
     mut machine: Box<dyn StateMachine>,
@@ -109,9 +111,11 @@ pub(crate) async fn recover(
     Ok(Recovered { log, machine, rows_writer })
 }
 
-/// A vote stands on disk before the first entry of its term does; the entry that founds a cluster, at index 0 and of no term,
-/// is the only one before any vote. So a vote that is missing, or of a lower term than the log, was lost: going on without it,
-/// this node could vote twice in one term. (What a received snapshot covers may be of a term that this node never voted in.)
+/// Rejects a vote that is missing or has a lower term than the log. Such a vote was lost, so this node could vote twice in a
+/// term.
+///
+/// A vote is persisted before the first entry of its term. Only the bootstrap entry, at index 0 and without a term, precedes
+/// every vote. A received snapshot is not checked, since it may cover a term in which this node never voted.
 async fn check_vote(log: &LogStore, storage: &Storage) -> Result<(), StartError> {
     let last = log.last_entry().await.map_err(failed("read the log"))?.filter(|last| last.index() > 0);
     let Some(term) = last.map(|last| last.committed_leader_id().term) else { return Ok(()) };
@@ -128,8 +132,8 @@ async fn check_vote(log: &LogStore, storage: &Storage) -> Result<(), StartError>
     Err(StartError::State { why })
 }
 
-/// The log must go on where the state that it is applied to ends. Rows that were stored for another log do not count, though
-/// they were enough for the directory to be opened.
+/// Checks that there is no gap between the restored state and the log. Rows from a different log don't count, although they
+/// suffice to open the directory.
 fn check_reaches_log(position: &Position, purged: Option<u64>, storage: &Storage) -> Result<(), StartError> {
     match purged {
         Some(purged) if position.applied.map(|applied| applied.index()) < Some(purged) => {
@@ -153,14 +157,14 @@ async fn rebuild(
     rows_writer.replace(position, install).await
 }
 
-/// Whether the log agrees with a position, or no longer reaches down to it.
+/// Returns whether the log is consistent with `position`: it has neither a conflicting entry there, nor been purged past it.
 async fn agrees_with_log(log: &LogStore, position: &Position) -> io::Result<bool> {
     let Some(applied) = position.applied else { return Ok(true) };
     let purged = log.purged()?;
     if purged.is_some_and(|purged| applied.index() < purged.index()) {
         return Ok(false);
     }
-    // Only an installed snapshot brings a position beyond the end of the log.
+    // Only an installed snapshot yields a position beyond the end of the log.
     Ok(log.log_id_at(applied.index()).await?.is_none_or(|logged| logged == applied))
 }
 

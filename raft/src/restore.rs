@@ -1,11 +1,11 @@
-//! The data directory of the first control node of a cluster that begins from a backup.
+//! Creates the data directory of the first control node of a cluster that is restored from a backup.
 //!
-//! The state is stored as a snapshot at an index that the caller chooses; the log begins above it. The node is the only member of
-//! a cluster with an id of its own, and has a Raft id of its own, so that nothing of the old control cluster can talk to it; the
-//! other control nodes join it with empty directories, as any new node does. (To restore each of them from a copy of the file, as some
-//! systems do, would let two different files meet in one cluster.)
+//! The state is stored as a snapshot at an index that the caller chooses, and the log starts after it. The node is the only
+//! member. It has a new cluster id and a new Raft id, so no node of the old control cluster can talk to it. The other control
+//! nodes join with empty directories, like any new node. Restoring each node from its own copy of the file, as some systems do,
+//! could mix two different backups in one cluster.
 //!
-//! Invariant: a directory whose restore did not finish is refused when it is opened.
+//! Invariant: a directory with an unfinished restore can't be opened.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,21 +22,21 @@ use crate::position::Position;
 use crate::runtime::blocking;
 use crate::types::{LogId, Membership, Peer, StoredMembership, Vote};
 
-/// The first term of the new cluster: the snapshot is taken as of it, and the first election begins the next.
+/// The first term of the new cluster. The snapshot has this term, and the first election starts the next.
 const TERM: u64 = 1;
 
-/// The first member of the new cluster, and the position that it begins at.
+/// The first member of the new cluster, and its initial log position.
 #[derive(Clone, Debug)]
 pub struct Beginning {
-    /// Of the new cluster.
+    /// The id of the new cluster.
     pub cluster_id: String,
     /// The control node's name.
     pub name: String,
-    /// The base URL of its client API, as others know it.
+    /// The advertised base URL of its client API.
     pub client_url: String,
-    /// The base URL of its peer listener, as others know it.
+    /// The advertised base URL of its peer listener.
     pub peer_url: String,
-    /// The log index that the state stands at.
+    /// The log index of the restored state.
     pub index: u64,
     /// Log time of the state, in milliseconds since 1970.
     pub time_ms: u64,
@@ -45,10 +45,10 @@ pub struct Beginning {
 /// Why a directory was not restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreDirectoryError {
-    /// It can't be opened.
+    /// The directory can't be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// It can't be bound to the cluster.
+    /// The directory can't be bound to the cluster.
     #[error(transparent)]
     Bind(#[from] BindError),
     /// The snapshot was not written.
@@ -57,12 +57,12 @@ pub enum RestoreDirectoryError {
     /// The log was not closed.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// Something else of it was not written.
+    /// Another write failed.
     #[error("cannot write {what}")]
     Write {
         /// The part that was not written.
         what: &'static str,
-        /// Why.
+        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -72,10 +72,10 @@ fn write(what: &'static str) -> impl FnOnce(io::Error) -> RestoreDirectoryError 
     move |source| RestoreDirectoryError::Write { what, source }
 }
 
-/// Fills an empty or missing directory; durable when this returns. Returns the Raft id that was drawn.
+/// Restores into an empty or missing directory, and returns the new Raft id. The directory is durable on return.
 ///
 /// # Errors
-/// [`RestoreDirectoryError`]. A directory that was begun is refused from then on, until it is emptied.
+/// [`RestoreDirectoryError`]. A partly restored directory can't be opened until it is emptied.
 pub async fn restore_directory(
     disk: Arc<dyn Disk>,
     rows: Arc<dyn Rows>,

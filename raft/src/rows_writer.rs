@@ -1,15 +1,16 @@
-//! The background writer of rows: changed rows reach the disk here, behind the log.
+//! Writes changed rows to disk in the background, trailing the log.
 //!
-//! Apply passes the keys of changed rows, the position after them and the state as of that position, and goes on. One task takes
-//! all pending keys, waits until the log has synced the position, reads those rows from the newest state, so that of several
-//! changes of a row only the last is ever encoded, and writes them as one batch.
+//! The apply path queues the changed keys, the new position and the state at that position, without waiting. One task takes all
+//! pending keys, and waits until the log is synced up to the position. It then reads those rows from the latest state and writes
+//! them as one batch. So of several changes to a row, only the last is encoded.
 //!
-//! Invariants: rows on disk never stand at a position that the log on disk could lose; a batch taken before a snapshot was
-//! installed is never written after it. Pending keys are bounded by the number of rows that exist.
+//! Invariants:
+//! - The rows on disk are never ahead of the durable log.
+//! - A batch collected before a snapshot was installed is never written after the installation.
+//! - The pending keys are bounded by the number of rows.
 //!
-//! Caveat: after a failure nothing more is written, and the node stops: rows are only a cache, but a disk that fails them is
-//! about to fail the log too. A full disk is no failure: the writer then gives up, and the rows stay as they are until the next
-//! start, which takes longer, since it applies more of the log.
+//! Caveat: a write failure stops the node. The rows are only a cache, but a disk that fails for them will soon fail for the log.
+//! A full disk doesn't stop the node: the writer discards further changes, and the next start has to replay more of the log.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,12 +26,11 @@ use crate::machine::StoredState;
 use crate::position::Position;
 use crate::runtime::blocking;
 
-/// The shortest pause between two batches, so that rows which change often are written seldom. A restart applies that much more
-/// of the log.
+/// The minimum pause between batches, which coalesces frequent changes to a row. A restart replays that much more of the log.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
-/// The pause after a batch is this many times as long as writing it took, where that is longer than [`MIN_PAUSE`].
+/// The pause after a batch is this multiple of its write time, but at least [`MIN_PAUSE`].
 const PAUSE_FACTOR: u32 = 10;
-/// The longest pause.
+/// The maximum pause between batches.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// Why rows were not stored.
@@ -56,11 +56,11 @@ struct Newest {
 struct Pending {
     keys: BTreeSet<Vec<u8>>,
     newest: Option<Newest>,
-    /// The highest index that was pushed.
+    /// The highest queued index.
     pushed: u64,
-    /// Raised by each replacement; a batch of an older one is not written.
+    /// Incremented whenever all rows are replaced. A batch with an older value is not written.
     replacement: u64,
-    /// There was no room for a batch, so that later ones do not fit what is on disk.
+    /// Set once a batch was lost to a full disk. Later batches would be inconsistent with the rows on disk.
     given_up: bool,
 }
 
@@ -70,7 +70,7 @@ enum Stored {
     Full,
 }
 
-/// Clones share it.
+/// A handle to the background writer. Clones share the writer.
 #[derive(Clone)]
 pub(crate) struct RowsWriter {
     shared: Arc<Shared>,
@@ -81,9 +81,9 @@ struct Shared {
     changed: Notify,
     /// Ends the pause between two batches.
     flush: Notify,
-    /// Held while rows are written: calls on `Rows` are made one at a time.
+    /// Serializes calls to `Rows`.
     rows: tokio::sync::Mutex<Arc<dyn Rows>>,
-    /// The index that the rows on disk stand at.
+    /// The applied index of the rows on disk.
     stored: watch::Sender<u64>,
 }
 
@@ -116,8 +116,8 @@ impl RowsWriter {
         self.shared.changed.notify_one();
     }
 
-    /// Replaces all rows by those of an installed snapshot: marked invalid before `install` replaces the state, valid when all
-    /// are written. Where there is no room for them, the state is replaced alone.
+    /// Replaces all rows with those of an installed snapshot. Marks the rows invalid before `install` replaces the state, and
+    /// valid once all are written. On a full disk, replaces only the state in memory.
     pub(crate) async fn replace<E: From<StoreError>>(
         &self,
         position: &Position,
@@ -132,7 +132,7 @@ impl RowsWriter {
             pending.replacement += 1;
         }
         match rows.invalidate().await {
-            // Older than the snapshot, they are not taken again.
+            // If the disk is full, the old rows stay valid. A restart ignores them, since they are older than the snapshot.
             Ok(()) | Err(RowsError::Full { .. }) => {}
             Err(error) => return Err(StoreError::from(error).into()),
         }
@@ -152,7 +152,7 @@ impl RowsWriter {
         Ok(())
     }
 
-    /// Writes until something fails.
+    /// Writes batches until an error occurs.
     pub(crate) async fn run(&self, wal: Wal) -> StoreError {
         loop {
             self.shared.changed.notified().await;
@@ -162,14 +162,14 @@ impl RowsWriter {
                     let pause = begun.elapsed().saturating_mul(PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
                     drop(tokio::time::timeout(pause, self.shared.flush.notified()).await);
                 }
-                // sled takes nothing more after an error, and what it has is a whole state. The log has the rest.
+                // sled accepts no writes after an error. What it holds is a consistent state, and the log has the rest.
                 Ok(Stored::Full) => self.discard().await,
                 Err(error) => return error,
             }
         }
     }
 
-    /// Waits until everything that was pushed so far is on disk.
+    /// Waits until everything queued so far is on disk.
     pub(crate) async fn flush(&self) {
         self.shared.flush.notify_one();
         let target = self.shared.lock().pushed;
@@ -180,11 +180,11 @@ impl RowsWriter {
 
     fn give_up(&self) {
         self.shared.lock().given_up = true;
-        // A flush would wait for ever.
+        // Otherwise a flush would wait forever.
         self.shared.stored.send_replace(u64::MAX);
     }
 
-    /// Drops everything that is pushed from now on. Never returns.
+    /// Discards everything that is queued from now on. Never returns.
     async fn discard(&self) {
         self.give_up();
         loop {

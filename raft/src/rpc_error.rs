@@ -1,5 +1,4 @@
-//! Failed exchanges with another node as openraft's errors, which decide when it tries again: after a pause where the node is
-//! unreachable, else at once.
+//! Converts RPC failures to openraft's errors. openraft backs off if a node is unreachable, and otherwise retries immediately.
 
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 
@@ -18,7 +17,7 @@ impl From<TransportError> for RPCError<TypeConfig> {
     }
 }
 
-/// A message that cannot be encoded or decoded will not be better in a moment.
+/// Codec errors count as unreachable, because an immediate retry would fail again.
 impl From<CodecError> for RPCError<TypeConfig> {
     fn from(error: CodecError) -> Self {
         Self::Unreachable(Unreachable::new(&error))

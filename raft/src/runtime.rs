@@ -1,11 +1,11 @@
-//! openraft's runtime over tokio, which a simulation can control: randomness comes from a seed, blocking work runs in order with
-//! everything else, and all tasks of one node can be aborted, or paused, together.
+//! A tokio runtime for openraft that a simulation can control. Randomness is seeded, blocking work runs inline, and all tasks of
+//! a node can be aborted or paused together.
 //!
-//! Each node has a [`Scope`], which travels with its tasks: they draw their randomness from the scope and spawn into it. openraft
-//! spawns only from its own tasks, so entering the scope once, when a node starts, covers it.
+//! Each node has a task-local [`Scope`]. Its tasks draw random numbers from the scope and spawn into it. openraft spawns only
+//! from its own tasks, so it is enough to enter the scope once, when the node starts.
 //!
-//! Caveat: outside any scope (a request handler that polls a call into openraft) randomness comes from the system and
-//! spawned tasks belong to nobody; openraft does neither there.
+//! Caveat: outside a scope, such as in a request handler that polls a call into openraft, randomness comes from the system and
+//! spawned tasks have no owner. openraft neither draws nor spawns there.
 
 use std::future::Future;
 use std::future::poll_fn;
@@ -24,10 +24,11 @@ tokio::task_local! {
     static SCOPE: Arc<Scope>;
 }
 
-/// The tasks of one node, with its randomness and the handles to end them.
+/// The RNG and the abort handles of one node's tasks.
 #[derive(Debug)]
 pub(crate) struct Scope {
-    /// One process may be a whole cluster: chance follows from a seed, and nothing leaves the thread.
+    /// Whether the node is simulated, possibly with a whole cluster in one process. The RNG is then seeded, and no work leaves
+    /// the thread.
     simulated: bool,
     inner: Mutex<Inner>,
 }
@@ -36,16 +37,17 @@ pub(crate) struct Scope {
 struct Inner {
     rng: StdRng,
     tasks: Vec<AbortHandle>,
-    /// When `tasks` grows beyond this, finished ones are swept; doubled from what remained, so that sweeping is amortised.
+    /// Finished tasks are swept when `tasks` reaches this length. It is then set to twice the remainder, which amortizes
+    /// sweeping.
     sweep_at: usize,
     ended: bool,
     paused: bool,
-    /// Tasks that were to run while the scope was paused.
+    /// The wakers of tasks that were polled while the scope was paused.
     held: Vec<Waker>,
 }
 
 impl Scope {
-    /// A scope whose randomness follows from `seed`, or from the system.
+    /// Creates a scope whose RNG is seeded with `seed`, or else from the system.
     #[must_use]
     pub(crate) fn new(seed: Option<u64>) -> Arc<Self> {
         let rng = match seed {
@@ -57,12 +59,12 @@ impl Scope {
         Arc::new(Self { simulated: seed.is_some(), inner: Mutex::new(inner) })
     }
 
-    /// Runs `future` inside.
+    /// Runs `future` in this scope.
     pub(crate) fn enter<F: Future>(self: &Arc<Self>, future: F) -> impl Future<Output = F::Output> + use<F> {
         SCOPE.scope(self.clone(), future)
     }
 
-    /// Spawns `future` inside. After [`Scope::end`] it is aborted before its first poll.
+    /// Spawns `future` in this scope. After [`Scope::end`] it is aborted before its first poll.
     pub(crate) fn spawn<F>(self: &Arc<Self>, future: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
@@ -77,7 +79,7 @@ impl Scope {
         handle
     }
 
-    /// `future`, of which nothing happens while the scope is paused.
+    /// Polls `future` only while the scope is not paused.
     async fn while_running<F: Future>(self: Arc<Self>, future: F) -> F::Output {
         let mut future = pin!(future);
         poll_fn(|context| {
@@ -97,7 +99,7 @@ impl Scope {
         inner.paused
     }
 
-    /// Stops everything that runs inside where it is, as SIGSTOP does, or lets it go on. Simulated scopes only.
+    /// Pauses all tasks in the scope, like SIGSTOP, or resumes them. Works only in simulated scopes.
     pub(crate) fn set_paused(&self, paused: bool) {
         let held = {
             let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
@@ -107,7 +109,7 @@ impl Scope {
         held.into_iter().for_each(Waker::wake);
     }
 
-    /// Aborts everything that runs inside, at its next await, as a crash of the process would.
+    /// Aborts all tasks in the scope at their next await, which simulates a crash of the process.
     pub(crate) fn end(&self) {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.ended = true;
@@ -116,7 +118,7 @@ impl Scope {
         }
     }
 
-    /// A number that follows from the seed and from how many were drawn before.
+    /// Returns the next number from the scope's RNG.
     #[must_use]
     pub(crate) fn draw(&self) -> u64 {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner).rng.next_u64()
@@ -136,7 +138,7 @@ impl Scope {
     }
 }
 
-/// tokio, as openraft wants it.
+/// Adapts tokio to openraft's runtime trait.
 #[derive(Debug)]
 pub(crate) struct Runtime {
     tokio: TokioRuntime,
@@ -216,7 +218,7 @@ impl AsyncRuntime for Runtime {
     }
 }
 
-/// Runs work that blocks: on a thread for such, or, in a simulation, here and now.
+/// Runs blocking work on the blocking pool, or inline in a simulation.
 pub(crate) fn blocking<F, T>(f: F) -> impl Future<Output = Result<T, std::io::Error>> + Send
 where
     F: FnOnce() -> T + Send + 'static,
@@ -236,7 +238,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_same_seed_gives_the_same_randomness_inside_spawned_tasks() {
+    async fn seed_determines_randomness_in_spawned_tasks() {
         let draw = |seed| async move {
             let scope = Scope::new(Some(seed));
             let inside = scope
@@ -248,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nothing_happens_inside_a_paused_scope_until_it_goes_on() {
+    async fn paused_scope_runs_nothing_until_resumed() {
         let scope = Scope::new(Some(1));
         let ticks = Arc::new(Mutex::new(0));
         let counting = ticks.clone();
@@ -270,7 +272,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn blocking_work_of_a_simulated_scope_stays_on_its_thread() {
+    async fn simulated_scope_runs_blocking_work_inline() {
         let own = std::thread::current().id();
         let on = |seed| async move {
             let task = Scope::new(seed).spawn(async { blocking(|| std::thread::current().id()).await });
@@ -281,7 +283,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ending_a_scope_aborts_what_openraft_spawned_inside() {
+    async fn ending_scope_aborts_tasks_spawned_by_openraft() {
         let scope = Scope::new(Some(1));
         let (held, dropped) = tokio::sync::oneshot::channel::<()>();
         let outer = scope.spawn(async move {

@@ -1,7 +1,7 @@
-//! Which member gets a voter's seat, and which gives one up: decisions over the members as the leader knows them. Pure.
+//! Pure decisions about which members gain or lose a voter slot, based on the leader's view of the members.
 //!
-//! A free seat is given only while every voter answers: beside a dead one, a newcomer would raise the quorum, which could then
-//! not do without it. One that replaces the dead one takes its seat, and the quorum stays.
+//! A free slot is filled only while every voter responds. With a dead voter, a new one would raise the quorum size, and the
+//! quorum would depend on the new one. A learner that replaces the dead voter takes its slot, which keeps the quorum size.
 
 use std::collections::BTreeMap;
 
@@ -9,57 +9,57 @@ use crate::error::MembershipError;
 use crate::member::{Member, MemberInfo, MemberRole};
 use crate::types::Peer;
 
-/// A learner that lacks fewer entries than this has caught up: a fraction of a second of writes.
+/// A learner has caught up if it lags by at most this many entries, which is a fraction of a second of writes.
 pub(crate) const CAUGHT_UP_ENTRIES: u64 = 500;
-/// A member that answered within this time counts as reachable. Many heartbeats, so that a pause does not hide a node.
+/// A member that responded within this time counts as reachable. It spans many heartbeats, to tolerate a brief pause.
 pub(crate) const REACHABLE_MS: u64 = 1_000;
 
-/// Which seat a learner shall get.
+/// The voter slot that a learner should get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seat {
-    /// That of a voter, below `max_voters`.
+    /// A free slot, while there are fewer than `max_voters` voters.
     Voter,
-    /// That of this member, in one joint change.
+    /// The slot of this member, in one joint change.
     InsteadOf(u64),
-    /// It stays a learner.
+    /// No slot: it remains a learner.
     Learner,
 }
 
 /// The next change of the voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// A learner gets a free seat.
+    /// Promotes a learner to a free slot.
     Promote {
-        /// Its Raft id.
+        /// The learner's Raft id.
         learner: u64,
     },
-    /// A learner gets a voter's seat, in one change.
+    /// Replaces a voter with a learner, in one change.
     Replace {
         /// The learner's Raft id.
         learner: u64,
-        /// The voter's.
+        /// The voter's Raft id.
         replaced: u64,
     },
-    /// The leader gives the lead to a voter: it has no seat any more, or the next leader shall take it.
+    /// Transfers leadership, because the leader is no longer a voter or is about to be replaced.
     HandOver,
-    /// A voter gives its seat up.
+    /// Removes or demotes a voter.
     Unseat {
-        /// Its Raft id.
+        /// The voter's Raft id.
         voter: u64,
-        /// Whether it stays, as a learner.
+        /// Whether it remains as a learner.
         stays: bool,
     },
 }
 
-/// Whether this member is a voter.
+/// Returns whether this member is a voter.
 pub(crate) fn is_voter(members: &[Member], raft_id: u64) -> bool {
     members.iter().any(|member| member.info.raft_id == raft_id && member.role == MemberRole::Voter)
 }
 
-/// What the leader `own` does next.
+/// Returns the next step for the leader `own`.
 pub(crate) fn next_step(members: &[Member], own: u64, max_voters: usize) -> Option<Step> {
     let voters: Vec<&Member> = members.iter().filter(|member| member.role == MemberRole::Voter).collect();
-    // openraft lets a learner lead on that won while it did not know yet that it is one.
+    // openraft lets a learner remain leader if it won the election before it knew of its demotion.
     if !is_voter(members, own) {
         return Some(Step::HandOver);
     }
@@ -76,7 +76,7 @@ pub(crate) fn next_step(members: &[Member], own: u64, max_voters: usize) -> Opti
     for member in members.iter().filter(ready) {
         let learner = member.info.raft_id;
         match member.replaces.filter(|replaced| is_voter(members, *replaced)) {
-            // The only voter hands over before it goes.
+            // A sole voter needs a second voter to transfer leadership to before it is removed.
             Some(_) if voters.len() == 1 => return Some(Step::Promote { learner }),
             Some(replaced) if replaced == own => return Some(Step::HandOver),
             Some(replaced) => return Some(Step::Replace { learner, replaced }),
@@ -87,17 +87,17 @@ pub(crate) fn next_step(members: &[Member], own: u64, max_voters: usize) -> Opti
     if let Some(voter) = voters.iter().find(|voter| voter.learner_only) {
         return Some(Step::Unseat { voter: voter.info.raft_id, stays: true });
     }
-    // It got a free seat before an operator named the member that it replaces.
+    // The replacement got a free slot before an operator named the member that it replaces.
     let mut replaced =
         voters.iter().filter_map(|voter| voter.replaces.filter(|id| *id != voter.info.raft_id));
     let replaced = replaced.find(|replaced| is_voter(members, *replaced))?;
     Some(Step::Unseat { voter: replaced, stays: false })
 }
 
-/// The membership's entry for a member that is to have this seat; without one named it keeps its own.
+/// Builds the membership entry for a member with this `seat`. If `seat` is `None`, an existing member keeps its setting.
 ///
 /// # Errors
-/// When another member has its name or one of its addresses, or the one that it is to replace is none.
+/// If another member has the same name or address, or the node to replace is not a member.
 pub(crate) fn entry_for(
     members: &[Member],
     member: MemberInfo,
@@ -122,7 +122,7 @@ pub(crate) fn entry_for(
     if let Some(taken) = others.clone().find(|other| other.info.name == peer.name) {
         return Err(MembershipError::NameTaken { name: peer.name, raft_id: taken.info.raft_id });
     }
-    // A member that announces its new addresses may have been given those of one that is away.
+    // Skip the check for a member that announces new addresses: it may have been given those of a member that is down.
     if seat.is_some() || current.is_none() {
         let urls = [("client_url", &peer.client_url), ("peer_url", &peer.peer_url)];
         let same = |info: &MemberInfo| {
@@ -136,7 +136,7 @@ pub(crate) fn entry_for(
     Ok(peer)
 }
 
-/// New entries for the members that have replaced this one, which comes back: they replace it once.
+/// Returns updated entries for the members that replaced `back`, so that they don't replace it again when it rejoins.
 pub(crate) fn without_replacing(members: &[Member], back: u64) -> BTreeMap<u64, Peer> {
     let entry = |member: &Member| {
         let peer = Peer { learner_only: member.learner_only, ..Peer::new(member.info.clone()) };
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_is_promoted_once_it_has_caught_up_and_there_is_a_seat() {
+    fn caught_up_learner_is_promoted_to_free_slot() {
         let mut members = vec![voter(1), member(2, MemberRole::Learner, 10)];
         assert_eq!(next_step(&members, 1, 5), None);
         members[1].matched = Some(9_900);
@@ -185,9 +185,9 @@ mod tests {
         assert_eq!(next_step(&members, 1, 5), None);
     }
 
-    /// Found by review: three of four voters were needed then, and the newcomer was one of them.
+    /// A promotion would need three of four voters, so the quorum would depend on the new one.
     #[test]
-    fn a_free_seat_is_not_given_beside_a_dead_voter_whose_seat_is() {
+    fn dead_voter_blocks_promotion_but_can_be_replaced() {
         let mut members = vec![voter(1), voter(2), voter(3), learner(4)];
         members[0].last_contact_ms = None;
         assert_eq!(next_step(&members, 1, 5), Some(Step::Promote { learner: 4 }), "the leader hears itself");
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_that_had_found_a_free_seat_still_replaces() {
+    fn replacement_promoted_to_free_slot_still_replaces() {
         let mut members = vec![voter(1), voter(2)];
         assert_eq!(next_step(&members, 1, 5), None);
         members[1].replaces = Some(1);
@@ -212,9 +212,9 @@ mod tests {
         assert_eq!(next_step(&members, 2, 5), None);
     }
 
-    /// Found by review: a voter that was to be a learner won an election before it knew that it was one, and led for good.
+    /// A voter can win an election before it learns of its demotion, and must not remain leader.
     #[test]
-    fn a_leader_without_a_seat_or_whose_seat_another_gets_hands_over() {
+    fn demoted_or_replaced_leader_transfers_leadership() {
         let mut members = vec![voter(1), voter(2), learner(3)];
         assert_eq!(next_step(&members, 3, 2), Some(Step::HandOver));
         members[2].replaces = Some(1);
@@ -222,9 +222,9 @@ mod tests {
         assert_eq!(next_step(&members, 2, 2), Some(Step::Replace { learner: 3, replaced: 1 }));
     }
 
-    /// Found by review: the only voter was to hand over first, to nobody, and nobody was promoted any more.
+    /// A sole voter has no target for a leadership transfer, so its replacement must be promoted first.
     #[test]
-    fn the_only_voter_is_replaced_once_the_other_one_votes() {
+    fn sole_voter_is_removed_after_replacement_is_promoted() {
         let mut members = vec![voter(1), learner(2)];
         members[1].replaces = Some(1);
         assert_eq!(next_step(&members, 1, 1), Some(Step::Promote { learner: 2 }));
@@ -232,9 +232,9 @@ mod tests {
         assert_eq!(next_step(&members, 1, 1), Some(Step::Unseat { voter: 1, stays: false }));
     }
 
-    /// Found by review: it was removed again as soon as it had a seat.
+    /// Otherwise it would be removed again as soon as it is promoted.
     #[test]
-    fn a_replaced_member_that_comes_back_is_not_replaced_again() {
+    fn rejoining_member_is_not_replaced_again() {
         let mut members = vec![voter(1), voter(4)];
         members[1].replaces = Some(2);
         let entries = without_replacing(&members, 2);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_is_to_be_a_learner_is_made_one_also_by_the_next_leader() {
+    fn next_leader_completes_demotion() {
         let mut members = vec![voter(1), voter(2), voter(3)];
         members[1].learner_only = true;
         assert_eq!(next_step(&members, 1, 5), Some(Step::Unseat { voter: 2, stays: true }));

@@ -1,11 +1,10 @@
-//! How control nodes reach each other: a seam with an implementation over HTTP/2 and one in memory.
+//! The transport interface between control nodes. It has an HTTP/2 and an in-memory implementation.
 //!
-//! A [`Transport`] moves opaque bodies; the [`PeerHandler`] behind it decides which messages to accept. Every message names
-//! the Raft id that it is meant for, because an address may be taken over by another data directory; a handler refuses
-//! what is not for it.
+//! A [`Transport`] moves opaque bodies, and the receiving [`PeerHandler`] decides which messages to accept. Every message carries
+//! the Raft id of its receiver, because a new data directory may take over an address. A handler refuses messages for other ids.
 //!
-//! Caveats: `rpc`s overtake each other; the messages of one `duplex` never do. A [`TransportError::Unreachable`] says
-//! that the message certainly was not delivered; anything else leaves that open.
+//! Caveats: `rpc` calls may be reordered, but the messages of one `duplex` stream never are. [`TransportError::Unreachable`]
+//! guarantees that the message was not delivered. After any other error it may have been.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,39 +14,39 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
-/// The version of the protocol between control nodes. Raised when an older node could misunderstand a newer one.
+/// The version of the protocol between control nodes. Increment it when an older node could misunderstand a newer one.
 pub const WIRE_VERSION: u32 = 1;
 
 /// The kind of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RpcKind {
-    /// Who are you?
+    /// Requests a node's identity.
     Hello,
-    /// Promise yourself to this first membership.
+    /// Requests a promise to join a proposed initial membership.
     Promise,
-    /// Am I still promised to you?
+    /// Asks a proposer to release the sender from its promise.
     Release,
-    /// Take me as a member.
+    /// Asks to become a member.
     Join,
-    /// The leader's heartbeat, or entries one request at a time.
+    /// A single `AppendEntries` request: a heartbeat, or entries.
     Append,
-    /// A stream of entries, each answered in order.
+    /// A stream of `AppendEntries` requests, answered in order.
     AppendStream,
-    /// May I have your vote?
+    /// Requests a vote.
     Vote,
-    /// Would I have your vote?
+    /// Requests a pre-vote.
     PreVote,
-    /// A snapshot: one message of meta data, then the file in pieces, one answer.
+    /// Sends a snapshot: one metadata message, then the file in chunks. Gets one response.
     Snapshot,
-    /// Take over the lead.
+    /// Transfers leadership.
     TransferLeader,
-    /// Up to which index must a reader have applied?
+    /// Requests the index that a linearizable read must wait for.
     ReadIndex,
-    /// The layer above's own.
+    /// An application message.
     App,
-    /// Many messages of the layer above, answered in any order (see `calls.rs`).
+    /// A multiplexed stream of application messages, answered in any order (see `calls.rs`).
     AppStream,
-    /// Many heartbeats and read indices, answered in any order.
+    /// A multiplexed stream of heartbeats and read-index requests, answered in any order.
     UrgentStream,
 }
 
@@ -70,7 +69,7 @@ impl RpcKind {
         Self::UrgentStream,
     ];
 
-    /// Its name on the wire.
+    /// Returns the name on the wire.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -91,7 +90,7 @@ impl RpcKind {
         }
     }
 
-    /// Whether it is a conversation, or one message with one answer.
+    /// Returns whether this kind is a duplex stream rather than a single request and response.
     #[must_use]
     pub fn is_conversation(self) -> bool {
         matches!(self, Self::AppendStream | Self::Snapshot | Self::AppStream | Self::UrgentStream)
@@ -103,72 +102,72 @@ impl RpcKind {
 pub struct Envelope {
     /// The sender's Raft id.
     pub from: u64,
-    /// The receiver's; None for whichever control node is at the address.
+    /// The receiver's Raft id. `None` addresses whichever control node is listening.
     pub to: Option<u64>,
-    /// The cluster that the sender belongs to, once it does.
+    /// The sender's cluster id, once it belongs to a cluster.
     pub cluster_id: Option<String>,
 }
 
-/// Why there is no answer.
+/// Why a request got no response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TransportError {
     /// The message was certainly not delivered.
     #[error("{peer} cannot be reached: {why}")]
     Unreachable {
-        /// The other control node.
+        /// The peer.
         peer: String,
-        /// The cause, in words.
+        /// A description of the cause.
         why: String,
     },
-    /// Delivered or not, there was no answer in time or the connection broke.
+    /// The request timed out or the connection broke. The message may have been delivered.
     #[error("{peer} did not answer: {why}")]
     NoAnswer {
-        /// The other control node.
+        /// The peer.
         peer: String,
-        /// The cause, in words.
+        /// A description of the cause.
         why: String,
     },
-    /// The other side received the message and refused to act on it.
+    /// The peer received the message and refused to process it.
     #[error("{peer} refused: {refusal}")]
     Refused {
-        /// The other control node.
+        /// The peer.
         peer: String,
-        /// Why.
+        /// The reason.
         refusal: Refusal,
     },
 }
 
-/// Why a handler does not act on a message.
+/// Why a handler refuses a message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 #[serde(tag = "code", content = "detail", rename_all = "snake_case")]
 pub enum Refusal {
-    /// It is meant for another Raft id.
+    /// The message is for another Raft id.
     #[error("it is another control node than the one meant")]
     WrongNode,
     /// The sender belongs to another cluster.
     #[error("it belongs to another cluster")]
     WrongCluster,
-    /// The wire versions don't fit; says which.
+    /// The wire versions are incompatible. The text names both.
     #[error("{0}")]
     WrongVersion(String),
-    /// Not understood.
+    /// The receiver can't decode the message.
     #[error("it does not understand the message: {0}")]
     Malformed(String),
-    /// It cannot act now, or for the reason given.
+    /// The receiver can't process the message, for the given reason, which may be temporary.
     #[error("{0}")]
     Unable(String),
 }
 
-/// Messages, in order. An error ends it.
+/// An ordered stream of messages. An error ends it.
 pub type Messages = BoxStream<'static, Result<Bytes, TransportError>>;
 
 /// Moves messages between control nodes.
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
-    /// Sends one message, and returns its answer. `peer_url` is a base URL such as `http://10.0.0.1:8001`.
+    /// Sends one message and returns the response. `peer_url` is a base URL such as `http://10.0.0.1:8001`.
     ///
     /// # Errors
-    /// See [`TransportError`]; after `timeout` [`TransportError::NoAnswer`].
+    /// See [`TransportError`]. Returns [`TransportError::NoAnswer`] after `timeout`.
     async fn rpc(
         &self,
         peer_url: &str,
@@ -178,8 +177,8 @@ pub trait Transport: Send + Sync + 'static {
         timeout: Duration,
     ) -> Result<Bytes, TransportError>;
 
-    /// Opens a conversation: messages out, messages back, both in order, neither waiting for the other's end. `timeout` bounds
-    /// the opening alone. Dropping the answer ends it.
+    /// Opens a duplex stream. Each direction is ordered, and doesn't wait for the other to end. `timeout` applies only to
+    /// opening. Dropping the returned stream closes it.
     ///
     /// # Errors
     /// See [`TransportError`].
@@ -192,7 +191,7 @@ pub trait Transport: Send + Sync + 'static {
         timeout: Duration,
     ) -> Result<Messages, TransportError>;
 
-    /// Asks a control node's *client* address (`host:port`, a seed) who it is: the body of `GET /v1/hello`.
+    /// Returns the body of `GET /v1/hello` from a seed, which is a control node's *client* address (`host:port`).
     ///
     /// # Errors
     /// See [`TransportError`].
@@ -204,7 +203,7 @@ pub trait Transport: Send + Sync + 'static {
     /// When the address cannot be bound.
     async fn listen(&self, addr: SocketAddr, handler: Arc<dyn PeerHandler>) -> std::io::Result<Listening>;
 
-    /// A number that changes when conversations are to be opened anew, since the certificate of their connections was replaced.
+    /// Returns a number that changes when the certificate is replaced. Callers then reopen their streams.
     fn credentials_version(&self) -> u64 {
         0
     }
@@ -212,30 +211,30 @@ pub trait Transport: Send + Sync + 'static {
 
 /// An open listener. Dropping it closes it and drops the requests in flight.
 pub struct Listening {
-    /// Where it listens: the port that was asked for, or the one that the system chose.
+    /// The bound address, with the requested port or the one that the system chose.
     pub addr: SocketAddr,
     /// Closes the listener when dropped.
     _close: tokio_util::sync::DropGuard,
 }
 
 impl Listening {
-    /// On `addr`, closed by `close`.
+    /// Creates the handle of a listener on `addr`, which dropping `close` shuts down.
     #[must_use]
     pub fn new(addr: SocketAddr, close: tokio_util::sync::DropGuard) -> Self {
         Self { addr, _close: close }
     }
 }
 
-/// Acts on the messages of other control nodes.
+/// Handles messages from other control nodes.
 #[async_trait]
 pub trait PeerHandler: Send + Sync + 'static {
-    /// Answers one message.
+    /// Handles one request, and returns the response.
     ///
     /// # Errors
     /// The refusal that the sender gets.
     async fn rpc(&self, kind: RpcKind, envelope: Envelope, body: Bytes) -> Result<Bytes, Refusal>;
 
-    /// Takes part in a conversation.
+    /// Accepts a duplex stream, and returns the stream of responses.
     ///
     /// # Errors
     /// The refusal that the sender gets.

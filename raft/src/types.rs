@@ -1,8 +1,8 @@
-//! The types that openraft is built from here.
+//! The type parameters for openraft.
 //!
-//! The leader id is the standard one: openraft's default allows two leaders in one term, and a term must be enough to fence
-//! by. Commands are opaque bytes with the leader's stamp. They are stored and sent through [`crate::codec`];
-//! the serde implementations on commands exist because openraft requires them, and are never used for traffic.
+//! This crate uses the standard leader id. openraft's default allows two leaders in one term, but a term alone must suffice for
+//! fencing. Commands are opaque bytes with the leader's timestamp, and [`crate::codec`] encodes them for disk and wire. Their
+//! serde implementations exist only because openraft requires them.
 
 use std::fmt;
 
@@ -36,9 +36,9 @@ pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, Pe
 /// A command in the log, with the leader's wall clock when it was proposed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Command {
-    /// Milliseconds since 1970 in UTC, as the leader believed.
+    /// Milliseconds since the Unix epoch, by the leader's clock.
     pub stamp_ms: u64,
-    /// Opaque.
+    /// The opaque command.
     #[serde(with = "base64_bytes")]
     pub body: Bytes,
 }
@@ -49,7 +49,7 @@ impl fmt::Display for Command {
     }
 }
 
-/// The proposer's answer.
+/// The response to the proposer.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     /// Log time of the entry.
@@ -68,10 +68,10 @@ pub(crate) struct Peer {
     pub client_url: String,
     /// The base URL of its peer listener.
     pub peer_url: String,
-    /// Never promoted.
+    /// Whether it is excluded from promotion.
     #[serde(default)]
     pub learner_only: bool,
-    /// The voter whose seat it takes when it is promoted.
+    /// The voter that it replaces when it is promoted.
     #[serde(default)]
     pub replaces: Option<u64>,
 }

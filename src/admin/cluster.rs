@@ -1,66 +1,206 @@
-//! `cluster resume`.
+//! `cluster resume` and `cluster adopt`.
 
 use http::Method;
 use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::{ResumeRequest, ResumeResponse};
+use ruvector_cluster_client::wire::operator::Finding;
+use ruvector_cluster_client::wire::{Lineage, ResumeResponse};
 use serde::Deserialize;
+use serde_json::{Value, json};
 
+use super::connected::{Connected, typed};
 use super::failure::Failure;
 use super::output::{View, list};
 use super::target::Target;
 use super::terminal::Consent;
 use super::tokens::Tokens;
+use super::waiting;
+use crate::config::parse_duration_ms;
+
+const RESUME: &str = "/v1/cluster/resume";
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
     /// Let a restored cluster serve, once all its data nodes are back
-    Resume {
-        /// Only list the missing data nodes, and the tokens that hold
-        #[arg(long)]
-        dry_run: bool,
-        /// Data nodes that will not come back; writes that only they have are lost
-        #[arg(long, value_name = "ID,...", value_delimiter = ',')]
-        without: Vec<NodeId>,
-        /// Wait for no data node; shards that nobody holds begin empty
-        #[arg(long)]
-        accept_data_loss: bool,
+    Resume(Resume),
+    /// Accept the data nodes of an earlier restore that the restored cluster does not recognize
+    Adopt {
+        /// The id of that restore, as `health` names it
+        cluster_id: String,
         #[command(flatten)]
         consent: Consent,
     },
 }
 
+#[derive(clap::Args)]
+pub(super) struct Resume {
+    /// Only list the missing data nodes, the tokens that hold, and the next step
+    #[arg(long)]
+    dry_run: bool,
+    /// Data nodes that will not come back; writes that only they have are lost
+    #[arg(long, value_name = "ID,...", value_delimiter = ',')]
+    without: Vec<NodeId>,
+    /// Wait for no data node; shards that nobody holds begin empty
+    #[arg(long)]
+    accept_data_loss: bool,
+    /// Keep the backup's tokens, although no data node can report which were revoked later
+    #[arg(long)]
+    keep_tokens: bool,
+    /// How long to wait for the shards to serve; then the exit code is 3
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms, default_value = "60s")]
+    timeout: u64,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+/// A response, with the fields that [`ResumeResponse`] lacks.
+#[derive(Deserialize)]
+struct Progress {
+    #[serde(flatten)]
+    resumed: ResumeResponse,
+    #[serde(default)]
+    tokens_unconfirmed: bool,
+    #[serde(default)]
+    refusals: Vec<Finding>,
+    #[serde(default)]
+    not_serving: u64,
+}
+
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
-        let Self::Resume { dry_run, without, accept_data_loss, consent } = self;
-        let (cluster, request) =
-            (target.connect().await?, ResumeRequest { dry_run, without, accept_data_loss });
-        if !dry_run && (accept_data_loss || !request.without.is_empty()) {
-            let trial = ResumeRequest { dry_run: true, ..request.clone() };
-            let (_, ResumeResponse { missing, unheld_total, .. }) =
-                cluster.ask("/v1/cluster/resume", &trial).await?;
-            let absent = list(request.without.iter().chain(missing.iter().filter(|_| accept_data_loss)));
-            consent.ask(&format!("Writes that only these data nodes have will be lost: {absent}. Shards without any copy: {unheld_total}."))?;
+        let cluster = target.connect().await?;
+        match self {
+            Self::Resume(resume) => resume.run(target, &cluster).await,
+            Self::Adopt { cluster_id, consent } => {
+                let own = cluster.control.learn_cluster_id().await;
+                if own.is_none_or(|own| Lineage::of(&own).origin != Lineage::of(&cluster_id).origin) {
+                    consent.ask(&format!("If {cluster_id} is no restore of this cluster, its copies will overwrite this cluster's, or be deleted."))?;
+                }
+                let json = cluster
+                    .write(Method::POST, "/v1/cluster/adopt", &json!({ "cluster_id": cluster_id }))
+                    .await?;
+                let next = target.aimed("ruvector-cluster cluster resume --dry-run");
+                let text = format!("The data nodes of {cluster_id} are accepted. See who is back:\n  {next}");
+                target.output.print(&json, &View::done(cluster_id, &text))
+            }
         }
-        let json = cluster.write(Method::POST, "/v1/cluster/resume", &request).await?;
-        let resumed = ResumeResponse::deserialize(&json).map_err(Failure::failed)?;
-        if !resumed.suspended {
-            return target.output.print(&json, &View::text("The cluster serves.\nAfter a restore, make a new backup now: the old one can't be restored again."));
+    }
+}
+
+impl Resume {
+    fn request(&self) -> Value {
+        let mut request = json!({ "without": self.without, "accept_data_loss": self.accept_data_loss });
+        // Older control nodes reject this field.
+        if self.keep_tokens {
+            request["keep_tokens"] = true.into();
         }
-        let missing: Vec<&str> = resumed.missing.iter().map(NodeId::as_str).collect();
-        let mut view = View::text(&format!(
-            "The cluster is suspended.\nData nodes that are back: {}\nMissing data nodes: {}\nShards without a full copy: {}",
-            list(&resumed.heard),
+        request
+    }
+
+    async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
+        let mut trial = self.request();
+        trial["dry_run"] = true.into();
+        let (json, before) = cluster.ask::<Progress>(RESUME, &trial).await?;
+        if self.dry_run && before.resumed.suspended {
+            return target.output.print(&json, &self.view(target, &json, &before)?);
+        }
+        if self.dry_run {
+            let text =
+                format!("The cluster is not suspended.\nShards that do not serve: {}", before.not_serving);
+            return target.output.print(&json, &View::text(&text));
+        }
+        if before.resumed.suspended {
+            self.confirm(target, &before)?;
+        }
+        let json = cluster.write(Method::POST, RESUME, &self.request()).await?;
+        let health = target.aimed("ruvector-cluster health");
+        let unfinished = format!("the cluster is resumed, but not all shards serve (`{health}` says why)");
+        waiting::until(Some(self.timeout), &unfinished, async |progress| {
+            let (_, Progress { not_serving, .. }) = cluster.ask(RESUME, &trial).await?;
+            if not_serving > 0 {
+                progress.show("Shards that do not serve yet", &format!(": {not_serving}"));
+            }
+            Ok((not_serving == 0).then_some(()))
+        })
+        .await?;
+        let text = format!("The cluster serves. Replicas catch up now; wait for them:\n  {health} --wait");
+        target.output.print(&json, &View::text(&text))
+    }
+
+    /// Asks for consent before data is discarded. Fails early, with advice for the command line, if the cluster would reject the
+    /// resume.
+    fn confirm(&self, target: &Target, before: &Progress) -> Result<(), Failure> {
+        let ResumeResponse { missing, unheld_total, .. } = &before.resumed;
+        if self.accept_data_loss || !self.without.is_empty() {
+            let absent = list(self.without.iter().chain(missing.iter().filter(|_| self.accept_data_loss)));
+            self.consent.ask(&format!("Writes that only these data nodes have will be lost: {absent}. Shards without any copy: {unheld_total}."))?;
+        }
+        match self.obstacle(target, before) {
+            Some(obstacle) => Err(Failure::failed(format!("the cluster stays suspended.\n{obstacle}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns this command line without `--dry-run`, and with `gone` added to `--without`.
+    fn command(&self, target: &Target, gone: &[NodeId], more: &str) -> String {
+        let without: Vec<&str> = self.without.iter().chain(gone).map(NodeId::as_str).collect();
+        let without = format!(" --without={}", without.join(","));
+        let flags = [
+            (!self.without.is_empty() || !gone.is_empty(), &*without),
+            (self.accept_data_loss, " --accept-data-loss"),
+            (self.keep_tokens, " --keep-tokens"),
+        ];
+        let flags: String =
+            flags.into_iter().filter_map(|(is_given, flag)| is_given.then_some(flag)).collect();
+        target.aimed(&format!("ruvector-cluster cluster resume{flags}{more}"))
+    }
+
+    /// Describes what prevents the resume, with the commands that fix it.
+    fn obstacle(&self, target: &Target, progress: &Progress) -> Option<String> {
+        let ResumeResponse { missing, unheld, .. } = &progress.resumed;
+        if !missing.is_empty() && !self.accept_data_loss {
+            let refusals = progress.refusals.iter();
+            let refusals = refusals
+                .map(|one| format!("{}. {}\n  {}\n", one.detail, one.advice, target.aimed(&one.remedy)));
+            Some(format!(
+                "{}Start {}, with the address of a control node in --coordinators. Nodes that run are back within seconds: repeat this \
+                 command. Only if they are gone for good, give up the writes that only they have:\n  {}",
+                refusals.collect::<String>(),
+                list(missing),
+                self.command(target, missing, "")
+            ))
+        } else if !unheld.is_empty() && !self.accept_data_loss {
+            Some(format!(
+                "No data node that is back has a full copy of these shards with all writes that the backup knows of: {}. Start the nodes that had them. Only if those are \
+                 gone for good, let the shards go on with what is left, or empty:\n  {}",
+                list(unheld),
+                self.command(target, &[], " --accept-data-loss")
+            ))
+        } else if progress.tokens_unconfirmed && !self.keep_tokens {
+            Some(format!(
+                "Tokens or keys changed after the backup, and the data nodes are of a build that can't report how. Repeat each \
+                 `tokens revoke` and `nodes rekey` since the backup. Then:\n  {}",
+                self.command(target, &[], " --keep-tokens")
+            ))
+        } else {
+            None
+        }
+    }
+
+    fn view(&self, target: &Target, json: &Value, progress: &Progress) -> Result<View, Failure> {
+        let ResumeResponse { heard, missing, unheld_total, .. } = &progress.resumed;
+        let missing: Vec<&str> = missing.iter().map(NodeId::as_str).collect();
+        let View { above, .. } = View::text(&format!(
+            "The cluster is suspended.\nData nodes that are back: {}\nMissing data nodes: {}\nShards without a full copy: {unheld_total}",
+            list(heard),
             if missing.is_empty() { "none".to_owned() } else { missing.join(", ") },
-            resumed.unheld_total
         ));
-        let tokens = Tokens::deserialize(&json).map_err(Failure::failed)?;
-        if !tokens.tokens.is_empty() {
-            let below = vec![
-                "These tokens hold. Revoke again those that you revoked after the backup was made."
-                    .to_owned(),
-            ];
-            view = View { above: view.above, below, ..tokens.view() };
+        let ready = || format!("Let the cluster serve:\n  {}", self.command(target, &[], ""));
+        let mut below = View::text(&self.obstacle(target, progress).unwrap_or_else(ready)).above;
+        let tokens: Tokens = typed(json)?;
+        if tokens.tokens.is_empty() {
+            return Ok(View { above, below, ..View::default() });
         }
-        target.output.print(&json, &view)
+        below.insert(0, "These tokens hold. Those that a data node knew to be revoked are void.".to_owned());
+        Ok(View { above, below, ..tokens.view() })
     }
 }

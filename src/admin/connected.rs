@@ -1,4 +1,4 @@
-//! The requests of a command to a cluster that has answered.
+//! Sends a command's requests, once a control node has responded.
 
 use std::cell::Cell;
 
@@ -16,18 +16,19 @@ pub(super) struct Connected {
     pub(super) urls: Vec<String>,
     pub(super) control: ControlClient,
     pub(super) credentials: Option<Credentials>,
-    /// The idempotency key of the command. Its second and later writes add their number to it.
+    /// The command's idempotency key. Its second and later writes append their sequence number.
     key: String,
-    is_repeat: bool,
+    /// Whether the key was given on the command line.
+    pub(super) is_repeat: bool,
     writes: Cell<u32>,
 }
 
-/// An answer as `T`.
+/// Deserializes a response as `T`.
 pub(super) fn typed<T: DeserializeOwned>(json: &Value) -> Result<T, Failure> {
     T::deserialize(json).map_err(|error| Failure::failed(format!("the answer is not understood: {error}")))
 }
 
-/// Reads `path` with those parameters that have a value.
+/// Builds a `GET` of `path` with the parameters that have a value.
 pub(super) fn filtered(path: &str, parameters: &[(&str, Option<String>)]) -> Call {
     let given = parameters.iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
     given.fold(Call::get(path), |call, (name, value)| call.query(name, value))
@@ -52,12 +53,12 @@ impl Connected {
         })
     }
 
-    /// The answer as it came, and as `T`.
+    /// Sends a `GET`, and returns the response both as raw JSON and as `T`.
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<(Value, T), Failure> {
         self.read(&Call::get(path)).await
     }
 
-    /// The same for a `POST` that changes nothing.
+    /// Like `get`, for a read-only `POST`.
     pub(super) async fn ask<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -71,7 +72,7 @@ impl Connected {
         typed(&json).map(|typed| (json, typed))
     }
 
-    /// All pages of the list `name` as one, and its items.
+    /// Fetches all pages of the list `name`. Returns them as one JSON page, and as typed items.
     pub(super) async fn list<T: DeserializeOwned>(
         &self,
         name: &str,
@@ -81,7 +82,7 @@ impl Connected {
         typed(&items).map(|typed| (json!({ name: items, "next_cursor": null }), typed))
     }
 
-    /// Its first items.
+    /// Fetches the first `most` items of the list `name`.
     pub(super) async fn first_of(&self, name: &str, call: &Call, most: usize) -> Result<Vec<Value>, Failure> {
         let (mut items, mut cursor) = (Vec::new(), Some(String::new()));
         while let Some(after) = cursor.filter(|_| items.len() < most) {
@@ -102,7 +103,7 @@ impl Connected {
         self.send(Call::write(method, path, body)?).await
     }
 
-    /// Sends a write under the command's key.
+    /// Sends a write under the command's idempotency key.
     pub(super) async fn send(&self, call: Call) -> Result<Value, Failure> {
         let key = match self.writes.replace(self.writes.get() + 1) {
             0 => self.key.clone(),

@@ -1,4 +1,4 @@
-//! `debug bundle`: all that a bug report needs, in one JSON file.
+//! `debug bundle`: saves everything that a bug report needs in one JSON file.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::target::Target;
 use super::terminal::Progress;
 use crate::text::{bytes, some};
 
-/// Nodes that are asked at once, how long one may take for an answer, and its most bytes.
+/// The number of nodes queried concurrently, and the timeout and size limit of each response.
 const AT_ONCE: usize = 32;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_ANSWER_BYTES: usize = 32 << 20;
@@ -36,7 +36,7 @@ impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self::Bundle { file: path } = self;
         let (mut file, cluster) = (NewFile::create(&path)?, target.connect_to_survivor().await?);
-        // A caller without the role of an admin is refused here, and not by each node.
+        // Reject a caller without the admin role once here, instead of at each node.
         cluster.get::<Value>("/v1/debug").await?;
         let (json, status) = cluster.get::<ClusterStatus>("/v1/status").await?;
         let mut bundle = json!({ "made_by": env!("CARGO_PKG_VERSION"), "status": json, "nodes": [] });
@@ -81,7 +81,7 @@ impl Verb {
     }
 }
 
-/// Adds what each node says of itself. Returns the names of those that have not answered everything.
+/// Adds each node's debug report and metrics. Returns the names of the nodes for which a request failed.
 async fn add_processes(
     bundle: &mut Value,
     cluster: &Connected,
@@ -113,7 +113,7 @@ async fn add_processes(
     Ok(lacking)
 }
 
-/// The answer's JSON, or its lines.
+/// Fetches a response as JSON, or else as an array of its lines.
 async fn fetch(tls: Option<&Https>, request: reqwest::RequestBuilder) -> Result<Value, String> {
     let mut answer = send(tls, request).await.map_err(|error| with_causes(&error))?;
     if !answer.status().is_success() {

@@ -1,4 +1,4 @@
-//! `nodes drain`: with `--wait` it ends when it is safe to stop the nodes.
+//! `nodes drain`. With `--wait`, it returns once it is safe to stop the nodes.
 
 use http::Method;
 use ruvector_cluster_client::ids::NodeId;
@@ -91,10 +91,10 @@ impl Drain {
     }
 }
 
-/// The step that a draining node is at, and its figures.
+/// Describes a draining node's current step, and its progress figures.
 pub(super) fn progress(NodeDetails { node, drain, .. }: &NodeDetails) -> Option<(String, String)> {
     let Some(drain) = drain else {
-        // The leader has an older build.
+        // The leader runs an older build.
         let step = format!("Drain of {}: {} copies left", node.id, node.shards.len());
         return (node.intent == Intent::Draining).then_some((step, String::new()));
     };
@@ -109,7 +109,7 @@ pub(super) fn progress(NodeDetails { node, drain, .. }: &NodeDetails) -> Option<
     ))
 }
 
-/// A line for each shard that keeps the drain from going on.
+/// Returns one line for each shard that blocks the drain.
 pub(super) fn obstacles(details: &NodeDetails) -> Vec<String> {
     let blocked = details.drain.iter().flat_map(|drain| &drain.blocked);
     blocked.map(|one| format!("Shard {} stands still: {}", one.shard, one.detail)).collect()

@@ -29,7 +29,7 @@ pub(super) struct Events {
     #[arg(long, short, conflicts_with = "until")]
     follow: bool,
     /// Words that the kind contains: policy, paused, drain, maintenance, down, failover, migration, token, ...; -WORD excludes
-    #[arg(long, value_name = "WORD,...")]
+    #[arg(long, value_name = "WORD,...", allow_hyphen_values = true)]
     kind: Vec<String>,
     /// Only those about this data node
     #[arg(long, value_name = "ID")]
@@ -48,7 +48,7 @@ pub(super) struct Events {
     limit: Option<usize>,
 }
 
-/// A time as the API takes it. A date alone stands for its start in UTC.
+/// Converts a duration, date or time to the API's time format. A date alone means its start in UTC.
 fn when(text: &str) -> Result<String, &'static str> {
     let ago = || {
         Time::from_timestamp_millis(now_ms().saturating_sub(parse_duration_ms(text).ok()?).try_into().ok()?)
@@ -111,7 +111,7 @@ fn row(event: &Value) -> Result<Vec<String>, Failure> {
     Ok(vec![time(event.at), event.kind, who, what, maybe(event.node), event.revision.to_string()])
 }
 
-/// Prints a line for each event. Returns `Some` once nobody reads any more.
+/// Prints one line per event. Returns `Some` once stdout is closed.
 pub(super) fn print_lines(
     mode: Mode,
     events: Vec<Value>,
@@ -128,11 +128,11 @@ pub(super) fn print_lines(
     Ok(None)
 }
 
-/// The events that come from now on.
+/// Follows new events.
 pub(super) struct Tail<'a> {
     cluster: &'a Connected,
     call: &'a Call,
-    /// The revision of the newest event that was looked at, whether it matched or not.
+    /// The revision of the newest event seen, whether or not it matched the filter.
     seen: u64,
 }
 

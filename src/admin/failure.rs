@@ -1,4 +1,4 @@
-//! How a command fails, and its exit code.
+//! The errors of admin commands, and their exit codes.
 
 use std::fmt::Display;
 
@@ -19,12 +19,12 @@ pub(super) enum Exit {
     OutcomeUnknown = 6,
 }
 
-/// Why a command has not succeeded.
+/// Why a command failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{text}")]
 pub struct Failure {
     pub(super) exit: Exit,
-    /// The code of the cluster's refusal.
+    /// The error code, if the cluster rejected the request.
     pub(super) code: Option<String>,
     text: String,
 }
@@ -42,13 +42,13 @@ impl Failure {
         Self::new(Exit::Failed, text)
     }
 
-    /// The exit code of the process.
+    /// Returns the process's exit code.
     pub fn exit_code(&self) -> u8 {
         self.exit as u8
     }
 }
 
-/// Text that others have chosen, without the characters that would steer a terminal.
+/// Escapes the control characters in untrusted text, so that it can't manipulate the terminal.
 pub(super) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { c.escape_default().collect() } else { c.to_string() }).collect()
 }

@@ -52,7 +52,7 @@ impl Health {
     }
 }
 
-/// The exit code that a health makes.
+/// Maps a health report to the command's exit status.
 pub(super) fn verdict(health: &HealthReport) -> Result<(), Failure> {
     match (&health.leader, health.status) {
         (None, _) => Err(Failure::new(Exit::Unreachable, "the cluster has no leader")),
@@ -61,7 +61,7 @@ pub(super) fn verdict(health: &HealthReport) -> Result<(), Failure> {
     }
 }
 
-/// The status, and each reason with its remedy. The names are the codes.
+/// Shows the status, and each reason with its remedy. `-o name` prints the reasons' codes.
 pub(super) fn view(target: &Target, health: &HealthReport) -> View {
     let shards = health.shards;
     let counts = [

@@ -1,4 +1,4 @@
-//! `nodes maintenance`: with `--wait` it ends when stopping the node costs each of its shards just this one copy.
+//! `nodes maintenance`. With `--wait`, it returns once stopping the node leaves each of its shards at most one copy short.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::target::Target;
 use super::waiting::{self, Wait};
 use crate::config::parse_duration_ms;
 
-/// Primaries that have not moved for this long are explained. Each explanation takes a whole plan.
+/// Primaries that have not moved for this long are diagnosed. Each diagnosis costs a full plan.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args)]
@@ -103,7 +103,7 @@ impl Maintenance {
     }
 }
 
-/// The first shard that would lack more than one copy. Nodes that are late or in maintenance don't count.
+/// Describes the first shard that would lack more than one copy. Copies on suspect nodes or nodes in maintenance don't count.
 fn short_of_copies(shards: &[Shard], nodes: &[Node], wanted: u32) -> Option<String> {
     let stays = |node: &&Node| node.status == NodeStatus::Alive && node.intent != Intent::Maintenance;
     let staying: BTreeSet<&NodeId> = nodes.iter().filter(stays).map(|node| &node.id).collect();

@@ -1,27 +1,37 @@
 //! `members` and `leader`: control nodes.
 
+use std::time::Duration;
+
 use http::Method;
 use ruvector_cluster_client::control::Call;
 use ruvector_cluster_client::ids::NodeId;
 use ruvector_cluster_client::wire::operator::{ClusterStatus, ControlNode};
-use ruvector_cluster_client::wire::{AddMemberRequest, Member, MemberRole, TransferRequest};
+use ruvector_cluster_client::wire::{
+    AddMemberRequest, ClusterView, LeaderInfo, Member, MemberRole, TransferRequest,
+};
 use serde_json::json;
+use tokio::time::Instant;
 
-use super::connected::{Connected, typed};
+use super::connected::Connected;
 use super::failure::{Exit, Failure};
 use super::output::{View, maybe, time};
+use super::repeated::Removal;
 use super::target::{Target, address};
 use super::waiting;
 use crate::config::{PEER_PORT_OFFSET, parse_duration_ms};
 
-/// How long a control node that was just started may take to join by itself.
+/// How long a newly started control node may take to join automatically.
 const JOINS_WITHIN_MS: u64 = 10_000;
+/// A learner that lags by fewer entries has caught up. This matches the leader's threshold.
+const CAUGHT_UP_ENTRIES: u64 = 500;
+/// A learner that has been caught up for this long is not about to be promoted. The leader checks ten times a second.
+const PROMOTED_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
     /// List the control nodes; works without a leader
     List,
-    /// Add a running control node, or put it in the place of a dead one
+    /// Add a running control node, or put it in the place of another; returns when it has its role
     #[command(after_help = "\
 To replace n3, start n4 with an empty directory and the usual --seeds. Then:
   ruvector-cluster members add n4 --replaces n3")]
@@ -49,7 +59,7 @@ pub(super) struct Newcomer {
     /// It never votes
     #[arg(long, conflicts_with = "replaces")]
     learner_only: bool,
-    /// How long to wait for the replacement
+    /// How long it may take to catch up
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms, default_value = "5m")]
     timeout: u64,
 }
@@ -63,11 +73,7 @@ impl Verb {
             }
             Self::Add(newcomer) => newcomer.add(target, &target.connect().await?).await,
             Self::Remove { id } => {
-                let json = target
-                    .connect()
-                    .await?
-                    .write(Method::DELETE, &format!("/v1/members/{id}"), &json!({}))
-                    .await?;
+                let json = Removal::ControlNode(&id).send(&target.connect().await?).await?;
                 let text = format!(
                     "{id} is removed; stop it if it runs. A control node with an empty directory and the usual --seeds joins by itself."
                 );
@@ -89,31 +95,61 @@ impl Newcomer {
             .ok_or_else(|| Failure::new(Exit::Usage, "give --peer: there is no port 1000 above that one"))?;
         let (replaces, learner_only) = (self.replaces.clone(), self.learner_only);
         let request = AddMemberRequest { id: id.clone(), client_url, peer_url, replaces, learner_only };
-        let json = cluster.write(Method::POST, "/v1/members", &request).await?;
-        let Some(old) = &self.replaces else {
-            return target
-                .output
-                .print(&json, &View::done(id, &format!("{id} is a member. `members list` shows its role.")));
+        let added = cluster.write(Method::POST, "/v1/members", &request).await;
+        match (added, &self.replaces) {
+            (Err(failure), Some(old)) if Removal::ControlNode(old).explains(cluster, &failure).await? => {
+                let request = AddMemberRequest { replaces: None, ..request.clone() };
+                cluster.write(Method::POST, "/v1/members", &request).await?
+            }
+            (added, _) => added?,
         };
-        let unfinished = format!(
-            "{id} takes the place of {old} once it has caught up. If {old} runs, leave it running until then"
-        );
-        let member = waiting::until(Some(self.timeout), &unfinished, async |progress| {
-            let mut both = members(cluster).await?;
-            both.retain(|member| [id, old].contains(&&member.id));
-            progress.show(&format!("{id} catches up"), "");
-            Ok(both
-                .pop()
-                .filter(|last| both.is_empty() && last.id == *id && last.client_url == request.client_url))
-        })
-        .await?;
-        let text = format!(
-            "{id} has replaced {old}. Stop the old process if it runs, and update --seeds, --url and access files."
-        );
+        let member = self.wait_for_role(cluster, &request.client_url).await?;
+        let text = match (&self.replaces, member.role) {
+            (Some(old), _) => format!(
+                "{id} has replaced {old}. Stop the old process if it runs, and update --seeds, --url, and `urls` in access files."
+            ),
+            (None, MemberRole::Voter) => format!("{id} is a member, and votes."),
+            (None, MemberRole::Learner) => format!("{id} is a member, and does not vote."),
+        };
         target.output.print(&json!(member), &View::done(id, &text))
     }
 
-    /// Its client URL, and the peer URL that it has unless `--peer` says otherwise.
+    /// Waits until the new node has the requested role, and the node that it replaces is removed.
+    async fn wait_for_role(&self, cluster: &Connected, client_url: &str) -> Result<Member, Failure> {
+        let (id, mut behind_at) = (&self.id, Instant::now());
+        let role = if self.learner_only { MemberRole::Learner } else { MemberRole::Voter };
+        let unfinished = match &self.replaces {
+            Some(old) => format!(
+                "{id} takes the place of {old} once it has caught up. If {old} runs, leave it running until then"
+            ),
+            None => format!("{id} is a member, and gets its role once it has caught up"),
+        };
+        waiting::until(Some(self.timeout), &unfinished, async |progress| {
+            let all = members(cluster).await?;
+            let named: Vec<&Member> = all.iter().filter(|it| it.id == *id || Some(&it.id) == self.replaces.as_ref()).collect();
+            let member = named.iter().find(|it| it.id == *id && it.client_url == client_url).ok_or_else(|| {
+                Failure::failed(format!("{id} was removed meanwhile: `events --kind member` says by whom"))
+            })?;
+            if named.len() == 1 && member.role == role {
+                return Ok(Some((*member).clone()));
+            }
+            let furthest = all.iter().filter_map(|it| it.matched).max();
+            if named.len() > 1 || member.matched.map(|matched| matched + CAUGHT_UP_ENTRIES) < furthest {
+                behind_at = Instant::now();
+            }
+            if role == MemberRole::Voter && behind_at.elapsed() > PROMOTED_WITHIN {
+                return Err(Failure::new(Exit::Unhealthy, format!(
+                    "{id} is a member, but does not vote. A learner becomes a voter only while all voters answer, and while \
+                     there are fewer than --max-voters. --replaces ID gives it the vote of another node; --learner-only keeps it a learner"
+                )));
+            }
+            progress.show(&format!("{id} catches up"), "");
+            Ok(None)
+        })
+        .await
+    }
+
+    /// Returns the new node's client URL, and the peer URL to use if `--peer` is absent.
     async fn urls(&self, cluster: &Connected) -> Result<(String, Option<String>), Failure> {
         if let Some((host, port)) = self.address.as_ref().and_then(|address| address.rsplit_once(':')) {
             let peer_port = port.parse().ok().and_then(|port| PEER_PORT_OFFSET.checked_add(port));
@@ -174,15 +210,29 @@ pub(super) enum Leader {
 impl Leader {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
         let Self::Transfer { to } = self;
-        let json = target
-            .connect()
-            .await?
-            .write(Method::POST, "/v1/leader/transfer", &TransferRequest { to })
-            .await?;
-        let view = match typed::<Option<NodeId>>(&json["leader"]["id"])? {
-            Some(id) => View::done(&id, &format!("{id} leads.")),
-            None => View::text("Leadership was handed over. `members list` shows who has it."),
-        };
-        target.output.print(&json, &view)
+        let cluster = target.connect().await?;
+        let before = leader(&cluster).await?;
+        cluster.write(Method::POST, "/v1/leader/transfer", &TransferRequest { to: to.clone() }).await?;
+        // The response doesn't prove success: a retry of a failed transfer also returns the current leader.
+        let after = leader(&cluster).await?;
+        let id = &after.id;
+        match to {
+            Some(to) if to != *id => {
+                Err(Failure::failed(format!("{id} leads instead of {to}: see `status`, and the log of {to}")))
+            }
+            // With a user-supplied key, the first attempt may already have moved leadership to this node.
+            None if *id == before.id && !cluster.is_repeat => Err(Failure::failed(format!(
+                "{id} still leads, since no other voter was elected: see `status`"
+            ))),
+            Some(_) | None => {
+                target.output.print(&json!({ "leader": after }), &View::done(id, &format!("{id} leads.")))
+            }
+        }
     }
+}
+
+/// Returns the leader, as confirmed by a quorum.
+async fn leader(cluster: &Connected) -> Result<LeaderInfo, Failure> {
+    let (_, view) = cluster.get::<ClusterView>("/v1/cluster").await?;
+    view.leader.ok_or_else(|| Failure::new(Exit::Unreachable, "the cluster has no leader: see `status`"))
 }

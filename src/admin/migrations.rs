@@ -3,13 +3,15 @@
 use http::Method;
 use ruvector_cluster_client::control::Call;
 use ruvector_cluster_client::ids::{MigrationId, NodeId, ShardId};
-use ruvector_cluster_client::wire::{MigrateRequest, Migration, Phase};
+use ruvector_cluster_client::wire::{MigrateRequest, Migration, MigrationDetails, Phase};
 use serde_json::{Value, json};
 
 use super::connected::{Connected, filtered, typed};
 use super::events::{Tail, print_lines};
 use super::failure::Failure;
 use super::output::{View, maybe, time, time_left, word};
+use super::repeated;
+use super::shards::waiting_line;
 use super::target::Target;
 use super::waiting::{self, Wait};
 use crate::text::{bytes, duration};
@@ -65,14 +67,19 @@ impl Verb {
             Self::Show { id } => cluster.get::<Migration>(&format!("/v1/migrations/{id}")).await?.0,
             Self::Start { shard, to, from, wait } => {
                 let request = MigrateRequest { shard: ShardId(shard), to, from, if_epoch: None };
-                let json = cluster.write(Method::POST, "/v1/migrations", &request).await?;
+                let Some(json) = repeated::start_migration(&cluster, &request).await? else {
+                    let text = format!("Shard {shard} is on {} already.", request.to);
+                    return target.output.print(&json!({ "already_done": true }), &View::text(&text));
+                };
                 if wait.wait { ended(&cluster, typed(&json["id"])?, &wait).await? } else { json }
             }
             Self::Cancel { id } => {
                 cluster.write(Method::DELETE, &format!("/v1/migrations/{id}"), &json!({})).await?
             }
         };
-        target.output.print(&json, &view(&[typed(&json)?]).upright())
+        let MigrationDetails { migration, waiting_for, .. } = typed(&json)?;
+        let below = waiting_for.iter().map(waiting_line).collect();
+        target.output.print(&json, &View { below, ..view(&[migration]).upright() })
     }
 }
 
@@ -108,7 +115,7 @@ async fn watch(target: &Target, cluster: &Connected) -> Result<(), Failure> {
     .await
 }
 
-/// The bytes and the time left of those that copy.
+/// Formats the copied bytes and the ETA of these migrations.
 fn figures(all: &[Migration]) -> String {
     let sum =
         |of: fn(&Migration) -> Option<u64>| all.iter().filter_map(of).reduce(u64::saturating_add).map(bytes);

@@ -1,4 +1,4 @@
-//! A file that appears whole or not at all, and is its owner's alone.
+//! Writes a file atomically, with access for its owner only.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -8,7 +8,7 @@ use tempfile::NamedTempFile;
 
 use super::failure::{Exit, Failure};
 
-/// Dropping it leaves what was there before.
+/// A file that is being written. Dropping it leaves any existing file untouched.
 pub(super) struct NewFile {
     path: PathBuf,
     temporary: NamedTempFile,
@@ -41,12 +41,12 @@ impl NewFile {
         self.temporary.write_all(bytes).map_err(|error| failure(&self.path, &error))
     }
 
-    /// Where its content is until it is kept.
+    /// Returns the temporary path that holds the content until `keep`.
     pub(super) fn unfinished(&self) -> &Path {
         self.temporary.path()
     }
 
-    /// Puts it in its place, durably.
+    /// Renames the file to its final path, durably.
     pub(super) fn keep(self) -> Result<(), Failure> {
         let Self { path, temporary } = self;
         let keep = || {
@@ -58,7 +58,7 @@ impl NewFile {
     }
 }
 
-/// Runs work that has a [`NewFile`]. Ctrl-C drops the work, so that no unfinished file stays.
+/// Runs work that writes a [`NewFile`]. Ctrl-C drops the work, so that no temporary file is left behind.
 pub(super) async fn unless_interrupted(
     work: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {

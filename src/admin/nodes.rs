@@ -13,6 +13,7 @@ use super::failure::Failure;
 use super::maintenance::Maintenance;
 use super::output::{View, list, maybe, time, word};
 use super::rebalance::pair;
+use super::repeated::Removal;
 use super::target::Target;
 use crate::text::{bytes, percent, some};
 
@@ -82,13 +83,8 @@ pub(super) struct Fields {
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
         let cluster = target.connect().await?;
-        let delete = async |ids: &[NodeId], path: &str, outcome: &str| {
-            for id in ids {
-                let json =
-                    cluster.write(Method::DELETE, &format!("/v1/nodes/{id}{path}"), &json!({})).await?;
-                target.output.print(&json, &View::done(id, &format!("{id} {outcome}.")))?;
-            }
-            Ok(())
+        let done = |json, id: &NodeId, outcome: &str| {
+            target.output.print(&json, &View::done(id, &format!("{id} {outcome}.")))
         };
         match self {
             Self::List { rack, zone } => {
@@ -109,11 +105,24 @@ impl Verb {
                 target.output.print(&json, &view(&[typed(&json)?]).upright())
             }
             Self::Drain(drain) => drain.run(target, &cluster).await,
-            Self::Undrain { ids } => delete(&ids, "/drain", "is no longer drained").await,
+            Self::Undrain { ids } => {
+                for id in &ids {
+                    let json =
+                        cluster.write(Method::DELETE, &format!("/v1/nodes/{id}/drain"), &json!({})).await?;
+                    done(json, id, "is no longer drained")?;
+                }
+                Ok(())
+            }
             Self::Maintenance(maintenance) => maintenance.run(target, &cluster).await,
-            Self::Remove { ids } => delete(&ids, "", "is removed. If it still runs, it joins again").await,
+            Self::Remove { ids } => {
+                for id in &ids {
+                    let json = Removal::DataNode(id).send(&cluster).await?;
+                    done(json, id, "is removed. If it still runs, it joins again")?;
+                }
+                Ok(())
+            }
             Self::Rekey { id } => {
-                let json = cluster.write(Method::POST, &format!("/v1/nodes/{id}/rekey"), &json!({})).await?;
+                let json = Removal::Key(&id).send(&cluster).await?;
                 let text = format!(
                     "The key of {id} is void. The node gets a new one as soon as its access file has a valid join token.\n\
                      If the key has leaked, run `ruvector-cluster security rotate` too."
@@ -161,7 +170,8 @@ pub(super) fn view(nodes: &[NodeDetails]) -> View {
             node.shards.len().to_string(),
             node.primaries.to_string(),
             maybe(disk),
-            maybe(node.size_bytes.map(bytes)),
+            maybe(node.size_bytes.map(bytes))
+                + &node.capacity_bytes.map_or(String::new(), |limit| format!(" of {}", bytes(limit))),
             node.addr.clone(),
             word(&node.capacity),
             maybe(usage.reads_per_s),

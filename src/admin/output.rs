@@ -25,8 +25,8 @@ pub(super) enum Mode {
     Name,
 }
 
-/// A result for people: sentences, a table, and sentences again. The first column has the names; without
-/// `columns` the rows are only that.
+/// A human-readable result: text, a table, and more text. The first column holds the names for `-o name`. Without `columns`, the
+/// rows serve only that purpose.
 #[derive(Default)]
 pub(super) struct View {
     pub(super) above: Vec<String>,
@@ -42,12 +42,12 @@ impl View {
         Self { above: text.lines().map(str::to_owned).collect(), ..Self::default() }
     }
 
-    /// A sentence about what was done to `name`.
+    /// Creates a view that says what was done to `name`.
     pub(super) fn done(name: impl Display, text: &str) -> Self {
         Self { rows: vec![vec![name.to_string()]], ..Self::text(text) }
     }
 
-    /// A table of one row, with a line for each column.
+    /// Transposes a one-row table into one line per column.
     pub(super) fn upright(self) -> Self {
         let cells = self.columns.iter().chain(self.wide_columns).zip(self.rows.iter().flatten());
         let above = cells.map(|(name, cell)| format!("{:11}{cell}", name.to_lowercase() + ":")).collect();
@@ -97,7 +97,7 @@ impl Mode {
         self.print_all(json, std::slice::from_ref(view))
     }
 
-    /// Several views of one answer. The first has the names.
+    /// Prints several views of one response. `-o name` uses only the first.
     pub(super) fn print_all(self, json: &Value, views: &[View]) -> Result<(), Failure> {
         let has_style =
             io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
@@ -124,13 +124,13 @@ impl Mode {
     }
 }
 
-/// Prints one of an endless series. Returns whether anybody still reads.
+/// Prints one item of a stream. Returns `false` once stdout is closed.
 pub(super) fn print_line(mode: Mode, json: &Value, for_people: &str) -> Result<bool, Failure> {
     let line = if mode == Mode::Json { json.to_string() } else { printable(for_people) };
     write(format!("{line}\n").as_bytes())
 }
 
-/// Writes to stdout. Returns false if a reader such as `head` has seen enough.
+/// Writes to stdout. Returns `false` if a reader such as `head` has closed the pipe.
 pub(super) fn write(bytes: &[u8]) -> Result<bool, Failure> {
     match io::stdout().write_all(bytes) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -140,7 +140,7 @@ pub(super) fn write(bytes: &[u8]) -> Result<bool, Failure> {
     }
 }
 
-/// A sentence in lines that fit the terminal. Without a terminal it stays one line, for grep; a line with a command always does.
+/// Wraps text to the terminal's width. Doesn't wrap a line with a command, nor any line without a terminal, so that grep works.
 fn wrapped(text: &str) -> Vec<String> {
     let size = rustix::termios::tcgetwinsize(io::stdout())
         .ok()
@@ -157,7 +157,7 @@ fn wrapped(text: &str) -> Vec<String> {
     lines
 }
 
-/// A value as JSON writes it, without quotes.
+/// Formats a value as JSON, but a string without quotes.
 pub(super) fn word(value: &impl Serialize) -> String {
     match json!(value) {
         Value::String(text) => text,
@@ -177,12 +177,12 @@ pub(super) fn yes_or_no(value: bool) -> String {
     if value { "yes" } else { "no" }.to_owned()
 }
 
-/// The end of a line of progress.
+/// Formats the ETA at the end of a progress line.
 pub(super) fn time_left(eta_ms: Option<u64>) -> String {
     eta_ms.map(|ms| format!(", about {} left", duration(ms))).unwrap_or_default()
 }
 
-/// A time for a table.
+/// Formats a time for a table.
 pub(super) fn time(time: Time) -> String {
     time.to_rfc3339_opts(chrono::SecondsFormat::Secs, true)
 }

@@ -1,4 +1,4 @@
-//! Finds the control node that a command begins with.
+//! Finds the control node that a command contacts first.
 
 use std::time::Duration;
 
@@ -16,23 +16,23 @@ use super::failure::{Exit, Failure};
 const READY_WITHIN: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What a command needs.
+/// What a command requires of the control node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Needs {
     Leader,
-    /// Any control node that answers. One that has a leader is preferred, and then the one that knows most.
+    /// Any control node that responds. Prefers one that has a leader, and then the one with the highest revision.
     Survivor,
 }
 
 enum Found {
     Ready,
-    /// Why, and the revision that it has.
+    /// The reason, and the node's revision.
     Unready(String, u64),
     Silent(String),
     Wrong(Failure),
 }
 
-/// The index of a control node that meets the need.
+/// Returns the index of a control node that meets the requirement.
 pub(super) async fn find(addresses: &[String], tls: Option<&Https>, needs: Needs) -> Result<usize, Failure> {
     let http = reqwest::Client::builder().no_proxy().build().map_err(Failure::failed)?;
     let deadline = Instant::now() + READY_WITHIN;
@@ -74,6 +74,7 @@ pub(super) async fn find(addresses: &[String], tls: Option<&Https>, needs: Needs
                     exit,
                     format!(
                         "{text}\n--url or --access says where the control nodes are. If they are down, start them.\n\
+                     If they were replaced, give the new ones with --url, or edit `urls` in the access file.\n\
                      If their disks are gone, see `snapshot restore --help`."
                     ),
                 ));

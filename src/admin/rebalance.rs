@@ -1,16 +1,16 @@
 //! `rebalance`, and `hotspots`.
 
+mod setting;
+
 use http::Method;
 use ruvector_cluster_client::control::Call;
 use ruvector_cluster_client::wire::{Hotspots, Move, Plan, RebalancePolicy, RebalanceRequest};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::connected::{Connected, typed};
 use super::failure::{Exit, Failure};
 use super::output::{View, maybe, word};
 use super::target::Target;
-use crate::config::parse_duration_ms;
 use crate::text::{MAX_NAMED, bytes};
 
 #[derive(clap::Subcommand)]
@@ -41,7 +41,7 @@ pub(super) struct Moves {
 pub(super) enum Change {
     /// Change some fields, and keep the others
     Set {
-        /// Such as max_migrations=8 down_grace_ms=2m; `rebalance policy` lists the keys
+        /// Such as max_migrations=8 down_grace_ms=2m max_bytes_per_s=50MB disk_watermark=85% enabled=off; `rebalance policy` lists the keys
         #[arg(required = true, value_name = "KEY=VALUE", value_parser = pair)]
         fields: Vec<(String, String)>,
     },
@@ -98,7 +98,7 @@ async fn policy(target: &Target, cluster: &Connected, change: Option<Change>) ->
         return target.output.print(&old, &view);
     };
     for (key, value) in &fields {
-        set(&mut new, key, value)
+        setting::set(&mut new, key, value)
             .map_err(|why| Failure::new(Exit::Usage, format!("{key}={value}: {why}")))?;
     }
     let wanted: RebalancePolicy = typed(&new)?;
@@ -116,26 +116,7 @@ fn keys(policy: &Value) -> impl Iterator<Item = &str> {
     policy.as_object().into_iter().flat_map(|fields| fields.keys()).map(String::as_str)
 }
 
-fn set(policy: &mut Value, key: &str, value: &str) -> Result<(), String> {
-    let (key, value) = (key.trim().to_lowercase().replace('-', "_"), value.trim().to_lowercase());
-    if policy.get(&key).is_none() {
-        return Err(format!(
-            "there is no such key. The keys are {}",
-            keys(policy).collect::<Vec<_>>().join(", ")
-        ));
-    }
-    policy[&key] = match value.parse() {
-        Ok(json) => json,
-        Err(_) if key.ends_with("_ms") => parse_duration_ms(&value)?.into(),
-        Err(_) => value.into(),
-    };
-    let example = || word(&json!(RebalancePolicy::default())[&key]);
-    RebalancePolicy::deserialize(&*policy)
-        .map(drop)
-        .map_err(|error| format!("{error}; the default is {}", example()))
-}
-
-/// A plan, and what became of it.
+/// Shows a plan, followed by `outcome`.
 pub(super) fn view(plan: &Plan, outcome: &str) -> View {
     let row = |one: &Move| {
         vec![

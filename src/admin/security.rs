@@ -4,13 +4,15 @@ use std::path::{Path, PathBuf};
 
 use http::Method;
 use ruvector_cluster_client::security::{Access, Authority, SecurityDir, files, now_ms};
-use ruvector_cluster_client::wire::security::{EnforceRequest, NodeSecurityStatus, SecurityStatus};
+use ruvector_cluster_client::wire::security::{
+    EnforceRequest, MAX_SKEW_MS, NodeSecurityStatus, SecurityStatus,
+};
 use serde_json::json;
 
 use super::failure::{Exit, Failure};
 use super::output::{View, time};
 use super::target::Target;
-use crate::text::quoted;
+use crate::text::{duration, quoted};
 
 const ROTATION: &str = "\
 A rotation, in one copy of the security directory:
@@ -57,13 +59,20 @@ pub(super) enum Verb {
         /// Don't check that all nodes have the new CA
         #[arg(long)]
         anyway: bool,
+        /// Also replace a CA that is newer than the directory's, because that one was abandoned
+        #[arg(long)]
+        older_ca: bool,
     },
 }
 
 impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
-        if let Self::Rotate { finish: true, anyway: false } | Self::Refresh { anyway: false, .. } = self {
-            check_rotated(target).await?;
+        match self {
+            Self::Rotate { finish: true, anyway: false } if !authority(target)?.stage().finished => {
+                check_rotated(target).await?;
+            }
+            Self::Refresh { anyway: false, .. } => check_rotated(target).await?,
+            _ => {}
         }
         match self {
             Self::Init { out } => init(target, &out),
@@ -79,14 +88,7 @@ impl Verb {
                 };
                 target.output.print(&json, &View::text(text))
             }
-            Self::Rotate { finish: false, .. } => {
-                let stage = SecurityDir::rotate(target.security_dir()?, now_ms()).map_err(Failure::failed)?;
-                let text = format!(
-                    "The directory has CA {} now. Go on with the copying of step 1.\n{ROTATION}",
-                    stage.generation
-                );
-                target.output.print(&json!(stage), &View::text(&text))
-            }
+            Self::Rotate { finish: false, .. } => rotate(target),
             Self::Rotate { finish: true, .. } => {
                 let stage = SecurityDir::finish_rotation(target.security_dir()?, now_ms())
                     .map_err(Failure::failed)?;
@@ -95,7 +97,15 @@ impl Verb {
                 );
                 target.output.print(&json!(stage), &View::text(&text))
             }
-            Self::Refresh { files, .. } => refresh(target, &files),
+            Self::Refresh { files, older_ca, .. } => {
+                let authority = authority(target)?;
+                refresh(
+                    target,
+                    &authority,
+                    &files,
+                    if older_ca { u32::MAX } else { authority.stage().generation },
+                )
+            }
         }
     }
 }
@@ -124,6 +134,21 @@ fn init(target: &Target, out: &Path) -> Result<(), Failure> {
     target.output.print(&json!({ "trust": trust, "files": paths }), &view)
 }
 
+/// Begins a CA rotation. Leaves the directory unchanged if one has already begun, so that the command can be repeated.
+fn rotate(target: &Target) -> Result<(), Failure> {
+    let dir = target.security_dir()?;
+    let (stage, text) = match SecurityDir::rotate(dir, now_ms()) {
+        Ok(stage) => (stage, "now. Go on with the copying of step 1"),
+        Err(error) => {
+            let stage = SecurityDir::read(dir, now_ms()).ok().map(|dir| dir.authority.stage());
+            let stage = stage.filter(|stage| !stage.finished).ok_or_else(|| Failure::failed(error))?;
+            (stage, "already, and nothing was changed. For a further CA, finish this rotation first")
+        }
+    };
+    let text = format!("The directory has CA {} {text}.\n{ROTATION}", stage.generation);
+    target.output.print(&json!(stage), &View::text(&text))
+}
+
 async fn status(target: &Target) -> Result<(), Failure> {
     let (json, status) = target.connect().await?.get::<SecurityStatus>("/v1/security").await?;
     let newest = status.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.stage)).max();
@@ -132,7 +157,16 @@ async fn status(target: &Target) -> Result<(), Failure> {
         let is_rotating = !report.stage.finished || Some(report.stage) != newest;
         let rotating =
             is_rotating.then_some("still trusts the old CA: `security rotate --help` has the steps");
-        Some(format!("{} node {}: {}", node.kind, node.id, report.fault.as_deref().or(rotating)?))
+        let mut others = status.nodes.iter().filter_map(|other| other.report.as_ref());
+        let sibling = others
+            .any(|it| it.stage.generation == report.stage.generation && it.ca_sha256 != report.ca_sha256)
+            .then_some("other nodes have another CA of this number: copy one security directory to all control nodes");
+        let skew_ms = report.clock_ms.map(|ms| ms.abs_diff(now_ms())).filter(|ms| *ms > MAX_SKEW_MS);
+        let clock = skew_ms.map(|ms| {
+            format!("its clock differs from this machine's by {}: set the one that is wrong", duration(ms))
+        });
+        let why = report.fault.as_deref().or(clock.as_deref()).or(sibling).or(rotating)?;
+        Some(format!("{} node {}: {why}", node.kind, node.id))
     };
     let state = match (status.enforced, status.findings.is_empty()) {
         (true, _) => "is enforced",
@@ -172,7 +206,8 @@ fn authority(target: &Target) -> Result<Authority, Failure> {
     Ok(SecurityDir::read(target.security_dir()?, now_ms())?.authority)
 }
 
-/// Fails during a rotation until each node has a certificate of the new CA: whoever trusts that one alone would refuse the others.
+/// Fails during a rotation until every node has a certificate of the new CA. A caller that trusts only the new CA would reject
+/// the other nodes.
 async fn check_rotated(target: &Target) -> Result<(), Failure> {
     let authority = authority(target)?;
     let (_, status) = target.connect().await?.get::<SecurityStatus>("/v1/security").await?;
@@ -180,7 +215,7 @@ async fn check_rotated(target: &Target) -> Result<(), Failure> {
         node.report.as_ref().is_none_or(|report| report.ca_sha256 != authority.sha256())
     };
     let behind: Vec<&str> = status.nodes.iter().filter(is_behind).map(|node| node.id.as_str()).collect();
-    // After the finish it is enough that the control nodes have answered: the file may be for a node that was left behind.
+    // After `--finish`, a response from the control nodes is enough: the file may be for a node that missed the rotation.
     if behind.is_empty() || authority.stage().finished {
         return Ok(());
     }
@@ -193,13 +228,24 @@ async fn check_rotated(target: &Target) -> Result<(), Failure> {
     Err(Failure::new(Exit::Unhealthy, text))
 }
 
-fn refresh(target: &Target, paths: &[PathBuf]) -> Result<(), Failure> {
-    let (authority, mut texts) = (authority(target)?, Vec::new());
+/// Writes the directory's CA into the access files. Rejects files whose CA generation is above `max_generation`.
+fn refresh(
+    target: &Target,
+    authority: &Authority,
+    paths: &[PathBuf],
+    max_generation: u32,
+) -> Result<(), Failure> {
+    let mut texts = Vec::new();
     for path in paths {
         let mut access = Access::read_file(path)?;
-        if access.trust != *authority.trust() || access.generation() > Some(authority.stage().generation) {
-            let why = "is of another cluster, or newer than the directory: give its present --security-dir";
-            return Err(Failure::failed(format!("{}: {why}; nothing was changed", path.display())));
+        let refuse = |why| Err(Failure::failed(format!("{}: {why}; nothing was changed", path.display())));
+        if access.trust != *authority.trust() {
+            return refuse("is of another cluster: give its own --security-dir");
+        }
+        if access.generation() > Some(max_generation) {
+            return refuse(
+                "has a newer CA than the directory: give the present --security-dir, or --older-ca if that CA was abandoned",
+            );
         }
         access.ca_pem = authority.ca_pem();
         texts.push(access.to_json());

@@ -3,12 +3,14 @@
 use http::Method;
 use ruvector_cluster_client::ids::NodeId;
 use ruvector_cluster_client::wire::{
-    CopyExplained, Explanation, ForcePrimaryRequest, NodeExplained, Route, RouteRequest, RouteResponse, Shard,
+    AwaitedReport, CopyExplained, Explanation, ForcePrimaryRequest, NodeExplained, Route, RouteRequest,
+    RouteResponse, Shard, ShardDetails,
 };
 
 use super::connected::{filtered, typed};
 use super::failure::Failure;
 use super::output::{View, list, maybe, word, yes_or_no};
+use super::repeated;
 use super::target::Target;
 use super::terminal::Consent;
 use crate::text::bytes;
@@ -69,17 +71,23 @@ impl Verb {
                 target.output.print(&json, &view(&shards))
             }
             Self::Show { id } => {
-                let (json, shard) = cluster.get(&format!("/v1/shards/{id}")).await?;
-                target.output.print(&json, &view(&[shard]).upright())
+                let (json, ShardDetails { shard, waiting_for, .. }) =
+                    cluster.get(&format!("/v1/shards/{id}")).await?;
+                let below = waiting_for.iter().map(waiting_line).collect();
+                target.output.print(&json, &View { below, ..view(&[shard]).upright() })
             }
             Self::Explain { id, node } => {
                 let (json, explanation) = cluster.get(&format!("/v1/shards/{id}/explain")).await?;
                 target.output.print_all(&json, &explained(&explanation, node.as_ref())?)
             }
             Self::ForcePrimary { id, node, accept_data_loss, consent } => {
-                let (_, shard) = cluster.get::<Shard>(&format!("/v1/shards/{id}")).await?;
+                let (before, shard) = cluster.get::<Shard>(&format!("/v1/shards/{id}")).await?;
                 let loss = match shard.replicas.contains(&node) {
                     true => format!("Writes that only {} have are lost for good", list(&shard.in_sync)),
+                    false if shard.learners.contains(&node) => {
+                        "Its copy is out of sync or incomplete: the writes that it lacks are lost for good"
+                            .to_owned()
+                    }
                     false => format!(
                         "It is none of the replicas ({}): the shard may begin EMPTY",
                         list(&shard.replicas)
@@ -89,13 +97,28 @@ impl Verb {
                     "Shard {id} is {}. {node} is to become its primary. {loss}.",
                     word(&shard.status)
                 ))?;
-                let request = ForcePrimaryRequest { node, accept_data_loss };
-                let json =
-                    cluster.write(Method::POST, &format!("/v1/shards/{id}/force-primary"), &request).await?;
+                let request = ForcePrimaryRequest { node: node.clone(), accept_data_loss };
+                let json = match cluster
+                    .write(Method::POST, &format!("/v1/shards/{id}/force-primary"), &request)
+                    .await
+                {
+                    // On a repeat, other copies may have caught up, so the cluster sees nothing to force.
+                    Err(failure)
+                        if failure.code.as_deref() == Some("conflict")
+                            && repeated::was_forced(&cluster, &shard, &node).await? =>
+                    {
+                        before
+                    }
+                    result => result?,
+                };
                 target.output.print(&json, &view(&[typed(&json)?]))
             }
         }
     }
+}
+
+pub(super) fn waiting_line(awaited: &AwaitedReport) -> String {
+    format!("Waiting: {}.", awaited.detail)
 }
 
 fn view(shards: &[Shard]) -> View {

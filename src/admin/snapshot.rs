@@ -16,7 +16,7 @@ use super::terminal::Progress;
 use crate::backup::{self, Backup};
 use crate::text::bytes;
 
-/// How long the control node may send nothing. It checks the whole state before the first byte.
+/// The idle timeout of the download. The control node validates the whole state before it sends the first byte.
 const SILENCE_MS: u64 = 60_000;
 
 #[derive(clap::Args)]

@@ -1,4 +1,4 @@
-//! `status`: the cluster on one screen.
+//! `status`: an overview of the cluster on one screen.
 
 use futures::future::OptionFuture;
 use ruvector_cluster_client::control::Call;
@@ -11,7 +11,7 @@ use super::target::Target;
 use super::{drain, health, members, nodes};
 use crate::text::{MAX_NAMED, bytes, some};
 
-/// Data nodes on the screen. Those that need attention come first.
+/// The maximum number of data nodes shown. Those that need attention come first.
 const MAX_NODES: usize = 12;
 
 pub(super) async fn run(target: &Target) -> Result<(), Failure> {
@@ -31,7 +31,7 @@ pub(super) async fn run(target: &Target) -> Result<(), Failure> {
             Some(Err(_)) | None => list("stale").await?,
         };
     json["nodes"] = listed["nodes"].take();
-    // A leader without a quorum takes no heartbeats, so its suspicion says nothing.
+    // A leader without a quorum accepts no heartbeats, so its suspicion is meaningless.
     for one in nodes.iter_mut().filter(|one| !status.from_leader && one.node.status == NodeStatus::Suspect) {
         one.node.status = NodeStatus::Alive;
     }

@@ -1,4 +1,4 @@
-//! Where the cluster is, and who asks it.
+//! The options that locate the cluster and identify the caller.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -8,6 +8,7 @@ use ruvector_cluster_client::ids::check_host_port;
 use ruvector_cluster_client::security::{
     Access, Credentials, Https, NodeKey, NodeKind, SecurityDir, TOKEN_VARIABLE, now_ms,
 };
+use ruvector_cluster_process::arguments::host_port;
 
 use super::connected::Connected;
 use super::failure::{Exit, Failure};
@@ -16,7 +17,7 @@ use super::probe::{self, Needs};
 use crate::text::quoted;
 
 const DEFAULT_URL: &str = "127.0.0.1:7000";
-/// How long one control node may take: for a large plan, or to find that it has no leader.
+/// The timeout of one attempt. It allows for a large plan, or for a node to find that it has no leader.
 const ATTEMPT_TIMEOUT_MS: u64 = 8_000;
 
 #[derive(clap::Args)]
@@ -39,10 +40,9 @@ pub(super) struct Target {
     idempotency_key: Option<String>,
 }
 
-/// `host:port` of a URL, or of itself.
+/// Extracts the `host:port` of a URL or a bare address.
 pub(super) fn address(url: &str) -> Result<String, String> {
-    let address =
-        url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/').trim_end_matches("/ui");
+    let address = host_port(url.split_once("://").map_or(url, |(_, rest)| rest));
     check_host_port(address).map(|()| address.to_owned())
 }
 
@@ -54,7 +54,7 @@ impl Target {
         self.security_dir.as_deref().ok_or_else(missing)
     }
 
-    /// `host:port` of the control nodes: those of `--url`, else those of `access`, else the default.
+    /// Returns the control nodes' addresses. Precedence: `--url`, `access`, default.
     pub(super) fn addresses(&self, access: Option<&Access>) -> Result<Vec<String>, Failure> {
         let of_file = || access.map_or(DEFAULT_URL.to_owned(), |access| access.urls.join(","));
         let text = self.url.clone().unwrap_or_else(of_file);
@@ -67,19 +67,25 @@ impl Target {
         }
     }
 
-    /// The given file. Without it and without `--url`: one that `security init` has put beside the security directory, or the default.
+    fn has_https_url(&self) -> bool {
+        self.url.as_ref().is_some_and(|url| url.contains("https://"))
+    }
+
+    /// Returns the file of `--access`. Otherwise looks next to the security directory, where `security init` writes them, and
+    /// then at the default path. Skips that search if `--url` names a cluster without TLS.
     fn access_file(&self) -> Option<PathBuf> {
         let beside = self
             .security_dir
             .iter()
             .flat_map(|dir| ["../admin.json", "../join.json"].map(|name| dir.join(name)));
         let default = std::env::home_dir().map(|home| home.join(".config/ruvector-cluster/access.json"));
-        self.access.clone().or_else(|| beside.chain(default).find(|path| self.url.is_none() && path.exists()))
+        let may_be_secure = self.url.is_none() || (self.has_https_url() && self.security_dir.is_none());
+        self.access.clone().or_else(|| beside.chain(default).find(|path| may_be_secure && path.exists()))
     }
 
     fn credentials(&self, access: Option<&Access>) -> Result<Option<Credentials>, Failure> {
-        let wants_tls = self.url.as_ref().is_some_and(|url| url.contains("https://"))
-            || std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty());
+        let wants_tls =
+            self.has_https_url() || std::env::var_os(TOKEN_VARIABLE).is_some_and(|token| !token.is_empty());
         Ok(match (&self.security_dir, access) {
             (Some(dir), _) => {
                 let (key, authority) = (NodeKey::generate()?, SecurityDir::read(dir, now_ms())?.authority);
@@ -98,12 +104,12 @@ impl Target {
         })
     }
 
-    /// Finds a control node that is ready. A failure here says that nothing was done.
+    /// Connects to a control node that is ready. A failure here means that nothing was done.
     pub(super) async fn connect(&self) -> Result<Connected, Failure> {
         self.connect_for(Needs::Leader).await
     }
 
-    /// The same for a command that works without a leader.
+    /// Like `connect`, for a command that works without a leader.
     pub(super) async fn connect_to_survivor(&self) -> Result<Connected, Failure> {
         self.connect_for(Needs::Survivor).await
     }
@@ -130,7 +136,7 @@ impl Target {
         Connected::new(urls, control, credentials, self.idempotency_key.clone())
     }
 
-    /// A remedy with the flags that lead to this cluster, so that it can be pasted.
+    /// Adds this cluster's connection flags to a remedy command, so that it can be pasted.
     pub(super) fn aimed(&self, remedy: &str) -> String {
         let flag = |name: &str, value: Option<&OsStr>| {
             let from_environment = std::env::var_os(format!("RUVECTOR_CLUSTER_{}", name.to_uppercase()));

@@ -1,11 +1,11 @@
-//! What a command says beside its result, on stderr: notes, progress and questions.
+//! A command's output on stderr: notes, progress and prompts.
 
 use std::io::{self, IsTerminal, Write};
 
 use super::failure::{Exit, Failure, printable};
 
 fn write(text: &str) {
-    // The command goes on if nobody reads.
+    // The command continues even if stderr is closed.
     io::stderr().write_all(text.as_bytes()).ok();
 }
 
@@ -13,7 +13,7 @@ pub(super) fn note(text: &str) {
     text.lines().for_each(|line| write(&format!("{}\n", printable(line))));
 }
 
-/// The progress of long work: on a terminal one line that is rewritten, elsewhere a line for each step.
+/// Shows the progress of long work. Rewrites one line on a terminal, and otherwise prints a line per step.
 #[derive(Default)]
 pub(super) struct Progress {
     step: String,
@@ -22,7 +22,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// `figures` change all the time, and make no new step.
+    /// Shows the current step. A change of `figures` alone is not a new step.
     pub(super) fn show(&mut self, step: &str, figures: &str) {
         let line = printable(&format!("{step}{figures}"));
         if io::stderr().is_terminal() {
@@ -36,7 +36,7 @@ impl Progress {
         step.clone_into(&mut self.step);
     }
 
-    /// Lines that stay. They are written once while they are the same.
+    /// Prints permanent lines, unless they equal the previous notice.
     pub(super) fn notice(&mut self, text: &str) {
         if self.notice != text {
             self.clear();
@@ -66,7 +66,7 @@ pub(super) struct Consent {
 }
 
 impl Consent {
-    /// Says what is about to happen, and fails unless the operator agrees.
+    /// Prints what is about to happen, and fails unless the operator agrees.
     pub(super) fn ask(&self, what: &str) -> Result<(), Failure> {
         note(what);
         if self.yes {

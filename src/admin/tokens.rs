@@ -7,10 +7,10 @@ use rustix::fs::{FileType, Mode, fchmod, fstat};
 use ruvector_cluster_client::ids::NodeId;
 use ruvector_cluster_client::security::{Access, Role, Token, now_ms};
 use ruvector_cluster_client::wire::security::{CreateTokenRequest, SecurityStatus, TokenInfo};
-use serde_json::json;
 
 use super::failure::{Exit, Failure};
 use super::output::{View, time};
+use super::repeated::Removal;
 use super::target::Target;
 use crate::config::parse_duration_ms;
 
@@ -40,7 +40,7 @@ Examples:
     },
 }
 
-/// An answer that lists tokens. All tokens of a cluster fit on one page.
+/// A response that lists tokens. All tokens of a cluster fit on one page.
 #[derive(serde::Deserialize)]
 pub(super) struct Tokens {
     #[serde(default)]
@@ -66,7 +66,7 @@ impl Verb {
                 cluster.write(Method::POST, "/v1/tokens", &request).await.map_err(|failure| match failure
                     .exit
                 {
-                    // A repeat would draw another token.
+                    // Repeating the command would generate a different token.
                     Exit::OutcomeUnknown => Failure::new(
                         failure.exit,
                         format!("no answer came, and the token may exist: {again}"),
@@ -83,7 +83,7 @@ impl Verb {
                 target.output.print(&json, &tokens.view())
             }
             Self::Revoke { name } => {
-                let json = cluster.write(Method::DELETE, &format!("/v1/tokens/{name}"), &json!({})).await?;
+                let json = Removal::Token(&name).send(&cluster).await?;
                 target.output.print(&json, &View::text(&format!("Token {name} is revoked.")))
             }
         }
@@ -110,7 +110,8 @@ impl Tokens {
     }
 }
 
-/// The new access file has the leader's CA alone, so its holder might refuse nodes with another one.
+/// Fails if the nodes have different CAs. The new access file has only the leader's CA, so its holder might reject the other
+/// nodes.
 fn check_one_ca(status: &SecurityStatus) -> Result<(), Failure> {
     let mut signers = status.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.ca_sha256));
     if signers.next().is_some_and(|first| signers.any(|other| other != first)) {
@@ -121,7 +122,7 @@ fn check_one_ca(status: &SecurityStatus) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A file that the shell has made for `>` is readable by all: it becomes its owner's alone first.
+/// Prints a secret. If stdout is a world-readable file, as the shell creates for `>`, first restricts it to its owner.
 fn print_secret(text: &str) -> io::Result<()> {
     let mut stdout = io::stdout();
     let stat = fstat(&stdout)?;

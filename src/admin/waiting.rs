@@ -1,4 +1,4 @@
-//! Waits for work that the cluster does by itself.
+//! Waits for work that the cluster does in the background.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(super) struct Wait {
     pub(super) timeout: Option<u64>,
 }
 
-/// Looks until there is a result. A cluster that is away for a while does not end it.
+/// Polls until `look` returns a result. Keeps polling while the cluster is unreachable.
 pub(super) async fn follow<T>(
     mut look: impl AsyncFnMut(&mut Progress) -> Result<Option<T>, Failure>,
 ) -> Result<T, Failure> {
@@ -39,7 +39,7 @@ pub(super) async fn follow<T>(
     }
 }
 
-/// The same, until the time is over or Ctrl-C is pressed. `unfinished` says how things stand then.
+/// Like `follow`, but gives up on timeout or Ctrl-C. The error then includes `unfinished`.
 pub(super) async fn until<T>(
     timeout_ms: Option<u64>,
     unfinished: &str,

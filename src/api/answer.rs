@@ -1,4 +1,4 @@
-//! How answers are written: JSON, the revision they were made from, the row's ETag, pages, streams.
+//! Response builders: JSON bodies, the revision header, ETags, pagination and event streams.
 
 use std::convert::Infallible;
 
@@ -14,34 +14,34 @@ use serde::Serialize;
 use super::error::{ApiError, Code};
 use super::parameters::Params;
 
-/// The published revision that an answer was made from.
+/// The header with the published revision that a response was built from.
 pub(super) const CLUSTER_REVISION: HeaderName = HeaderName::from_static("x-cluster-revision");
 
-/// Most items of a page, and as many as there are when `limit` is absent.
+/// The maximum page size, and the default when `limit` is absent.
 pub(super) const MAX_LIMIT: usize = 1_000;
 
-/// What a handler returns.
+/// The return type of handlers.
 pub(super) type Answer = Result<Response, ApiError>;
 
-/// A JSON answer with status 200.
+/// Builds a JSON response with status 200.
 ///
 /// # Errors
-/// 500 where `body` has no JSON form: a bug.
+/// 500 if `body` can't be serialized, which is a bug.
 pub(super) fn ok(revision: Revision, body: &impl Serialize) -> Answer {
     json(StatusCode::OK, revision, body)
 }
 
-/// A JSON answer.
+/// Builds a JSON response.
 ///
 /// # Errors
-/// 500 where `body` has no JSON form: a bug.
+/// 500 if `body` can't be serialized, which is a bug.
 pub(super) fn json(status: StatusCode, revision: Revision, body: &impl Serialize) -> Answer {
     let bytes = serde_json::to_vec(body)
         .map_err(|e| ApiError::new(Code::Internal, format!("the answer has no JSON form: {e}")))?;
     Ok(json_bytes(status, revision, bytes.into()))
 }
 
-/// An answer of JSON that is already written.
+/// Builds a response from JSON that is already encoded.
 pub(super) fn json_bytes(status: StatusCode, revision: Revision, bytes: Bytes) -> Response {
     let mut response = Response::new(Body::from(bytes));
     *response.status_mut() = status;
@@ -54,7 +54,7 @@ pub(super) fn json_bytes(status: StatusCode, revision: Revision, bytes: Bytes) -
 /// Adds the ETag of a row at `revision`.
 ///
 /// # Errors
-/// Passes on those of `answer`.
+/// Returns the error in `answer`, if any.
 pub(super) fn tagged(revision: Revision, answer: Answer) -> Answer {
     let mut response = answer?;
     if let Ok(tag) = HeaderValue::from_str(&format!("\"{revision}\"")) {
@@ -63,11 +63,11 @@ pub(super) fn tagged(revision: Revision, answer: Answer) -> Answer {
     Ok(response)
 }
 
-/// nginx, and what follows its conventions, passes on at once what bears this, rather than when a buffer is full.
+/// Tells nginx and compatible proxies not to buffer the response.
 const X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
-/// A stream of events that proxies neither hold up, nor pack, nor keep. While nothing happens a comment goes out every 15 s: proxies take
-/// a connection for dead after a minute.
+/// Builds a server-sent event stream that proxies don't buffer, compress or cache. An idle stream sends a comment every 15 s,
+/// because proxies close a connection that is idle for a minute.
 pub(super) fn stream(events: impl Stream<Item = Result<Event, Infallible>> + Send + 'static) -> Response {
     let mut response = Sse::new(events).keep_alive(KeepAlive::default()).into_response();
     let headers = response.headers_mut();
@@ -76,16 +76,16 @@ pub(super) fn stream(events: impl Stream<Item = Result<Event, Infallible>> + Sen
     response
 }
 
-/// `limit` and `cursor` of a list.
+/// The pagination parameters `limit` and `cursor`.
 #[derive(Clone, Debug)]
 pub(super) struct Page {
     limit: usize,
-    /// The last item's cursor of the page before; None at the start.
+    /// The cursor of the previous page's last item. `None` for the first page.
     pub(super) after: Option<String>,
 }
 
 impl Page {
-    /// Reads both.
+    /// Parses `limit` and `cursor`.
     ///
     /// # Errors
     /// 400 naming the parameter.
@@ -98,20 +98,20 @@ impl Page {
         Ok(Self { limit, after: params.given("cursor").map(str::to_owned) })
     }
 
-    /// The cursor as what the list is ordered by.
+    /// Parses the cursor as the list's sort key.
     ///
     /// # Errors
-    /// 400 where it is not one that this list gave.
+    /// 400 if the cursor is not valid for this list.
     pub(super) fn after_parsed<T: std::str::FromStr>(&self) -> Result<Option<T>, ApiError> {
         let refuse =
             |_| ApiError::malformed("query parameter `cursor` is not one that this list gave".to_owned());
         self.after.as_deref().map(|text| text.parse().map_err(refuse)).transpose()
     }
 
-    /// The page of `items` that begins here, as `{name: [...], next_cursor}`. `items` start after the cursor.
+    /// Returns one page as `{name: [...], next_cursor}`. `items` must start after the cursor.
     ///
     /// # Errors
-    /// 500 where an item has no JSON form: a bug.
+    /// 500 if an item can't be serialized, which is a bug.
     pub(super) fn list<T: Serialize>(
         &self,
         revision: Revision,

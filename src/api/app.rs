@@ -1,4 +1,4 @@
-//! What handlers share: the node, the published state, the coordinator, limits.
+//! Shared state of the HTTP handlers: the Raft node, the published state, the coordinator and the limits.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,15 +19,18 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::{ApiError, Code, founded};
 use super::limits::Limits;
+use super::nodes::NodesAhead;
+use super::observe::control_nodes::ControlNodes;
 use super::packed_map::Maps;
 use super::parameters::{Consistency, Params};
 use super::read_queue::Queue;
+use super::resume::arrivals::Arrivals;
 use super::strangers::Strangers;
 use crate::coordinator::{self, Coordinator};
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::{
-    ACTOR_FROM, Answer, Command, Envelope, KEEPS_HISTORY, KNOWS_SECURITY, Metadata, Outcome, Rejection,
-    RequestKey,
+    ACTOR_FROM, Answer, Command, Entry, KEEPS_HISTORY, KNOWS_SECURITY, Metadata, Operation, Outcome,
+    Rejection, RequestKey,
 };
 use crate::metrics::Metrics;
 use crate::proposer;
@@ -35,9 +38,9 @@ use crate::security::Security;
 use crate::state_machine::ChangeLog;
 
 tokio::task_local! {
-    /// The caller of the request that this task handles, if it has proved who it is.
+    /// The authenticated caller of the request that this task handles, if any.
     pub(super) static CALLER: Option<Identity>;
-    /// Where that request came from, before a control node passed it on.
+    /// The client address of that request, from before any forwarding.
     pub(super) static ADDRESS: Option<IpAddr>;
 }
 
@@ -49,7 +52,7 @@ pub(super) fn address() -> Option<IpAddr> {
     ADDRESS.try_get().ok().flatten()
 }
 
-/// The last explanation of the drains that stand still.
+/// The cached diagnosis of stalled drains.
 #[derive(Default)]
 pub(super) struct Stalls {
     /// Locked while a result is computed.
@@ -57,50 +60,57 @@ pub(super) struct Stalls {
     pub(super) blocked: watch::Sender<BTreeMap<NodeId, Vec<BlockedShard>>>,
 }
 
-/// How a control node was started.
+/// How long a request waits for the new leader of a restored cluster to load its security directory.
+const SECURED_WITHIN: Duration = Duration::from_secs(3);
+
+/// The options that the control node was started with.
 pub(crate) struct Setup {
     pub(crate) data_dir: PathBuf,
     /// All options as text.
     pub(crate) settings: String,
 }
 
-/// What handlers share.
+/// Shared state of the HTTP handlers.
 pub struct App {
-    /// Consensus.
+    /// The Raft node.
     pub node: Node,
-    /// The replicated state, as published last.
+    /// The latest published replicated state.
     pub state: watch::Receiver<Arc<Metadata>>,
-    /// Whether something may have changed, for those who wait: a moment behind `state` where they are many.
+    /// Wakes waiters when the state may have changed. Lags slightly behind `state` when there are many waiters.
     pub news: watch::Receiver<()>,
-    /// What changed lately.
+    /// Recent changes, retained for watches.
     pub changes: Arc<ChangeLog>,
     /// Heartbeats, leases, soft state.
     pub coordinator: Coordinator,
-    /// Who is alive as gossip tells; none where it is off.
+    /// Liveness according to gossip. `None` if gossip is disabled.
     pub gossip: Option<watch::Receiver<Arc<Sighting>>>,
-    /// What is measured.
+    /// The metrics of this node.
     pub metrics: Arc<Metrics>,
-    /// The two clocks.
+    /// The boot clock and the wall clock.
     pub clock: Arc<dyn Clock>,
     /// Cancelled when this control node stops.
     pub shutdown: CancellationToken,
-    /// How much runs at once.
+    /// Concurrency limits.
     pub limits: Limits,
     request_prefix: u64,
     request_count: AtomicU64,
     pub(super) maps: Maps,
-    /// Reads that wait to be asked of the leader.
+    /// Reads that are queued for the next request to the leader.
     pub(super) leader_reads: Queue,
-    /// Data nodes of other clusters that ask here.
+    /// Data nodes of other clusters that have contacted this node.
     pub(super) strangers: Strangers,
-    /// Unset on an open node.
+    /// Data nodes that return after a restore.
+    pub(super) arrivals: Arrivals,
+    pub(super) nodes_ahead: NodesAhead,
+    pub(super) control_nodes: ControlNodes,
+    /// Unset if security is disabled.
     pub(super) security: OnceLock<Arc<Security>>,
     pub(super) setup: OnceLock<Setup>,
     pub(super) stalls: Stalls,
 }
 
 impl App {
-    /// Shares the parts; `request_prefix` tells this process's request ids from others'.
+    /// Creates the shared state. `request_prefix` distinguishes this process's request ids from those of others.
     #[expect(clippy::too_many_arguments, reason = "called once, by the server's start")]
     pub fn new(
         node: Node,
@@ -132,13 +142,16 @@ impl App {
             maps: Maps::default(),
             leader_reads: Queue::default(),
             strangers: Strangers::default(),
+            arrivals: Arrivals::default(),
+            nodes_ahead: NodesAhead::default(),
+            control_nodes: ControlNodes::default(),
             security: OnceLock::new(),
             setup: OnceLock::new(),
             stalls: Stalls::default(),
         })
     }
 
-    /// The same with its setup, and security if there is any.
+    /// Attaches the setup and, if enabled, the security state.
     pub(crate) fn with(self: Arc<Self>, setup: Setup, security: Option<Arc<Security>>) -> Arc<Self> {
         self.setup.get_or_init(|| setup);
         if let Some(security) = security {
@@ -148,7 +161,7 @@ impl App {
     }
 
     /// # Errors
-    /// 409 on an open node.
+    /// 409 if security is disabled on this node.
     pub(super) fn security(&self) -> Result<&Security, ApiError> {
         self.security.get().map(Arc::as_ref).ok_or_else(|| {
             let detail =
@@ -157,12 +170,22 @@ impl App {
         })
     }
 
-    /// As [`App::read_linearizable`], in a cluster that has security.
+    /// Like [`App::read_linearizable`], but requires a cluster with security.
     ///
     /// # Errors
-    /// As there and as [`App::security`]; 409 or 503 until the leader has taken its security directory in.
+    /// Those of that method and of [`App::security`]. 409 or 503 until the leader has loaded its security directory.
     pub(super) async fn read_secure(&self) -> Result<(Arc<Metadata>, &Security), ApiError> {
         let (security, state) = (self.security()?, self.read_linearizable().await?);
+        let state = match state.awaits_security() {
+            true => self.wait_until(SECURED_WITHIN, |state| !state.awaits_security()).await,
+            false => state,
+        };
+        if state.awaits_security() {
+            return Err(ApiError::new(
+                Code::Unready,
+                "the leader of the restored cluster has not taken in its --security-dir yet",
+            ));
+        }
         if state.security().trust().is_none() {
             let detail = "the cluster has no tokens yet: all control nodes have to run this build, and be restarted with --security-dir";
             let is_about_to = self.leads() && state.command_version() >= KNOWS_SECURITY;
@@ -171,7 +194,7 @@ impl App {
         Ok((state, security))
     }
 
-    /// Begins a request of this control node itself.
+    /// Starts building a request that this control node sends under its own identity.
     pub(super) fn own_request(&self) -> http::request::Builder {
         let request = http::Request::builder();
         if self.security.get().is_some() {
@@ -181,21 +204,21 @@ impl App {
         }
     }
 
-    /// A new request's id.
+    /// Returns a new request id.
     pub fn next_request_id(&self) -> String {
         let n = self.request_count.fetch_add(1, Ordering::Relaxed);
         format!("{:08x}-{n:x}", self.request_prefix & 0xffff_ffff)
     }
 
-    /// The state as published last.
+    /// Returns the latest published state.
     pub fn published(&self) -> Arc<Metadata> {
         self.state.borrow().clone()
     }
 
-    /// The state to answer a read from, as fresh as `consistency` in its parameters asks.
+    /// Returns the state to serve a read from, at the `consistency` that its parameters request.
     ///
     /// # Errors
-    /// 503 without a leader or before the cluster is founded, 400 for a bad parameter.
+    /// 503 without a leader or before the cluster is bootstrapped, 400 for a bad parameter.
     pub(super) async fn read(&self, params: &Params) -> Result<Arc<Metadata>, ApiError> {
         match params.consistency()? {
             Consistency::Linearizable => self.read_linearizable().await,
@@ -207,10 +230,10 @@ impl App {
         }
     }
 
-    /// A state that has every change acknowledged before now.
+    /// Returns a state that includes every change acknowledged before this call.
     ///
     /// # Errors
-    /// 503 without a leader or before the cluster is founded.
+    /// 503 without a leader or before the cluster is bootstrapped.
     pub async fn read_linearizable(&self) -> Result<Arc<Metadata>, ApiError> {
         if !mutants::is_on(mutants::Mutant::StaleReadAsLinearizable) {
             self.node.read_index().await?;
@@ -220,11 +243,11 @@ impl App {
         Ok(state)
     }
 
-    /// The same, where a quorum confirms after this call that this control node leads in that very term: what it heard then is what
-    /// the cluster's leader knows.
+    /// Reads linearizably, after a quorum confirms that this node still leads in the term of `leadership`. The leader view of
+    /// that term is then known to be the current leader's.
     ///
     /// # Errors
-    /// 421 where it leads no more, 503 without a quorum or before the cluster is founded.
+    /// 421 if this node no longer leads, 503 without a quorum or before the cluster is bootstrapped.
     pub(super) async fn read_leading(&self, leadership: Leadership) -> Result<Arc<Metadata>, ApiError> {
         if !mutants::is_on(mutants::Mutant::StaleReadAsLinearizable) {
             self.node.confirm(leadership).await.map_err(|error| match error {
@@ -237,7 +260,7 @@ impl App {
         Ok(state)
     }
 
-    /// Whether this control node leads, so that its soft state is the cluster's.
+    /// Returns whether this control node is the leader, which makes its soft state authoritative.
     pub fn leads(&self) -> bool {
         self.node.leads()
     }
@@ -250,7 +273,7 @@ impl App {
         Now { boot_ms: self.clock.boot_ms(), wall_ms: self.clock.wall_ms() }
     }
 
-    /// What only the leader knows; None on any other control node.
+    /// Returns the leader view, or `None` on a follower.
     pub fn leader_view(&self) -> Option<Arc<LeaderView>> {
         self.coordinator.leader_view().filter(|_| self.leads())
     }
@@ -260,21 +283,21 @@ impl App {
         self.leader_view()
     }
 
-    /// A short look at that in its place, for an answer about one row; None on any other control node.
+    /// Borrows the leader view without cloning it, for a response about one row. Returns `None` on a follower.
     pub(super) fn look<T>(&self, look: impl FnOnce(&LeaderView) -> T) -> Option<T> {
         if self.leads() { self.coordinator.look(look) } else { None }
     }
 
-    /// Computes a plan, or what is like one, where nothing that is served waits for it.
+    /// Runs planning or similar CPU-heavy work on a background thread, so that it doesn't block other requests.
     ///
     /// # Errors
-    /// 429 when too many are being computed.
+    /// 429 if too many plans are in flight.
     pub(super) async fn plan<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ApiError> {
         let permit = self.limits.plan()?;
-        // It goes on when nobody waits for it any more, and takes its place until it has ended.
+        // The work continues if the request is dropped, so it holds the permit until it finishes.
         let work = move || {
             let _permit = permit;
             work()
@@ -283,11 +306,11 @@ impl App {
         coordinator::aside(work).await.map_err(failed)
     }
 
-    /// What this request was answered before, as `state` has it: asked ahead of whatever is checked or computed outside of
-    /// the replicated state, so that a repeat finds that neither refuses it nor changes its answer.
+    /// Returns the outcome that `state` has recorded for this idempotency key. Call it before any check or computation outside
+    /// the state machine, so that these can't reject a retry or change its response.
     ///
     /// # Errors
-    /// The refusal that it met before, and 422 where its key stands for another request.
+    /// The recorded rejection, or 422 if the key was used for a different request.
     pub(super) fn earlier(
         state: &Metadata,
         key: Option<&RequestKey>,
@@ -297,11 +320,11 @@ impl App {
         Ok(Some((outcome.revision, answer)))
     }
 
-    /// Refuses a request for what only this control node knows; under a key, so that a repeat is told the same. Where the key's
-    /// request has been carried out meanwhile, what came of that.
+    /// Rejects a request for a reason that only this control node knows. With an idempotency key, commits the rejection so that a
+    /// retry gets the same response. If a request with that key has been applied meanwhile, returns its outcome instead.
     ///
     /// # Errors
-    /// `rejection`, or why it could not be remembered.
+    /// `rejection`, or the error that prevented committing it.
     pub(super) async fn refuse(
         &self,
         key: Option<RequestKey>,
@@ -313,10 +336,10 @@ impl App {
         }
     }
 
-    /// Proposes on behalf of a client, and answers what came of it.
+    /// Proposes a command on behalf of a client and returns its outcome.
     ///
     /// # Errors
-    /// The command's refusal, or why it was not carried out.
+    /// The command's rejection, or the error of the proposal.
     pub async fn propose(
         &self,
         key: Option<RequestKey>,
@@ -325,10 +348,11 @@ impl App {
         self.propose_as("client".to_owned(), key, None, command).await
     }
 
-    /// As [`App::propose`], for the actor named unless the caller has proved its name. With a fence, only while this node leads in that very term.
+    /// Like [`App::propose`], but records `actor` unless the caller is authenticated. With a `fence`, proposes only while this
+    /// node leads in that term.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for `propose`.
     pub async fn propose_as(
         &self,
         actor: String,
@@ -336,18 +360,26 @@ impl App {
         fence: Option<Leadership>,
         command: Command,
     ) -> Result<(Revision, Answer), ApiError> {
+        self.propose_operation(actor, key, fence, command.into()).await
+    }
+
+    /// Like [`App::propose_as`], for a command of any version.
+    pub(crate) async fn propose_operation(
+        &self,
+        actor: String,
+        key: Option<RequestKey>,
+        fence: Option<Leadership>,
+        operation: Operation,
+    ) -> Result<(Revision, Answer), ApiError> {
         let has_key = key.is_some();
         let mut actor = caller().map_or(actor, |caller| caller.to_string());
-        // An older build would show the address as a part of the name.
+        // An older build would display the address as part of the actor's name.
         if let Some(address) = address().filter(|_| self.state.borrow().command_version() >= KEEPS_HISTORY) {
             actor = format!("{actor}{ACTOR_FROM}{address}");
         }
-        let envelope = Envelope::new(actor, key, command);
+        let entry = Entry::new(actor, key, operation);
         let begun = Instant::now();
-        let proposed = match fence {
-            Some(leadership) => proposer::propose_fenced(&self.node, leadership, &envelope).await,
-            None => proposer::propose(&self.node, &envelope).await,
-        };
+        let proposed = proposer::propose_entry(&self.node, fence, &entry).await;
         self.limits.pace.note_end(proposed.as_ref().err(), begun.elapsed(), Instant::now());
         let outcome: Outcome = proposed?;
         self.metrics.work.commit_seconds.observe(begun.elapsed().as_secs_f64());
@@ -355,7 +387,7 @@ impl App {
         Ok((outcome.revision, answer))
     }
 
-    /// Waits until the published state makes `done` true, the time is over or this control node stops; answers the state.
+    /// Waits until `done` holds for the published state, `wait` elapses or this node stops. Returns the latest state.
     pub async fn wait_until(&self, wait: Duration, mut done: impl FnMut(&Metadata) -> bool) -> Arc<Metadata> {
         let mut wakeups = self.news.clone();
         let deadline = Instant::now() + wait;

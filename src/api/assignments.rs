@@ -1,4 +1,4 @@
-//! What a data node is to hold: long poll, or a stream.
+//! Serves a data node's shard assignments, by long poll or as a stream.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ struct Ask {
 }
 
 impl Ask {
-    /// Whether an asker who knows `since` is to be answered at once. A state behind `since` has no news.
+    /// Returns whether a client at revision `since` gets a response immediately. A state older than `since` has no update.
     fn is_news(&self, state: &Metadata, since: Revision) -> bool {
         match state.node(&self.node) {
             _ if since == Revision(0) => true,
@@ -101,7 +101,7 @@ fn events(following: Following) -> impl Stream<Item = Result<Event, Infallible>>
 }
 
 impl Following {
-    /// The next answer; None ends the stream: the node was deleted, its changes are compacted, or we stop.
+    /// Waits for the next update. Returns `None` if the data node was deleted, its changes were compacted, or this node stops.
     async fn next(&mut self) -> Option<AssignmentsResponse> {
         loop {
             self.wakeups.mark_unchanged();

@@ -1,7 +1,8 @@
-//! `GET /v1/snapshot`: a backup of the whole state, checked, as a stream.
+//! `GET /v1/snapshot`: validates the whole state and streams it as a backup.
 //!
-//! A task of its own writes the pieces, at most [`MOST_AHEAD`] ahead of the reader, and ends in time however slowly they are
-//! read. So a state is held that long at most, which a stream that is only asked when there is room on the wire could not see to.
+//! A separate task produces the chunks, at most [`MOST_AHEAD`] ahead of the reader. The task has a deadline, which bounds how
+//! long a slow reader can pin a state. The stream itself couldn't enforce that, since it is polled only when the socket is
+//! writable.
 
 use std::io;
 use std::sync::Arc;
@@ -26,14 +27,14 @@ use crate::coordinator::aside;
 use crate::metadata::check::check;
 use crate::metadata::{Metadata, view};
 
-/// One backup at most: some 600 MB, of a million shards with their names and copies, at 1 MB/s.
+/// The deadline of one backup: about 600 MB (a million shards with their names and copies) at 1 MB/s.
 const MAX_TIME: Duration = Duration::from_secs(600);
 
-/// Pieces that wait to be read.
+/// The maximum number of buffered chunks.
 const MOST_AHEAD: usize = 2;
 
-/// The state as of one revision, whatever is applied while it is sent. A stream that ends early lacks its end, and whoever
-/// reads the file finds that.
+/// Streams the state at one revision, unaffected by later changes. An interrupted stream lacks the trailer, so a reader of the
+/// file detects the truncation.
 pub(super) async fn snapshot(State(app): State<Arc<App>>, params: Params) -> Answer {
     let permit = app.limits.backup()?;
     let state = app.read(&params).await?;
@@ -58,10 +59,10 @@ pub(super) async fn snapshot(State(app): State<Arc<App>>, params: Params) -> Ans
     Ok(response)
 }
 
-/// Refuses a state that a restore would refuse: better told while the cluster still runs than once it is gone.
+/// Rejects a state that a restore would reject, so that the operator finds out while the cluster still runs.
 async fn check_state(state: &Arc<Metadata>) -> Result<(), ApiError> {
     let state = Arc::clone(state);
-    // It walks everything, and others are to be answered meanwhile.
+    // The check walks the whole state, so it must not block other requests.
     let violations = aside(move || check(&state))
         .await
         .map_err(|e| ApiError::new(Code::Internal, format!("the state was not checked: {e}")))?;
@@ -73,13 +74,13 @@ async fn check_state(state: &Arc<Metadata>) -> Result<(), ApiError> {
     Err(ApiError::new(Code::Internal, detail))
 }
 
-/// The pieces, then the end; or an error where that took too long.
+/// Streams the chunks. Ends with an error if that takes longer than `most`.
 fn sent(
     pieces: impl Iterator<Item = Bytes> + Send + 'static,
     permit: Permit,
     most: Duration,
 ) -> impl Stream<Item = io::Result<Bytes>> + Send {
-    // None says that all pieces were sent.
+    // `None` marks that all chunks were sent.
     let (sender, receiver) = mpsc::channel::<Option<Bytes>>(MOST_AHEAD);
     tokio::spawn(async move {
         let _held = permit;
@@ -119,12 +120,12 @@ mod tests {
         std::iter::repeat_n(Bytes::from_static(b"piece"), count)
     }
 
-    /// All places but those that are returned.
+    /// Takes all free backup permits.
     fn places(limits: &Limits) -> Vec<Permit> {
         std::iter::from_fn(|| limits.backup().ok()).collect()
     }
 
-    /// Waits until so many backups may begin.
+    /// Waits until `count` backup permits are free.
     async fn wait_for_places(limits: &Limits, count: usize) {
         let free = async {
             while places(limits).len() < count {
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_backup_that_nobody_reads_gives_its_place_back_and_ends_in_an_error() {
+    async fn unread_backup_releases_its_permit_and_fails() {
         let limits = Limits::new(100);
         let mut all = places(&limits);
         assert_eq!(all.len(), 4);
@@ -151,13 +152,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_backup_that_is_read_is_whole_and_ends_without_an_error() {
+    async fn fully_read_backup_is_complete() {
         let limits = Limits::new(100);
         let stream = sent(pieces(100), limits.backup().unwrap(), MAX_TIME);
         let whole: Vec<Bytes> = stream.map(Result::unwrap).collect().await;
         assert_eq!(whole, pieces(100).collect::<Vec<_>>());
         wait_for_places(&limits, 4).await;
-        // Who goes away in the midst of it does not keep his place either.
+        // A reader that disconnects midway also releases its permit.
         let mut gone = Box::pin(sent(pieces(100), limits.backup().unwrap(), MAX_TIME));
         gone.next().await.unwrap().unwrap();
         drop(gone);
@@ -181,7 +182,7 @@ mod tests {
 
     async fn a_broken_state_is_refused() {
         check_state(&Arc::new(founded())).await.unwrap();
-        // A shard that is lost and was never assigned.
+        // Invalid: a shard that is lost but was never assigned.
         let lost = ShardRow { lost: true, ..ShardRow::unassigned(ShardId(0)) };
         let value = [&[1], &serde_json::to_vec(&lost).unwrap()[..]].concat();
         let broken = founded().to_rows().chain([(b"s/\0\0\0\0".to_vec(), value)]);
@@ -192,12 +193,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_state_that_breaks_its_rules_is_not_backed_up() {
+    async fn invalid_state_is_not_backed_up() {
         a_broken_state_is_refused().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_state_that_breaks_its_rules_is_not_backed_up_by_many_threads_either() {
+    async fn invalid_state_is_not_backed_up_on_a_multi_threaded_runtime() {
         a_broken_state_is_refused().await;
     }
 }

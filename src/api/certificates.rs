@@ -1,10 +1,11 @@
-//! What data nodes need for security: a certificate, and the roster.
+//! Security endpoints for data nodes: certificates and the roster.
 
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use axum::response::Response;
 use http::HeaderValue;
+use ruvector_cluster_client::ids::Revision;
 use ruvector_cluster_client::security::{Identity, NodeKind};
 use ruvector_cluster_client::wire::security::{
     CertificateRequest, RosterResponse, SECURITY_VERSION, SecurityReport,
@@ -19,10 +20,10 @@ use super::parameters::node_id;
 use crate::metadata::{Command, SecurityChange};
 use crate::security::roster_of;
 
-/// The leader keeps a report of each data node. The longest honest one has about half of this.
+/// Bounds the report that the leader retains for each data node. The largest legitimate report is about half this size.
 const MAX_REPORT_BYTES: usize = 64 << 10;
 
-/// `POST /v1/nodes/{id}/certificate`. The certificate leaves the node only once its key is recorded.
+/// `POST /v1/nodes/{id}/certificate`. Returns the certificate only after its key is committed.
 pub(super) async fn sign(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,
@@ -34,14 +35,14 @@ pub(super) async fn sign(
         security.dir().authority.issue(NodeKind::Data, &id, &write.body.public_key_pem, security.now_ms());
     let issued = issued.map_err(|why| ApiError::invalid(format!("field `public_key_pem` {why}")))?;
     if state.security().key_of(&node) != Some(&issued.key_sha256) {
-        // Or a stolen key could record itself again at the moment of its rekeying.
+        // Otherwise the holder of a stolen key could record it again just as the node is rekeyed.
         if matches!(caller(), Some(Identity::Node(_))) {
             return Err(ApiError::new(
                 Code::Conflict,
                 "only the recorded key is renewed: another one needs a join token",
             ));
         }
-        // Without the request's key: a repeat is harmless, and a remembered outcome says nothing of the record now.
+        // No idempotency key: a retry is harmless, and a recorded outcome doesn't show which key is recorded now.
         app.propose(None, Command::Secure { change: SecurityChange::RecordKey(node, issued.key_sha256) })
             .await?;
     }
@@ -60,6 +61,7 @@ pub(super) async fn roster(
     }
     let (state, security) = app.read_secure().await?;
     state.security().key_of(&node).ok_or_else(|| ApiError::not_found(format_args!("key of {node}")))?;
+    super::resume::recovery::note_roster(&app, &state, &node, Revision(report.roster_revision)).await?;
     let authority = &security.dir().authority;
     let is_other_ca = report.stage == authority.stage() && report.ca_sha256 != authority.sha256();
     let renew = report.stage < authority.stage() || is_other_ca;
@@ -80,7 +82,7 @@ pub(super) async fn rekey(
     answer::ok(revision, &json!({ "revision": revision }))
 }
 
-/// Adds the version of roster and CA to the answer to a heartbeat. It has the term too, since a new leader has no reports.
+/// Adds the roster and CA version to a heartbeat response. The version includes the term, since a new leader has no reports.
 pub(super) fn with_version(app: &App, mut response: Response) -> Response {
     if let Some(security) = app.security.get() {
         let (revision, term) = (app.published().security().revision(), app.node.leadership().borrow().term);

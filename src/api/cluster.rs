@@ -1,4 +1,4 @@
-//! The control cluster: who takes part, who leads.
+//! Describes the control cluster: its members and its leader.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(super) async fn cluster(State(app): State<Arc<App>>, params: Params) -> Answ
         Consistency::Stale => members::members(&app),
     };
     let state_hash = match with_hash {
-        // It walks over the whole state.
+        // Hashing walks the whole state.
         true => {
             let hashed = state.clone();
             Some(app.plan(move || state_hash(&hashed)).await?)
@@ -51,11 +51,11 @@ pub(super) async fn cluster(State(app): State<Arc<App>>, params: Params) -> Answ
     answer::ok(state.revision(), &view)
 }
 
-/// XXH64 over what is replicated, in hexadecimal: equal on all control nodes at equal revision. What goes on without a
-/// revision (log time, remembered requests) is left out.
+/// Returns the XXH64 of the replicated state in hexadecimal. All control nodes have the same hash at the same revision. Excludes
+/// what changes without a new revision (log time, idempotency records).
 fn state_hash(state: &Metadata) -> String {
     let mut text = String::new();
-    for (key, value) in state.to_rows() {
+    for (key, value) in state.without_checkpoints().to_rows() {
         if key == b"head" || key.starts_with(b"k/") {
             continue;
         }
@@ -63,13 +63,13 @@ fn state_hash(state: &Metadata) -> String {
             text.push_str(&String::from_utf8_lossy(&part));
             text.push('\n');
         }
-        // Folding as it goes keeps the text short.
+        // Hashing after each row keeps the buffer small.
         text = format!("{:016x}", hashing::hash_of_key(&text));
     }
     text
 }
 
-/// `GET /v1/hello`: who this control node is, for others that look for a cluster to found or join.
+/// `GET /v1/hello`: identifies this control node to peers that are looking for a cluster to bootstrap or join.
 pub(super) async fn hello(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     Ok(answer::json_bytes(StatusCode::OK, app.published().revision(), app.node.hello()))
 }

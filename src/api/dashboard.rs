@@ -1,4 +1,4 @@
-//! The files of the page in src/ui, which are compiled into the binary. They hold no data, so anybody may read them.
+//! Serves the dashboard's files (src/ui), which are compiled into the binary. They hold no cluster data, so they are public.
 
 use axum::extract::Path;
 use axum::response::{IntoResponse, Redirect};
@@ -20,7 +20,7 @@ const FILES: &[(&str, &str)] = files! {
     "page.css" "parts.js" "shard-detail.js" "sign-in.js" "types.js" "watch.js"
 };
 
-/// `GET /` and `GET /ui`. Relative, since a proxy may have taken a prefix off the path.
+/// `GET /` and `GET /ui`. The redirect is relative, since a proxy may have stripped a path prefix.
 pub(super) async fn redirect() -> Redirect {
     Redirect::temporary("ui/")
 }
@@ -41,7 +41,7 @@ pub(super) async fn file(name: Option<Path<String>>) -> Answer {
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
-        // After an upgrade no browser mixes the files of two builds.
+        // Keeps a browser from mixing files of two builds after an upgrade.
         (header::CACHE_CONTROL, "no-cache"),
     ];
     Ok((headers, *text).into_response())
@@ -50,7 +50,7 @@ pub(super) async fn file(name: Option<Path<String>>) -> Answer {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn each_file_of_the_page_is_served() {
+    fn every_dashboard_file_is_served() {
         for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/ui")).unwrap() {
             let name = entry.unwrap().file_name();
             assert!(super::FILES.iter().any(|file| name == file.0), "add {name:?} to FILES");

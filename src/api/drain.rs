@@ -1,5 +1,5 @@
-//! Whether a drain can finish: a plan in which the node is draining moves every one of its copies. Where it does not, an operator
-//! is told what each other node lacks, how many bytes are missing, and what would help.
+//! Checks whether a drain can finish: a plan that assumes the node is draining must move all its copies. Otherwise the rejection
+//! explains why each other node is ineligible, how many bytes are missing, and what would fix it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -10,11 +10,12 @@ use ruvector_cluster_client::wire::{Intent, Plan};
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, NodeRow, Rejection, RejectionCode, ShardRow};
 use crate::placement::{self, LoadMoves, PlanOptions, Room};
+use crate::text::{bytes_needed, share};
 
-/// Most shards, and most nodes of a kind, that a refusal lists.
+/// The maximum number of shards, and of nodes per obstacle, that a rejection lists.
 const MAX_LISTED: usize = 20;
 
-/// What draining `node` takes; `now_ms` is milliseconds since 1970.
+/// Plans the drain of `node`. `now_ms` is in milliseconds since the Unix epoch.
 ///
 /// # Errors
 /// `NotFound` for an unknown node, and `Invalid` with reasons when copies have nowhere to go.
@@ -47,7 +48,7 @@ pub(super) fn plan(
     Err(Rejection { code: RejectionCode::Invalid, detail })
 }
 
-/// Why another node takes no copy of a shard.
+/// Why a node can't take a copy of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Obstacle {
     Full,
@@ -62,10 +63,10 @@ enum Obstacle {
 }
 
 impl Obstacle {
-    /// What nodes do against which it stands.
+    /// Describes the nodes that have this obstacle, as a plural predicate.
     fn told(self) -> &'static str {
         match self {
-            Self::Full => "could take copies were they not full, below disk_watermark",
+            Self::Full => "have too little room below disk_watermark",
             Self::Crowded => "have room, and stand where enough copies are already",
             Self::Emptied => "are being emptied",
             Self::Maintenance => "are in maintenance",
@@ -78,29 +79,31 @@ impl Obstacle {
     }
 }
 
-/// What stands against a node.
+/// A count of shards and their total size.
 #[derive(Clone, Copy, Debug, Default)]
 struct Against {
     shards: usize,
     bytes: u64,
 }
 
-/// Copies that have nowhere to go, and what stands against each node that might take them.
+/// The copies that can't be moved, and the obstacles of each candidate target.
 struct Shortage<'a> {
     state: &'a Metadata,
     leader_view: &'a LeaderView,
     draining: &'a NodeId,
     stuck: &'a [&'a ShardRow],
-    /// Shards of which no in-sync copy answers.
+    /// Shards without a live in-sync copy.
     silent: Vec<ShardId>,
-    /// Shards that are being opened or failed over.
+    /// Shards that are initializing or failing over.
     busy: Vec<ShardId>,
-    /// Of all others, by what and by node.
+    /// The remaining stuck shards, counted by obstacle and node.
     against: BTreeMap<Obstacle, BTreeMap<&'a NodeId, Against>>,
-    /// How many those are, and their bytes.
+    /// The number and total size of those remaining shards.
     homeless: Against,
-    /// Bytes that the nodes that are full could still take.
-    room: BTreeMap<&'a NodeId, u64>,
+    /// The bytes that each node can still take.
+    left: BTreeMap<&'a NodeId, u64>,
+    /// Free space after the plan's moves.
+    room: Room<'a>,
 }
 
 impl<'a> Shortage<'a> {
@@ -108,18 +111,16 @@ impl<'a> Shortage<'a> {
         state: &'a Metadata,
         leader_view: &'a LeaderView,
         draining: &'a NodeId,
-        plan: &Plan,
+        plan: &'a Plan,
         stuck: &'a [&'a ShardRow],
     ) -> Self {
-        let now = Room::of(state, leader_view, state.policy());
-        let mut room = BTreeMap::new();
-        for node in state.nodes() {
-            if let Some(free) = now.left(node) {
-                let coming = plan.moves.iter().filter(|step| step.to.as_ref() == Some(&node.id));
-                let coming: u64 = coming.fold(0, |sum, step| sum.saturating_add(step.bytes));
-                room.insert(&node.id, free.saturating_sub(coming));
+        let mut room = Room::of(state, leader_view, state.policy());
+        for step in &plan.moves {
+            if let Some(to) = &step.to {
+                room.take(to, step.bytes);
             }
         }
+        let left = state.nodes().filter_map(|node| Some((&node.id, room.left(node)?))).collect();
         let mut shortage = Self {
             state,
             leader_view,
@@ -129,6 +130,7 @@ impl<'a> Shortage<'a> {
             busy: Vec::new(),
             against: BTreeMap::new(),
             homeless: Against::default(),
+            left,
             room,
         };
         for shard in stuck {
@@ -171,9 +173,9 @@ impl<'a> Shortage<'a> {
             Intent::Schedulable if self.state.retiring_row(shard.id, &node.id).is_some() => {
                 Obstacle::Deleting
             }
-            Intent::Schedulable => match self.room.get(&node.id) {
+            Intent::Schedulable => match self.left.get(&node.id) {
                 Some(room) if *room == 0 || *room < bytes => Obstacle::Full,
-                // Rules of spreading are all that is left.
+                // The spread constraints are the only remaining cause.
                 Some(_) | None => Obstacle::Crowded,
             },
         }
@@ -188,7 +190,7 @@ impl<'a> Shortage<'a> {
         )];
         if self.homeless.shards > 0 {
             let Against { shards, bytes } = self.homeless;
-            said.push(format!("{shards} of them, of {bytes} bytes, have nowhere to go"));
+            said.push(format!("{shards} of them, of {}, have nowhere to go", bytes_needed(bytes)));
         }
         said.extend(self.against.iter().map(|(obstacle, nodes)| self.sentence(*obstacle, nodes)));
         if self.state.num_nodes() == 1 {
@@ -212,7 +214,7 @@ impl<'a> Shortage<'a> {
         said.join(". ")
     }
 
-    /// What stands against these nodes.
+    /// Describes one obstacle and lists the nodes that have it.
     fn sentence(&self, obstacle: Obstacle, nodes: &BTreeMap<&NodeId, Against>) -> String {
         let of_shards = |against: &Against| {
             let is_all = against.shards == self.homeless.shards;
@@ -220,8 +222,11 @@ impl<'a> Shortage<'a> {
         };
         let plain = |node: &NodeId, against: &Against| format!("{node}{}", of_shards(against));
         let full = |node: &NodeId, against: &Against| {
-            let lacking = against.bytes.saturating_sub(self.room.get(node).copied().unwrap_or(0)).max(1);
-            format!("{node} (lacks {lacking} bytes for {} of them)", against.shards)
+            let Some(row) = self.state.node(node) else { return node.to_string() };
+            let lacking = bytes_needed(self.room.lacking(row, against.bytes));
+            let limit = Room::fullest(row, self.leader_view, self.state.policy());
+            let usage = limit.map_or(String::new(), |limit| format!("; it is at {limit}"));
+            format!("{node} (lacks {lacking} for {} of them{usage})", against.shards)
         };
         let crowded = |node: &NodeId, against: &Against| {
             let row = self.state.node(node);
@@ -260,9 +265,7 @@ impl<'a> Shortage<'a> {
         if let Some(node) = first(Obstacle::Weightless) {
             remedies.push(format!("`nodes set {node} --capacity 1`"));
         }
-        if first(Obstacle::Full).is_some() {
-            remedies.push("free space on the nodes that are full, or raise disk_watermark".to_owned());
-        }
+        remedies.extend(self.remedies_for_full_nodes());
         let crowded: BTreeSet<&str> =
             nodes(Obstacle::Crowded).filter_map(|node| self.state.node(node)?.rack.as_deref()).collect();
         let is_crowded = first(Obstacle::Crowded).is_some();
@@ -271,12 +274,36 @@ impl<'a> Shortage<'a> {
             0 => String::new(),
             racks => format!(" in another rack than {}", listed(crowded.iter(), racks)),
         };
-        remedies.push(format!("add a data node{where_to} with room for {} bytes", self.homeless.bytes));
+        remedies
+            .push(format!("add a data node{where_to} with room for {}", bytes_needed(self.homeless.bytes)));
+        remedies
+    }
+
+    fn remedies_for_full_nodes(&self) -> Vec<String> {
+        let full = self.against.get(&Obstacle::Full).into_iter().flatten();
+        let full: Vec<(&NodeRow, u64)> =
+            full.filter_map(|(node, against)| Some((self.state.node(node)?, against.bytes))).collect();
+        let is_disk =
+            |row| Room::fullest(row, self.leader_view, self.state.policy()).is_none_or(|limit| limit.is_disk);
+        let mut remedies = Vec::new();
+        if full.iter().any(|(row, _)| is_disk(row)) {
+            remedies.push("free that much on their disks".to_owned());
+        }
+        if !full.iter().all(|(row, _)| is_disk(row)) {
+            remedies.push("register them with a higher capacity_bytes".to_owned());
+        }
+        let needed: Option<Vec<u64>> =
+            full.iter().map(|(row, bytes)| self.room.watermark_percent_for(row, *bytes)).collect();
+        // Add one percent, because disks keep filling.
+        let watermark =
+            needed.and_then(|needed| needed.into_iter().max()).map(|percent| (percent + 1).min(100) * 10);
+        remedies
+            .extend(watermark.map(|mark| format!("`rebalance policy set disk_watermark={}`", share(mark))));
         remedies
     }
 }
 
-/// The first of `count` items, and how many more there are.
+/// Joins the first `MAX_LISTED` of `count` items, and appends the number omitted.
 fn listed<T: Display>(items: impl Iterator<Item = T>, count: usize) -> String {
     let first: Vec<String> = items.take(MAX_LISTED).map(|item| item.to_string()).collect();
     let more = count.saturating_sub(MAX_LISTED);

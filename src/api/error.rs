@@ -1,13 +1,14 @@
-//! Errors as RFC 9457 problems: the one place where an error gets a status.
+//! Errors as RFC 9457 problem details. This is the only module that maps errors to HTTP statuses.
 //!
-//! A handler returns an [`ApiError`]. It travels as an extension of an empty response, and the outermost layer
-//! ([`super::observe`]) writes it out with the request's id, so that nothing below needs to know that id.
+//! A handler returns an [`ApiError`], which travels as an extension of an empty response. The outermost layer
+//! ([`super::observe`]) renders it with the request id, so inner layers don't need that id.
 
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
 use ruvector_cluster_client::security::Denied;
 use ruvector_cluster_client::wire::Problem;
+use ruvector_cluster_client::wire::security::CHALLENGE;
 use ruvector_cluster_raft::{MembershipError, ProposeError, ReadError};
 
 use crate::coordinator::HeartbeatError;
@@ -16,50 +17,50 @@ use crate::metadata::{Founded, Metadata, Rejection, RejectionCode};
 /// The `Content-Type` of a problem.
 pub(super) const PROBLEM_JSON: &str = "application/problem+json";
 
-/// What went wrong, as programs branch on it.
+/// The machine-readable error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
-    /// Not JSON, a wrong type, an unknown field or parameter, an id outside the alphabet.
+    /// Invalid JSON, a wrong type, an unknown field or parameter, or an id with illegal characters.
     Malformed,
-    /// No such thing.
+    /// The resource doesn't exist.
     NotFound,
-    /// The path exists, not with this method.
+    /// The path exists but doesn't support this method.
     MethodNotAllowed,
-    /// Refused by the replicated state.
+    /// The state machine rejected the command.
     Rejected(RejectionCode),
     /// The name or an address is taken.
     Conflict,
-    /// Another membership change is under way.
+    /// Another membership change is in progress.
     InProgress,
     /// The control cluster would lose its quorum.
     QuorumLost,
-    /// What was asked for is no longer kept.
+    /// The requested history has been compacted.
     Compacted,
-    /// The thing is at another revision.
+    /// The resource is at a different revision.
     PreconditionFailed,
     /// The body is over the limit.
     TooLarge,
     /// The body did not arrive in time.
     TooSlow,
-    /// Well formed, not possible.
+    /// The request is well formed but can't be carried out.
     Invalid,
-    /// This control node does not lead, and was told not to forward.
+    /// This control node is not the leader, and the request must not be forwarded.
     NotLeader,
-    /// Too much at once.
+    /// A concurrency limit was reached.
     Overloaded,
-    /// No leader, or no quorum behind it.
+    /// There is no leader, or the leader has no quorum.
     NoLeader,
     /// The log's disk is full.
     DiskFull,
     /// This control node is stopping, or not ready yet.
     Unready,
-    /// It may have happened, or may still.
+    /// The request may have taken effect, or still may.
     OutcomeUnknown,
-    /// A bug: said, not hidden.
+    /// A bug, which is reported to the client.
     Internal,
 }
 
-/// Status, code, title, whether repeating may help.
+/// HTTP status, code, title, and whether the error is retryable.
 type Row = (StatusCode, &'static str, &'static str, bool);
 
 impl Code {
@@ -115,53 +116,53 @@ fn rejection_row(code: RejectionCode) -> Row {
     (status, code.as_str(), title, retryable)
 }
 
-/// An error answer, but for the request's id.
+/// An error response without its request id.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{detail}")]
 pub struct ApiError {
-    /// What programs branch on.
+    /// The machine-readable code.
     pub code: Code,
     /// What was wrong with this request, and what to do.
     pub detail: String,
-    /// Where the leader is, when the answer depends on it.
+    /// The leader's URL, if the client needs it.
     pub leader_url: Option<String>,
-    /// Whether a repeat is told the same, since the refusal is remembered under its key.
+    /// Whether the rejection is recorded under the idempotency key, so that a retry gets the same error.
     pub is_remembered: bool,
 }
 
 impl ApiError {
-    /// An error with its sentence.
+    /// Creates an error from a code and a message.
     pub fn new(code: Code, detail: impl Into<String>) -> Self {
         Self { code, detail: detail.into(), leader_url: None, is_remembered: false }
     }
 
-    /// 400.
+    /// Creates a 400 error.
     pub fn malformed(detail: impl Into<String>) -> Self {
         Self::new(Code::Malformed, detail)
     }
 
-    /// 404: `what` is a noun with its name.
+    /// Creates a 404 error. `what` is the kind and name of the resource.
     pub fn not_found(what: impl std::fmt::Display) -> Self {
         Self::new(Code::NotFound, format!("there is no {what}"))
     }
 
-    /// 422.
+    /// Creates a 422 error.
     pub fn invalid(detail: impl Into<String>) -> Self {
         Self::new(Code::Invalid, detail)
     }
 
-    /// A refusal of the replicated state, to a request with or without an Idempotency-Key.
+    /// Converts a rejection by the state machine. `has_key` says whether the request had an Idempotency-Key.
     pub fn refused(rejection: Rejection, has_key: bool) -> Self {
         let passes = matches!(rejection.code, RejectionCode::Founding | RejectionCode::NodesMissing);
         Self { is_remembered: has_key && !passes, ..rejection.into() }
     }
 
-    /// 500: a command has another answer than it should.
+    /// Creates a 500 error for a command that returned the wrong kind of outcome.
     pub fn unexpected(command: &str) -> Self {
         Self::new(Code::Internal, format!("{command} was answered by something else"))
     }
 
-    /// 503 for want of a leader.
+    /// Creates a 503 error for a cluster without a leader.
     pub fn no_leader() -> Self {
         Self::new(
             Code::NoLeader,
@@ -169,27 +170,27 @@ impl ApiError {
         )
     }
 
-    /// 503 while this node goes down.
+    /// Creates a 503 error for a node that is shutting down.
     pub fn stopping() -> Self {
         Self::new(Code::Unready, "this control node is stopping; nothing was done")
     }
 
-    /// 421 of a control node that has handed over, or does not lead yet: to be asked of the one that leads.
+    /// Creates a 421 error for a node that no longer leads, or doesn't yet. The request should be retried on the leader.
     pub fn not_leading_any_more() -> Self {
         Self::new(Code::NotLeader, "this control node is stopping or starting; nothing was done")
     }
 
-    /// 503 of a control node that its cluster has removed.
+    /// Creates a 503 error for a node that was removed from its cluster.
     pub fn removed() -> Self {
         Self::new(Code::Unready, ruvector_cluster_raft::REMOVED)
     }
 
-    /// The HTTP status.
+    /// Returns the HTTP status.
     pub fn status(&self) -> StatusCode {
         self.code.row().0
     }
 
-    /// The problem as it is sent.
+    /// Builds the response body.
     pub fn problem(&self, request_id: &str) -> Problem {
         let problem = problem_of(self.code.row(), &self.detail, request_id);
         Problem {
@@ -218,10 +219,10 @@ fn problem_of((status, code, title, retryable): Row, detail: &str, request_id: &
     }
 }
 
-/// What the cluster was founded with.
+/// Returns the cluster's bootstrap record.
 ///
 /// # Errors
-/// 503 before that.
+/// 503 before the cluster is bootstrapped.
 pub(super) fn founded(state: &Metadata) -> Result<&Founded, ApiError> {
     state.founded().ok_or_else(|| {
         ApiError::new(
@@ -231,7 +232,7 @@ pub(super) fn founded(state: &Metadata) -> Result<&Founded, ApiError> {
     })
 }
 
-/// An error whose code [`Code`] does not have: programs match that enum without a wildcard, so that it can't grow.
+/// An error whose code is not in [`Code`]. That enum is public and exhaustive, so it can't gain variants.
 #[derive(Debug)]
 pub(super) struct LaterError {
     row: Row,
@@ -248,37 +249,42 @@ const NOT_YET: Row = (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Not possible
 const FOREIGN_PAGE: Row = (StatusCode::FORBIDDEN, "foreign_page", "A web page of another origin", false);
 
 impl LaterError {
-    /// 401 or 403.
+    /// Creates a 401 or 403 error.
     pub(super) fn denied(denied: &Denied) -> Self {
         let row = if denied.status() == StatusCode::FORBIDDEN { FORBIDDEN } else { UNAUTHENTICATED };
         Self { row, detail: denied.to_string() }
     }
 
-    /// 403 to a browser.
+    /// Appends a sentence to the message.
+    pub(super) fn and(self, sentence: &str) -> Self {
+        Self { detail: format!("{}. {sentence}", self.detail), ..self }
+    }
+
+    /// Creates a 403 error for a web page of another origin.
     pub(super) fn foreign_page(detail: &str) -> Self {
         Self { row: FOREIGN_PAGE, detail: detail.to_owned() }
     }
 
-    /// 421 for a request that is meant for another cluster.
+    /// Creates a 421 error for a request that is addressed to another cluster.
     pub(super) fn other_cluster(detail: String) -> Self {
         Self { row: OTHER_CLUSTER, detail }
     }
 
-    /// 422 for a cause that passes by itself.
+    /// Creates a retryable 422 error for a transient cause.
     pub(super) fn not_yet(detail: String) -> Self {
         Self { row: NOT_YET, detail }
     }
 
-    /// The whole answer.
+    /// Builds the complete response.
     pub(super) fn response(&self, request_id: &str) -> Response {
         let problem = problem_of(self.row, &self.detail, request_id);
         let body = serde_json::to_vec(&problem).unwrap_or_default();
-        let challenge = (self.row == UNAUTHENTICATED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+        let challenge = (self.row == UNAUTHENTICATED).then_some([(header::WWW_AUTHENTICATE, CHALLENGE)]);
         (self.row.0, challenge, [(header::CONTENT_TYPE, PROBLEM_JSON)], body).into_response()
     }
 }
 
-/// What a connection is sent for which there is no place, before anything is read from it.
+/// Returns the raw 429 response for a connection over the limit. It is sent before anything is read from the connection.
 pub fn no_place() -> Bytes {
     let error =
         ApiError::new(Code::Overloaded, "too many connections with requests in progress; nothing was done");
@@ -350,7 +356,7 @@ impl From<ProposeError> for ApiError {
 }
 
 impl ApiError {
-    /// A forwarded request that got no answer.
+    /// Creates a 504 error for a forwarded request that got no response.
     pub fn outcome_unknown() -> Self {
         Self::new(Code::OutcomeUnknown, UNKNOWN)
     }
@@ -406,7 +412,7 @@ mod tests {
 
     use super::*;
 
-    /// All values of an enum: one that is missing does not compile.
+    /// Lists all variants of an enum. Fails to compile if one is missing.
     macro_rules! every {
         ($of:ty: $($value:path),* $(,)?; $($rest:pat)?) => {{
             let _exhaustive = |value: $of| match value { $($value => {})* $($rest => {})? };
@@ -434,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_of_errors_lists_each_code_as_it_is_sent_and_no_other() {
+    fn errors_page_lists_exactly_the_codes_sent() {
         let sent = |(status, name, _, retryable): Row| {
             (
                 status.as_u16().to_string(),
@@ -444,7 +450,8 @@ mod tests {
         };
         let later = LATER.map(sent);
         let sent: BTreeSet<_> = all().into_iter().map(|code| sent(code.row())).collect();
-        let rows = include_str!("../../docs/errors.md").lines().filter(|line| line.starts_with("| "));
+        let rows =
+            include_str!("../../docs/reference/errors.md").lines().filter(|line| line.starts_with("| "));
         let rows = rows.map(|row| row.split('|').map(|cell| cell.trim().to_owned()).collect::<Vec<_>>());
         let listed = rows.skip(1).map(|row| (row[1].clone(), row[2].clone(), row[3].clone()));
         let listed: BTreeSet<_> = listed.filter(|row| !later.contains(row)).collect();

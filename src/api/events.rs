@@ -1,4 +1,4 @@
-//! What has happened: `GET /v1/events`, and its filters.
+//! `GET /v1/events`: the event log and its filters.
 
 use std::sync::Arc;
 
@@ -12,15 +12,15 @@ use super::error::{ApiError, Code};
 use super::parameters::{Params, node_id, shard_id};
 use crate::metadata::{Metadata, StoredEvent, view};
 
-/// Most words in `kind`: there are not more kinds.
+/// The maximum number of words in `kind`. There are no more event kinds than this.
 const MAX_WORDS: usize = 32;
 
-/// Ends a cursor that was given among the events that are kept by kind, which have gaps anyway.
+/// The suffix of a cursor into the older events. Those are retained per kind, so gaps are expected.
 const AMONG_OLDER: &str = ".older";
 
 type Place = (Revision, u32);
 
-/// The cursor is the last event's place, `revision.seq`.
+/// Lists events. The cursor is the position of the last event, `revision.seq`.
 pub(super) async fn list(State(app): State<Arc<App>>, params: Params) -> Answer {
     let (page, filter) = (Page::of(&params)?, Filter::of(&params)?);
     let among_older = page.after.as_deref().and_then(|after| after.strip_suffix(AMONG_OLDER));
@@ -50,10 +50,10 @@ pub(super) async fn list(State(app): State<Arc<App>>, params: Params) -> Answer 
     })
 }
 
-/// The events after the cursor, or else after `since`.
+/// Returns the events after the cursor, or after `since` if there is no cursor.
 ///
 /// # Errors
-/// 410 if some of them are dropped, unless the list begins with all that is kept, or the cursor `expects_gaps`.
+/// 410 if some of them were compacted, unless the list starts from the oldest retained event or `expects_gaps` is set.
 fn following(
     state: &Metadata,
     since: Revision,

@@ -1,4 +1,4 @@
-//! Why a shard is where it is.
+//! Explains a shard's placement.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::coordinator;
 
 /// `GET /v1/shards/{id}/explain`.
 ///
-/// What data nodes told is the leader's: a linearizable answer has it, a stale one elsewhere says that it has not.
+/// Only the leader has the data nodes' heartbeats. A linearizable response uses them. A stale response from a follower says that
+/// it lacks them.
 pub(super) async fn explain(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,

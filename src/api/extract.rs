@@ -1,6 +1,6 @@
-//! What a handler takes out of a request, checked: its body, and the headers of writes.
+//! Extracts and validates request bodies and the headers of writes.
 //!
-//! Whatever is wrong is refused by name: the field, the header. Nothing here knows the state.
+//! Each error names the offending field or header. This module doesn't read the replicated state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use axum::extract::FromRequest;
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, Request, header};
 use http_body_util::BodyExt;
-use ruvector_cluster_client::hashing;
 use ruvector_cluster_client::ids::Revision;
+use ruvector_cluster_client::{BodyError, decode_json_body, hashing};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -20,19 +20,20 @@ use super::error::{ApiError, Code};
 use super::limits::{BODY_LIMIT_BYTES, LARGE_BODY_LIMIT_BYTES, Room};
 use crate::metadata::{RejectionCode, RequestKey};
 
-/// A body that begins is there within this: the longest one at half a MiB a second.
+/// The timeout for receiving a body: about the largest body at 0.5 MiB/s.
 pub(super) const BODY_WITHIN: Duration = Duration::from_secs(30);
 
-/// The longest Idempotency-Key.
+/// The maximum length of an Idempotency-Key.
 pub(super) const KEY_LIMIT_BYTES: usize = 256;
 
 /// `Idempotency-Key`.
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// A whole body, at most `limit` bytes, for which `room` has room. `room` is to be kept as long as the body.
+/// Reads a whole body and decodes it to plain UTF-8. `limit` applies both before and after decoding. The bytes are charged to
+/// `room`, which the caller must hold as long as the body.
 ///
 /// # Errors
-/// 413 over the limit, 429 without room, 408 when it comes too slowly, 400 where it breaks off.
+/// 413 over the limit, 429 if the memory budget is exhausted, 408 on timeout, 400 if the body is truncated or can't be decoded.
 pub(super) async fn read_body(
     headers: &HeaderMap,
     body: Body,
@@ -47,7 +48,16 @@ pub(super) async fn read_body(
         let within_s = BODY_WITHIN.as_secs();
         ApiError::new(Code::TooSlow, format!("the body did not arrive within {within_s} s; nothing was done"))
     };
-    tokio::time::timeout(BODY_WITHIN, receive(body, limit, room)).await.map_err(too_slow)?
+    let received =
+        tokio::time::timeout(BODY_WITHIN, receive(body, limit, room)).await.map_err(too_slow)??;
+    decode_json_body(headers, received, limit, |bytes| room.grow(bytes).is_ok()).map_err(|error| {
+        let code = match error {
+            BodyError::TooLarge(_) => Code::TooLarge,
+            BodyError::Overloaded => Code::Overloaded,
+            _ => Code::Malformed,
+        };
+        ApiError::new(code, format!("{error}; nothing was done"))
+    })
 }
 
 fn too_large(limit: usize) -> ApiError {
@@ -68,7 +78,7 @@ async fn receive(mut body: Body, limit: usize, room: &mut Room) -> Result<Bytes,
     Ok(kept.freeze())
 }
 
-/// Understands a JSON body; an empty one stands for `{}`.
+/// Parses a JSON body. An empty body counts as `{}`.
 ///
 /// # Errors
 /// 400 naming the field.
@@ -76,10 +86,10 @@ pub(super) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiErro
     parse_naming(bytes, &mut Vec::new())
 }
 
-/// The same, with each field that means nothing to this build named in `ignored`. Most bodies have none: they are refused for it.
+/// Parses a JSON body and collects the ignored fields in `ignored`. Most body types reject unknown fields instead.
 fn parse_naming<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -> Result<T, ApiError> {
     parse_exactly(bytes, ignored).or_else(|refusal| {
-        // To JSON Schema, and to many programs, 60000.0 is an integer. To serde it is none.
+        // JSON Schema and many clients treat 60000.0 as an integer, but serde doesn't.
         let may_fit =
             refusal.detail.contains("invalid type: floating point") && bytes.len() <= MAX_REREAD_BYTES;
         let Some(mut json) = may_fit.then(|| serde_json::from_slice(bytes).ok()).flatten() else {
@@ -91,10 +101,10 @@ fn parse_naming<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) ->
     })
 }
 
-/// The longest body that is read a second time, as a tree, which takes some thirty times its size.
+/// The largest body that is parsed a second time as a JSON tree, which takes about 30 times its size.
 const MAX_REREAD_BYTES: usize = 64 << 10;
 
-/// Turns whole numbers into integers, as far as a double holds them exactly.
+/// Converts whole floats to integers, within the range that an `f64` represents exactly.
 fn make_integers(json: &mut Value) {
     let whole =
         json.as_f64().filter(|number| number.fract() == 0.0 && (0.0..=2_f64.powi(53)).contains(number));
@@ -113,7 +123,7 @@ fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -
         }
     };
     let bytes = if bytes.is_empty() { b"{}" } else { bytes };
-    // Serde would take a list for a struct, field by field.
+    // Serde would accept an array as a struct, matching fields by position.
     if bytes.iter().find(|b| !b.is_ascii_whitespace()) != Some(&b'{') {
         return Err(ApiError::malformed("the body is not a JSON object"));
     }
@@ -137,7 +147,7 @@ fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -
     Ok(value)
 }
 
-/// A JSON body of a request that changes nothing.
+/// The JSON body of a read-only request.
 pub(super) struct JsonBody<T>(pub T);
 
 impl<T: DeserializeOwned> FromRequest<Arc<App>> for JsonBody<T> {
@@ -151,12 +161,12 @@ impl<T: DeserializeOwned> FromRequest<Arc<App>> for JsonBody<T> {
     }
 }
 
-/// The body of a write that has none.
+/// The empty body of a write that takes no input.
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NoBody {}
 
-/// A write: its body and the headers that say under which conditions it takes effect.
+/// A write request: its body, idempotency key and preconditions.
 pub(super) struct Write<T> {
     /// Its Idempotency-Key with the request's fingerprint.
     pub(super) key: Option<RequestKey>,
@@ -164,21 +174,21 @@ pub(super) struct Write<T> {
     pub(super) if_match: Option<Revision>,
     /// `If-Match: *`, or `If-None-Match: *`.
     pub(super) only: Option<Only>,
-    /// What it says.
+    /// The parsed body.
     pub(super) body: T,
-    /// Fields of it that mean nothing to this build: misspelt ones, or those of a newer client.
+    /// Body fields that this build doesn't know: misspelled, or from a newer client.
     pub(super) ignored: Vec<String>,
 }
 
-/// Most of them that are told.
+/// The maximum number of ignored fields that are reported.
 const MAX_IGNORED: usize = 16;
 
-/// What has to hold of the row's existence.
+/// A precondition on the row's existence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Only {
-    /// It exists.
+    /// The row must exist.
     Known,
-    /// It does not.
+    /// The row must not exist.
     New,
 }
 
@@ -187,7 +197,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Write<T> {
 
     async fn from_request(request: Request<Body>, _: &S) -> Result<Self, ApiError> {
         let (parts, body) = request.into_parts();
-        // The layer that forwards writes has read the body under the route's own limit, and holds room for it.
+        // The forwarding layer has already read the body under the route's limit, and holds its memory budget.
         let broken = |e: axum::Error| ApiError::new(Code::Internal, e.to_string());
         let bytes = axum::body::to_bytes(body, LARGE_BODY_LIMIT_BYTES).await.map_err(broken)?;
         let key = idempotency_key(&parts.headers)?.map(|key| RequestKey {
@@ -221,7 +231,7 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
     }
 }
 
-/// `If-Match` and `If-None-Match` (RFC 9110, section 13.1).
+/// Parses `If-Match` and `If-None-Match` (RFC 9110, section 13.1).
 fn conditions(headers: &HeaderMap) -> Result<(Option<Revision>, Option<Only>), ApiError> {
     let asked = |name| Ok::<_, ApiError>(single(headers, name)?.map(str::trim));
     let malformed = |detail: String| Err(ApiError::malformed(detail));
@@ -252,13 +262,13 @@ fn conditions(headers: &HeaderMap) -> Result<(Option<Revision>, Option<Only>), A
     }
 }
 
-/// `"17"` as a revision.
+/// Parses an ETag such as `"17"` as a revision.
 pub(super) fn parse_etag(tag: &str) -> Option<Revision> {
     tag.strip_prefix('"')?.strip_suffix('"')?.parse().ok().map(Revision)
 }
 
 fn fingerprint(method: &str, path: &str, body: &[u8]) -> String {
-    // A body that is no UTF-8 is no JSON either and is refused, so that replacing its bytes confuses nothing.
+    // The lossy conversion can't cause a false match: a body that is not UTF-8 is rejected as invalid JSON.
     let text = format!("{method}\n{path}\n{}", String::from_utf8_lossy(body));
     format!("{:016x}", hashing::hash_of_key(&text))
 }
@@ -271,7 +281,7 @@ mod tests {
     use super::*;
     use crate::api::Limits;
 
-    /// So many pieces of 1 MiB, then nothing any more, or the end.
+    /// Builds a body of `count` chunks of 1 MiB. Unless `ends` is set, it then stalls forever.
     fn pieces(count: usize, ends: bool) -> Body {
         let pieces = stream::iter(std::iter::repeat_n(Bytes::from(vec![0; 1 << 20]), count));
         let pieces = pieces.map(Ok::<_, std::io::Error>);
@@ -284,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_never_ends_is_given_up() {
+    async fn stalled_body_times_out() {
         let limits = Limits::new(100);
         let begun = tokio::time::Instant::now();
         let refused = read(pieces(1, false), &mut limits.node_body()).await.unwrap_err();
@@ -293,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn long_bodies_share_a_bounded_room_and_short_ones_need_none() {
+    async fn large_bodies_share_a_budget_and_small_ones_are_exempt() {
         let limits = Limits::new(100);
         let mut held = Vec::new();
         for _ in 0..8 {
@@ -301,7 +311,7 @@ mod tests {
             read(pieces(16, true), &mut room).await.unwrap();
             held.push(room);
         }
-        // 8 x 16 MiB, less what each may bring in any case: not another 1 MiB fits.
+        // 8 x 16 MiB, minus each body's free allowance, leaves less than 1 MiB.
         assert_eq!(
             read(pieces(1, true), &mut limits.body()).await.unwrap_err(),
             StatusCode::TOO_MANY_REQUESTS

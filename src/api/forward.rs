@@ -1,6 +1,6 @@
-//! Requests that one control node passes on to the leader, over the peer listener, and their answers.
+//! Forwards requests to the leader over the peer listener, and returns its responses.
 //!
-//! Nothing is sent again after it may have been delivered: then the answer is 504 `outcome_unknown`.
+//! A request that may have been delivered is never resent. The client gets 504 `outcome_unknown` instead.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -23,21 +23,22 @@ use super::extract::IDEMPOTENCY_KEY;
 use super::limits::Place;
 use super::observe::REQUEST_ID;
 
-/// How long a forwarded request may take: longer than a proposal waits for its outcome.
+/// The timeout of a forwarded request. It is longer than the proposal timeout.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Where a control node asks the leader for what it alone knows of rows ([`super::leader_reads`]).
+/// The path on which a follower fetches the soft fields of rows from the leader ([`super::leader_reads`]).
 pub(super) const LEADER_READS_PATH: &str = "/v1/told";
 
-/// The longest message that is urgent: to understand it takes less than a millisecond. A data node's list of all that it holds may
-/// be far longer, and would hold up consensus.
+/// The maximum size of an urgent message, which parses in under a millisecond. A data node's full list of copies can be far
+/// larger, and parsing it would delay consensus.
 const URGENT_BYTES: usize = 64 << 10;
 
-/// Set on a request that another control node passed on: it is not passed on again.
+/// Marks a request that another control node forwarded, so that it is not forwarded again.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Forwarded;
 
-/// Asks the leader. None: it certainly did nothing, for it was not reached, or does not lead; or, of a read, it leads no more.
+/// Forwards a request to the leader. Returns `None` if the request certainly had no effect: the target was unreachable or not the
+/// leader, or it lost leadership during a read.
 pub(super) async fn pass_on(
     app: &App,
     place: Place,
@@ -49,7 +50,7 @@ pub(super) async fn pass_on(
     let call = app.node.call(leader.raft_id, message, CALL_TIMEOUT);
     let answered = match place {
         Place::Write | Place::NodeWrite | Place::Registration => call.await,
-        // One that hangs is not waited for when another leads.
+        // Stop waiting for a hung leader once it is deposed.
         Place::LeaderRead => tokio::select! {
             biased;
             answered = call => answered,
@@ -58,7 +59,7 @@ pub(super) async fn pass_on(
     };
     match answered {
         Ok(answer) => {
-            // An answer that is not understood says nothing of what happened.
+            // An undecodable response leaves the outcome unknown.
             let response = decode_response(answer).map_err(|_| no_answer(place))?;
             Ok((!did_nothing(&response)).then_some(response))
         }
@@ -67,7 +68,7 @@ pub(super) async fn pass_on(
     }
 }
 
-/// Sends a `POST` without a body to another control node, as this one. `None` without an answer.
+/// Sends a `POST` without a body to another control node, under this node's identity. Returns `None` if there is no response.
 pub(super) async fn ask_member(
     app: &App,
     raft_id: u64,
@@ -79,7 +80,7 @@ pub(super) async fn ask_member(
     decode_response(answer.ok()?).ok()
 }
 
-/// What an answer that did not come says of the request.
+/// Returns the error for a forwarded request that got no response.
 fn no_answer(place: Place) -> ApiError {
     match place {
         Place::Write | Place::NodeWrite | Place::Registration => ApiError::outcome_unknown(),
@@ -87,15 +88,15 @@ fn no_answer(place: Place) -> ApiError {
     }
 }
 
-/// Returns once another control node leads, or none does.
+/// Waits until `leader` is no longer the known leader.
 async fn deposed(app: &App, leader: u64) {
     let mut leadership = app.node.leadership();
     let leads = |state: &LeadershipState| state.leader.as_ref().is_some_and(|info| info.raft_id == leader);
-    // It fails where this control node ends.
+    // The wait fails only when this control node shuts down.
     drop(leadership.wait_for(|state| !leads(state)).await);
 }
 
-/// It does not lead, or (as older builds say) it is stopping.
+/// Returns whether the response says that the target is not the leader or, from an older build, that it is stopping.
 fn did_nothing(response: &Response<Bytes>) -> bool {
     let is_unready = || {
         let problem = serde_json::from_slice::<Problem>(response.body());
@@ -108,8 +109,8 @@ fn did_nothing(response: &Response<Bytes>) -> bool {
     }
 }
 
-/// Whether what another control node passed on is a data node's heartbeat, or its question on behalf of readers: small things
-/// that stand in no line with clients.
+/// Returns whether a forwarded message is a small heartbeat or a batch of follower reads. These don't queue behind client
+/// requests.
 pub fn is_urgent(message: &Bytes) -> bool {
     if message.len() > URGENT_BYTES {
         return false;
@@ -120,7 +121,7 @@ pub fn is_urgent(message: &Bytes) -> bool {
     path == LEADER_READS_PATH || of_node.is_some_and(|path| path.ends_with("/heartbeat"))
 }
 
-/// Runs a request that another control node passed on.
+/// Handles a request that another control node forwarded.
 pub async fn answer_forwarded(router: Router, message: Bytes) -> Bytes {
     let response = match decode_request(message) {
         Ok(request) => match router.oneshot(request).await {
@@ -136,10 +137,10 @@ pub async fn answer_forwarded(router: Router, message: Bytes) -> Bytes {
 struct RequestHead {
     method: String,
     uri: String,
-    /// What the caller has shown. Older builds neither send nor read it.
+    /// The caller's credentials. Older builds neither send nor read this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     proof: Option<Proof>,
-    /// Where the request came from; likewise.
+    /// The client's address. Older builds neither send nor read this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     from: Option<SocketAddr>,
     headers: Vec<(String, String)>,
@@ -151,7 +152,7 @@ struct ResponseHead {
     headers: Vec<(String, String)>,
 }
 
-/// The headers that mean something to the leader.
+/// The headers that are forwarded to the leader.
 const PASSED_ON: [HeaderName; 4] = [header::IF_MATCH, header::IF_NONE_MATCH, IDEMPOTENCY_KEY, REQUEST_ID];
 
 fn encode_request(parts: &http::request::Parts, body: &Bytes) -> Result<Bytes, ApiError> {
@@ -175,7 +176,7 @@ fn encode_request(parts: &http::request::Parts, body: &Bytes) -> Result<Bytes, A
     frame(&head, body)
 }
 
-/// One line of JSON, then the body as it is.
+/// Encodes a message as one line of JSON followed by the raw body.
 fn frame(head: &impl Serialize, body: &[u8]) -> Result<Bytes, ApiError> {
     let head = serde_json::to_vec(head).map_err(|e| ApiError::new(Code::Internal, e.to_string()))?;
     let mut message = BytesMut::with_capacity(head.len() + 1 + body.len());
@@ -217,7 +218,7 @@ async fn encode_response(response: Response) -> Bytes {
     let headers =
         headers.filter_map(|(n, v)| Some((n.as_str().to_owned(), v.to_str().ok()?.to_owned()))).collect();
     let head = ResponseHead { status: parts.status.as_u16(), headers };
-    // A body made in memory does not fail; were it to, the asker finds a message that it does not understand.
+    // Reading an in-memory body can't fail. If it did, the sender would get an undecodable message.
     let bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
     frame(&head, &bytes).unwrap_or_default()
 }
@@ -246,9 +247,9 @@ mod tests {
         encode_request(&parts, &Bytes::from(vec![b' '; body_bytes])).unwrap()
     }
 
-    /// A list of 16 MiB was understood between Raft's heartbeats, which were late for it.
+    /// Parsing a heartbeat of 16 MiB on the consensus runtime would delay Raft's heartbeats.
     #[test]
-    fn a_long_heartbeat_that_is_passed_on_does_not_run_beside_consensus() {
+    fn only_small_heartbeats_and_leader_reads_are_urgent() {
         assert!(is_urgent(&message("/v1/nodes/d1/heartbeat", 1_000)));
         assert!(is_urgent(&message("/v1/nodes/d1/heartbeat?x=1", 1_000)));
         assert!(is_urgent(&message(LEADER_READS_PATH, 1_000)));

@@ -1,11 +1,12 @@
-//! The layer that holds each request against the need of its route, before its body is read or it is passed on.
+//! The authorization layer. Checks each request against its route's requirement before the body is read or the request is
+//! forwarded.
 //!
 //! Invariants:
-//! - A follower passes the caller's [`Proof`] on, and the leader judges it again on its own state.
-//! - An unknown token or key is refused only after this node has caught up with the leader.
-//! - A read is judged again when its answer is ready, and while it waits or streams.
-//! - A write is judged again when its body has arrived and a leader is found. After that it is never cut off.
-//! - The routes of security itself are guarded before security is enforced. Otherwise anybody could make a token for later.
+//! - A follower forwards the caller's [`Proof`], and the leader authorizes it again against its own state.
+//! - An unknown token or key is rejected only after this node has caught up with the leader.
+//! - A read is authorized again when its response is ready, and while it waits or streams.
+//! - A write is authorized again once its body has arrived and a leader is known. After that it is never aborted.
+//! - The security routes are protected even before enforcement begins. Otherwise anybody could create a token for later use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,10 +25,11 @@ use super::app::{App, CALLER};
 use super::error::{ApiError, Code, LaterError};
 use super::forward::Forwarded;
 use super::observe::request_id;
+use super::resume::recovery::Shown;
 use super::route::{AnsweredBy, Route};
 use crate::security::{Security, enforcement};
 
-/// How often an open stream is checked for the end of its token.
+/// How often an open stream is checked for token expiry.
 const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// One request and its caller.
@@ -36,14 +38,14 @@ struct Case {
     security: Arc<Security>,
     route: &'static Route,
     proof: Proof,
-    /// The connection, whose certificate may cease to count.
+    /// The connection, whose certificate may become invalid during the request.
     peer: Option<Peer>,
-    /// The data node that the path names, where the need depends on it.
+    /// The data node named in the path, if the route's requirement depends on it.
     node: Option<String>,
     is_forwarded: bool,
 }
 
-/// The layer.
+/// Authorizes a request and runs the inner layers.
 pub(super) async fn guard(
     State((app, route)): State<(Arc<App>, &'static Route)>,
     mut request: Request<Body>,
@@ -68,11 +70,12 @@ pub(super) async fn guard(
     let (peer, is_forwarded) = (extensions.get().cloned(), extensions.get::<Forwarded>().is_some());
     let proof = Peer::proof(request.headers(), extensions);
     let id = request_id(request.headers());
+    let (refusing, shown) = (app.clone(), Shown::of(&proof));
     let served = Case { app, security, route, proof, peer, node, is_forwarded }.serve(request, next).await;
-    served.unwrap_or_else(|denied| LaterError::denied(&denied).response(&id))
+    served.unwrap_or_else(|denied| shown.refuse(&refusing, &denied).response(&id))
 }
 
-/// The refusal of a write whose caller has lost its rights since it was let in.
+/// Returns an error response if the caller of a write has lost its permission since the first check.
 pub(super) fn refusal_by_now(request: &Parts) -> Option<Response> {
     let denied = request.extensions.get::<Arc<Case>>()?.judge_again().err()?;
     Some(LaterError::denied(&denied).response(&request_id(&request.headers)))
@@ -104,7 +107,7 @@ impl Case {
             response = CALLER.scope(caller, next.run(request)) => response,
             denied = self.until_refused() => return Err(denied),
         };
-        // A linearizable read may have brought the revocation.
+        // A linearizable read may have caught up with a revocation.
         self.judge_again()?;
         if response.headers().get(header::CONTENT_TYPE).is_none_or(|kind| kind != "text/event-stream") {
             return Ok(response);
@@ -141,7 +144,7 @@ impl Case {
         self.security.credentials().roster().enforced || self.route.is_of_security()
     }
 
-    /// Records a denial, and returns it if it is applied.
+    /// Audits a denial. Returns it as an error only if it is enforced.
     fn apply(&self, verdict: Result<Identity, Denied>) -> Result<Option<Identity>, Denied> {
         let Err(denied) = verdict else { return verdict.map(Some) };
         let (audit, request) =
@@ -150,7 +153,7 @@ impl Case {
             audit.refused(&self.proof, &request, &denied);
             return Err(denied);
         }
-        // The follower has recorded it, or is listed itself for having no security.
+        // For a forwarded request, the follower has audited it already, or is itself listed as having no security.
         if !self.is_forwarded {
             audit.tolerated(&self.proof, &request, &denied);
         }
@@ -163,7 +166,7 @@ impl Case {
                 .await
                 .unwrap_or_default();
             match self.judge() {
-                // Not recorded: a rotation ends streams whose callers have done nothing wrong. Others are heard of when they ask again.
+                // Not audited: a rotation also ends the streams of legitimate callers. Others are audited when they reconnect.
                 Err(denied) if self.is_applied() => return denied,
                 verdict => drop(self.apply(verdict)),
             }

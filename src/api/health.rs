@@ -1,5 +1,6 @@
-//! Gathers what [`crate::health`] judges: the state, what the leader knows, and what each control node says of itself.
+//! Collects the inputs of [`crate::health`]: the state, the leader's report and each control node's self-report.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,22 +14,23 @@ use tokio::time::Instant;
 use super::answer::{self, Answer};
 use super::app::App;
 use super::error::ApiError;
-use super::members;
 use super::parameters::{Consistency, Params};
 use super::roll_call::{self, SelfReport};
 use super::troubles::{self, LeaderReport};
+use super::{members, security};
+use crate::health::certificates::{self, TlsReport};
 use crate::health::data_nodes;
 use crate::health::{control_nodes, state::assess};
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
 
-/// How long a look waits for a leader: many elections of the default length.
+/// How long a health check waits for a leader. This covers many elections at the default timeout.
 const LEADER_PATIENCE: Duration = Duration::from_secs(3);
 
-/// Between two looks while waiting: what is waited for is seldom a change of the state alone.
+/// The polling interval of `wait_for`. Health seldom depends on the replicated state alone, so watching it is not enough.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// `GET /v1/health`: 200 whatever the status; without a leader that is `unavailable`.
+/// `GET /v1/health`. Returns 200 for every health status. Without a leader the status is `unavailable`.
 pub(super) async fn health(State(app): State<Arc<App>>, params: Params) -> Answer {
     let wanted = match params.given("wait_for") {
         None => None,
@@ -59,18 +61,18 @@ pub(super) async fn health(State(app): State<Arc<App>>, params: Params) -> Answe
     }
 }
 
-/// The cluster at one moment.
+/// The result of one health check.
 pub(super) struct Look {
     pub(super) state: Arc<Metadata>,
-    /// It names a leader only if a quorum has confirmed one.
+    /// Names a leader only if a quorum has confirmed it.
     pub(super) health: HealthReport,
     pub(super) members: Vec<Member>,
-    /// One for each member; `None` if it is silent.
+    /// One entry per member. `None` if the member didn't respond.
     pub(super) reports: Vec<Option<SelfReport>>,
     pub(super) moving: Moving,
 }
 
-/// Asks the leader, and then the control nodes that it hears. Without a leader it asks all.
+/// Queries the leader, and then the control nodes that the leader is in contact with. Without a leader, queries all of them.
 pub(super) async fn look(app: &Arc<App>) -> Look {
     let asked = async {
         let confirmed = tokio::time::timeout(LEADER_PATIENCE, app.node.read_index()).await;
@@ -105,18 +107,22 @@ pub(super) async fn look(app: &Arc<App>) -> Look {
             &silent,
         )
     });
-    let mut health = judge(app, &state, leader, &members, known);
+    let tls = members.iter().zip(&reports);
+    let tls = tls.filter_map(|(member, report)| Some((&member.id, report.as_ref()?.tls.as_ref()?))).collect();
+    let mut health = judge(app, &state, leader, &members, known, &tls);
     health.extend(reports.iter().flatten().flat_map(|report| report.findings.clone()));
     Look { state, health, members, reports, moving }
 }
 
-/// What this control node knows without asking.
+/// Assesses health from local state only, without contacting other nodes.
 pub(super) async fn as_known_here(app: &Arc<App>) -> (Revision, HealthReport) {
     let state = app.published();
     let known = troubles::leader_report(app, &state).await;
     let leader = leader(app).filter(|_| !app.is_removed());
     let leader = leader.ok_or_else(|| leaderless(app, "no control node is known to lead", &[]));
-    (state.revision(), judge(app, &state, leader, &members::members(app), known))
+    let own = NodeId::new(app.node.name()).ok().zip(security::tls_report(app));
+    let tls = own.iter().map(|(id, report)| (id, report)).collect();
+    (state.revision(), judge(app, &state, leader, &members::members(app), known, &tls))
 }
 
 fn judge(
@@ -125,6 +131,7 @@ fn judge(
     leader: Result<NodeId, Finding>,
     members: &[Member],
     known: LeaderReport,
+    tls: &BTreeMap<&NodeId, &TlsReport>,
 ) -> HealthReport {
     let heard_of = app.coordinator.heard_of().without(&known.stopped);
     let takers = known.takers.unwrap_or_else(|| data_nodes::takers(state, &LeaderView::default()));
@@ -136,6 +143,14 @@ fn judge(
         (known.troubles, takers),
         app.clock.wall_ms(),
     );
+    let (findings, mut lost) = certificates::compare(members, health.leader.as_ref(), tls);
+    health.extend(findings);
+    lost.extend(control_nodes::unheard(health.leader.as_ref(), members));
+    health.failures_tolerated = control_nodes::failures_tolerated(members, &lost);
+    if leader.is_ok() {
+        let most_voters = state.members().map_or(0, |row| row.most_voters);
+        health.extend(control_nodes::redundancy(members, health.failures_tolerated, most_voters));
+    }
     if let Err(leaderless) = leader {
         (health.status, health.failures_tolerated) = (HealthStatus::Unavailable, 0);
         health.reasons.insert(0, leaderless);
@@ -144,7 +159,7 @@ fn judge(
     health
 }
 
-/// The finding of a control node that has no leader.
+/// Returns the finding for a control node that has no leader.
 pub(super) fn leaderless(app: &App, why: &str, silent: &[&Member]) -> Finding {
     if app.is_removed() {
         control_nodes::removed(REMOVED.to_owned())

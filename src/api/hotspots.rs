@@ -1,4 +1,4 @@
-//! Hot spots: what carries more load than its share, and what is done about it.
+//! Reports hot spots: what carries more than its share of the load, and what is being done about it.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::app::App;
 use super::error::ApiError;
 use crate::placement;
 
-/// `GET /v1/hotspots`. Only the leader hears of load, so there is no stale answer.
+/// `GET /v1/hotspots`. Only the leader has load data, so stale reads are not supported.
 pub(super) async fn hotspots(State(app): State<Arc<App>>) -> answer::Answer {
     let state = app.read_linearizable().await?;
     let leader_view = app.leader_view().ok_or_else(ApiError::no_leader)?;

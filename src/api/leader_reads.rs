@@ -1,13 +1,15 @@
-//! Reads of one row on a control node that does not lead.
+//! Single-row reads on a follower.
 //!
-//! Such a read needs two things from the leader: how far this control node must be for the answer to be linearizable, and what
-//! the leader alone knows of the row. One message asks both for all reads that arrived while the one before was under way; the
-//! answers are made here, from the published state.
+//! Such a read needs two things from the leader: the revision that makes it linearizable, and the row's soft fields. One message
+//! fetches both for all reads that arrived while the previous message was in flight. The follower then builds the responses from
+//! its own published state.
 //!
-//! Invariants: a read is asked for by a message that is sent after the read arrived, and the leader confirms its lead after the
-//! message arrived; a read is answered once this control node has published what the leader had then.
+//! Invariants:
+//! - A read is served by a message that was sent after the read arrived.
+//! - The leader confirms its leadership after the message arrived.
+//! - The follower responds only once it has published the revision that the leader returned.
 //!
-//! Caveat: a leader of an older build does not know the message; for a while reads are passed on to it whole.
+//! Caveat: a leader of an older build doesn't support the message. The follower then forwards whole requests for a while.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,27 +35,27 @@ use super::rows;
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, RejectionCode};
 
-/// Messages to the leader at once, so that few reads wait for two.
+/// The maximum number of messages in flight. With two, few reads wait for two round trips.
 const MESSAGES: usize = 2;
-/// How long this control node may be behind the leader.
+/// How long a read waits for this node to catch up with the leader.
 const CATCH_UP: Duration = Duration::from_secs(5);
-/// How long a leader that does not know the message is not asked again.
+/// How long to wait before retrying a leader that doesn't support the message.
 const UNKNOWN_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadResponse {
     revision: Revision,
-    /// In the order of the rows asked for.
+    /// In the order of the requested rows.
     known: Vec<RowView>,
 }
 
-/// What is asked.
+/// The rows whose soft fields a follower requests.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadRequest {
     rows: Vec<Row>,
 }
 
-/// `POST /v1/told`, of control nodes.
+/// `POST /v1/told`, called by other control nodes.
 pub(super) async fn answer_rows(State(app): State<Arc<App>>, asked: JsonBody<ReadRequest>) -> answer::Answer {
     let leadership = app.node.leadership().borrow().mine.ok_or_else(ApiError::not_leading_any_more)?;
     let state = app.read_leading(leadership).await?;
@@ -76,11 +78,11 @@ fn known(state: &Metadata, row: &Row, leader_view: &LeaderView, boot_ms: u64) ->
     }
 }
 
-/// What `leader` knows of the row, once this control node has published what the leader had after this was called. None: it does
-/// not say, and is to be asked for the whole answer.
+/// Fetches the row's soft fields from `leader`, and waits until this node has caught up with the leader's revision. Returns
+/// `None` if the caller must forward the whole request instead.
 ///
 /// # Errors
-/// 503 where the leader does not answer, or this control node stays behind; 429 where the leader has no place.
+/// 503 if the leader doesn't respond or this node doesn't catch up. 429 if the leader is overloaded.
 pub(super) async fn read(app: &Arc<App>, leader: u64, row: Row) -> Outcome {
     let (send, answer) = oneshot::channel();
     {
@@ -96,7 +98,7 @@ pub(super) async fn read(app: &Arc<App>, leader: u64, row: Row) -> Outcome {
     }
     match tokio::time::timeout(CALL_TIMEOUT + CATCH_UP, answer).await {
         Ok(Ok(outcome)) => outcome,
-        // Only where this control node ends.
+        // The sender is dropped only when this control node shuts down.
         Ok(Err(_)) => Err(ApiError::stopping()),
         Err(_) => Err(ReadError::Timeout.into()),
     }
@@ -113,7 +115,7 @@ async fn send_messages(app: Arc<App>) {
             Err(error) => (0..count).map(|_| Err(error.clone())).collect(),
         };
         for (sender, outcome) in senders.into_iter().zip(outcomes) {
-            // A reader that gave up is not told.
+            // The reader may have given up.
             drop(sender.send(outcome));
         }
     }
@@ -149,7 +151,8 @@ async fn ask_leader(app: &Arc<App>, rows: Vec<Row>) -> Result<Option<Vec<RowView
     }
 }
 
-/// What holds for all who asked: that the leader has no place, or no quorum. Each by himself would only ask for more.
+/// Returns the leader's error if it applies to the whole batch, such as overload or no quorum. Forwarding each read separately
+/// would only add load.
 fn refusal(problem: &[u8]) -> Option<ApiError> {
     let problem: Problem = serde_json::from_slice(problem).ok()?;
     let code = match problem.code.as_str() {
@@ -169,9 +172,9 @@ mod tests {
     use crate::api::read_queue::KnownNode;
     use crate::metadata::view::{NodeSoft, ShardSoft};
 
-    /// It was asked for each of them by itself.
+    /// Otherwise the follower would forward each read of the batch separately.
     #[test]
-    fn a_leader_without_a_place_is_not_asked_again_by_all_who_wait() {
+    fn leader_overload_fails_the_whole_batch() {
         for code in [Code::Overloaded, Code::NoLeader, Code::Rejected(RejectionCode::Founding)] {
             let problem = ApiError::new(code, "why").problem("id");
             let told = refusal(&serde_json::to_vec(&problem).unwrap()).unwrap();
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_between_builds_keep_their_form() {
+    fn wire_format_is_stable() {
         let asked = ReadRequest { rows: vec![Row::Shard(ShardId(7)), Row::Node(NodeId::new("a").unwrap())] };
         assert_eq!(serde_json::to_string(&asked).unwrap(), r#"{"rows":[{"shard":7},{"node":"a"}]}"#);
         // Fields that an older leader does not send are null.

@@ -1,4 +1,4 @@
-//! How much runs at once. More is refused with 429, so that nothing piles up.
+//! Concurrency limits. Requests over a limit get 429 instead of queueing.
 
 use std::sync::Arc;
 
@@ -7,27 +7,27 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::error::{ApiError, Code};
 use super::pace::{self, Pace};
 
-/// The longest body of most requests.
+/// The body size limit of most requests.
 pub(super) const BODY_LIMIT_BYTES: usize = 1 << 20;
 
-/// The longest body of heartbeats and reports.
+/// The body size limit of heartbeats and reports.
 pub(super) const LARGE_BODY_LIMIT_BYTES: usize = 16 << 20;
 
-/// What kind of place a request to the leader takes.
+/// The kind of permit that a request to the leader needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// Changes something; its body is small.
+    /// A client write with a small body.
     Write,
-    /// A heartbeat or reports: large body, a limit of its own for how many run at once.
+    /// A heartbeat or reports. These have a large body and a separate concurrency limit.
     NodeWrite,
-    /// A data node's registration: a small body, and a place among heartbeats and reports, so that no flood of writes keeps it out.
+    /// A data node's registration. It has a small body but shares the heartbeats' limit, so a flood of writes can't block it.
     Registration,
-    /// Reads what only the leader knows, unless it is content with a stale answer.
+    /// A read of the leader view, unless the request allows a stale response.
     LeaderRead,
 }
 
 impl Place {
-    /// The longest body that such a request may have.
+    /// Returns the body size limit for this kind of request.
     pub(super) fn body_limit(self) -> usize {
         match self {
             Self::Write | Self::Registration | Self::LeaderRead => BODY_LIMIT_BYTES,
@@ -35,7 +35,7 @@ impl Place {
         }
     }
 
-    /// Room for its body.
+    /// Starts an empty reservation in the memory budget for this kind of request.
     pub(super) fn room(self, limits: &Limits) -> Room {
         match self {
             Self::Write | Self::LeaderRead => limits.body(),
@@ -43,7 +43,7 @@ impl Place {
         }
     }
 
-    /// Takes the place.
+    /// Acquires a permit.
     ///
     /// # Errors
     /// 429 when all are taken.
@@ -56,12 +56,12 @@ impl Place {
     }
 }
 
-/// Holds one place among those that run at once.
+/// A permit for one in-flight request.
 pub(super) type Permit = OwnedSemaphorePermit;
 
-/// How much runs at once; more is refused with 429, so that nothing piles up.
+/// The concurrency limits of a control node. Requests over a limit get 429 instead of queueing.
 pub struct Limits {
-    /// Each holds a proposal or a forwarded call, and a part of [`BODIES_BYTES`].
+    /// Each write holds a proposal or a forwarded call, and a part of [`BODIES_BYTES`].
     writes: Arc<Semaphore>,
     pub(super) pace: Pace,
     node_writes: Arc<Semaphore>,
@@ -74,30 +74,30 @@ pub struct Limits {
     node_bodies: Arc<Semaphore>,
 }
 
-/// Heartbeats, reports and registrations of thousands of data nodes. They have places of their own, so that clients never take a
-/// lease's.
+/// Sized for the heartbeats, reports and registrations of thousands of data nodes. They have a separate limit, so client load
+/// can't block lease renewal.
 const MAX_NODE_WRITES: usize = 4_096;
-/// Reads passed on to the leader.
+/// Reads that are forwarded to the leader.
 const MAX_SOFT_READS: usize = 1_024;
-/// Open watches and long polls, and at most this part of all connections, so that others find a place.
+/// Open watches and long polls. They may also use at most `STREAMS_PERCENT` of all connections, to leave some for other requests.
 const MAX_STREAMS: usize = 20_000;
 const STREAMS_PERCENT: usize = 75;
-/// Bodies above [`FREE_BODY_BYTES`] that are here at once, from their first byte until the answer.
+/// The memory budget for client bodies above [`FREE_BODY_BYTES`]. A body counts from its first byte until the response.
 const BODIES_BYTES: usize = 128 << 20;
-/// Those of heartbeats, reports and registrations: 32 of the longest.
+/// The same budget for heartbeats, reports and registrations: 32 bodies of the maximum size.
 const NODE_BODIES_BYTES: usize = 512 << 20;
-/// What every request may bring: most are shorter, so that long bodies, or slow ones, hold up no heartbeat. It is bounded by the
-/// number of connections.
+/// The part of each body that is exempt from the budgets. Most bodies are smaller, so large or slow ones can't block a heartbeat.
+/// The connection limit bounds the total.
 const FREE_BODY_BYTES: usize = 64 << 10;
-/// Each holds a whole state, and is checked and written out by a walk over all of it.
+/// Each backup pins a whole state, and walks it to validate and encode it.
 const MAX_BACKUPS: usize = 4;
-/// Each walks over a whole state and holds a description of it.
+/// Each plan walks a whole state and holds a model of it.
 const MAX_PLANS: usize = 4;
-/// Anybody can send an unknown token, so few of the places for linearizable reads go to them.
+/// Anybody can send an unknown token, so such requests get only a small share of the linearizable reads.
 const MAX_UNKNOWN_CALLERS: usize = 128;
 
 impl Limits {
-    /// For a listener that takes on so many connections.
+    /// Creates the limits for a listener that accepts up to `connections` connections.
     pub fn new(connections: usize) -> Self {
         let semaphore = |n| Arc::new(Semaphore::new(n));
         let streams = MAX_STREAMS.min(connections.saturating_mul(STREAMS_PERCENT) / 100);
@@ -117,7 +117,8 @@ impl Limits {
 }
 
 impl Limits {
-    /// A place for a write. What is passed on is held up by the leader's pace; this node's own, from when it led, says nothing of that.
+    /// Acquires a permit for a write. The adaptive limit applies only on the leader. A follower's value dates from an earlier
+    /// term, and the current leader throttles forwarded writes itself.
     ///
     /// # Errors
     /// 429 when all are taken.
@@ -127,12 +128,12 @@ impl Limits {
         if leads && under_way > self.pace.places() { Err(too_many("writes")) } else { Ok(place) }
     }
 
-    /// A place for a request that waits until this node knows whether its token or key is a new one.
+    /// Acquires a permit for a request that waits for this node to catch up, in case its unknown token or key is new.
     pub(super) fn unknown_caller(&self) -> Result<Permit, ApiError> {
         take(&self.unknown_callers, "requests with unknown tokens")
     }
 
-    /// A place for a heartbeat, reports or a registration.
+    /// Acquires a permit for a heartbeat, reports or a registration.
     ///
     /// # Errors
     /// 429 when all are taken.
@@ -140,7 +141,7 @@ impl Limits {
         take(&self.node_writes, "heartbeats, reports and registrations")
     }
 
-    /// A place for a read that may be passed on.
+    /// Acquires a permit for a read that may be forwarded.
     ///
     /// # Errors
     /// 429 when all are taken.
@@ -148,7 +149,7 @@ impl Limits {
         take(&self.reads, "reads")
     }
 
-    /// A place for a watch or a long poll.
+    /// Acquires a permit for a watch or a long poll.
     ///
     /// # Errors
     /// 429 when all are taken.
@@ -156,7 +157,7 @@ impl Limits {
         take(&self.streams, "watches and long polls")
     }
 
-    /// A place for a plan.
+    /// Acquires a permit for a plan.
     ///
     /// # Errors
     /// 429 when all are taken.
@@ -164,7 +165,7 @@ impl Limits {
         take(&self.plans, "plans")
     }
 
-    /// A place for a backup.
+    /// Acquires a permit for a backup.
     ///
     /// # Errors
     /// 429 when all are taken.
@@ -174,18 +175,18 @@ impl Limits {
 }
 
 impl Limits {
-    /// Room for the body of a client's request.
+    /// Starts an empty reservation for the body of a client request.
     pub(super) fn body(&self) -> Room {
         Room::new(&self.bodies)
     }
 
-    /// Room for the body of a heartbeat, of reports or of a registration.
+    /// Starts an empty reservation for the body of a heartbeat, reports or a registration.
     pub(super) fn node_body(&self) -> Room {
         Room::new(&self.node_bodies)
     }
 }
 
-/// Room for one body. Until it is dropped, its bytes are counted.
+/// One body's reservation in a memory budget. Dropping it releases the bytes.
 pub(super) struct Room {
     all: Arc<Semaphore>,
     held: Option<Permit>,
@@ -197,10 +198,10 @@ impl Room {
         Self { all: all.clone(), held: None, len: 0 }
     }
 
-    /// Counts more of the body.
+    /// Reserves `bytes` more.
     ///
     /// # Errors
-    /// 429 when there is no room for it.
+    /// 429 if the budget is exhausted.
     pub(super) fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
         let counted = self.len.saturating_sub(FREE_BODY_BYTES);
         self.len = self.len.saturating_add(bytes);
@@ -237,9 +238,9 @@ mod tests {
 
     use super::*;
 
-    /// A control node that had led on a slow disk went on refusing what it only passed on.
+    /// A former leader with a slow disk must not keep rejecting writes that it only forwards.
     #[test]
-    fn what_is_passed_on_is_not_held_up_by_the_pace_of_an_earlier_lead() {
+    fn follower_ignores_its_adaptive_write_limit() {
         let (limits, begun) = (Limits::new(100), Instant::now());
         for second in 0..20 {
             let at = begun + Duration::from_secs(second);
@@ -250,9 +251,9 @@ mod tests {
         assert!(places(true) < 100);
     }
 
-    /// It waited for a place among the writes, of which there are few in a flood, until its old lease had run out.
+    /// Otherwise a flood of writes could delay a registration until the node's old lease has expired.
     #[test]
-    fn a_data_node_registers_while_writes_have_all_their_places() {
+    fn registration_succeeds_while_write_permits_are_exhausted() {
         let (limits, mut writes) = (Limits::new(100), Vec::new());
         while let Ok(place) = Place::Write.take(&limits, true) {
             writes.push(place);

@@ -1,6 +1,6 @@
 //! `GET /v1/map`.
 //!
-//! Each coding has an ETag of its own, since their bytes differ: the revision, and the revision with `-gzip`.
+//! Each content encoding has its own ETag, since the bytes differ: the revision, or the revision with `-gzip`.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ pub(super) async fn get(State(app): State<Arc<App>>, headers: HeaderMap, params:
     Ok(coded(response, map.revision, coding))
 }
 
-/// Says of which bytes the answer is.
+/// Sets the `ETag` and `Vary` headers.
 fn coded(mut response: Response, revision: Revision, coding: Coding) -> Response {
     response.headers_mut().insert(header::VARY, VARIES);
     if let Ok(tag) = HeaderValue::from_str(&coding.tag(revision)) {
@@ -42,11 +42,11 @@ fn coded(mut response: Response, revision: Revision, coding: Coding) -> Response
     response
 }
 
-/// By what an answer differs, beside its revision.
+/// The value of the `Vary` header.
 const VARIES: HeaderValue = HeaderValue::from_static("accept-encoding");
 
-/// Whether `If-None-Match` names the map at `revision`, in either coding. Only the map is all in its revision; other rows' answers say more
-/// than the row does, such as whether a node is heard.
+/// Returns whether `If-None-Match` matches the map at `revision`, in either encoding. Only the map is fully determined by its
+/// revision. Responses about other rows include soft fields, such as a node's last contact.
 fn is_known(headers: &HeaderMap, revision: Revision) -> bool {
     let tags = [Coding::Identity, Coding::Gzip].map(|coding| coding.tag(revision));
     let names = |candidate: &str| {
@@ -58,7 +58,7 @@ fn is_known(headers: &HeaderMap, revision: Revision) -> bool {
     asked.flat_map(|asked| asked.split(',')).any(names)
 }
 
-/// What the client prefers of the two; as it is where the client says nothing.
+/// Returns the encoding that the client prefers. The default is identity.
 fn accepted(headers: &HeaderMap) -> Coding {
     let (mut gzip, mut any, mut identity) = (None, None, None);
     let values = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gzip_is_sent_to_whom_it_is_not_less_welcome() {
+    fn gzip_is_used_unless_identity_is_preferred() {
         let cases: [(&[&str], Coding); 13] = [
             (&[], Coding::Identity),
             (&[""], Coding::Identity),

@@ -1,7 +1,7 @@
-//! The control cluster's members and its leader.
+//! Endpoints for the control cluster's membership and leadership.
 //!
-//! What is asked under an Idempotency-Key takes effect once, as with other writes. The membership is Raft's own and not in the
-//! replicated state, so that a key is used up by a command of its own: after a member was added or removed, before a transfer begins.
+//! A request with an Idempotency-Key takes effect once, like any other write. Membership is stored by Raft and not in the
+//! replicated state, so a separate command records the key: after a member is added or removed, and before a transfer begins.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -23,15 +23,18 @@ use super::extract::{NoBody, Write};
 use super::limits::LARGE_BODY_LIMIT_BYTES;
 use super::parameters::{Params, node_id};
 use super::to_leader;
+use crate::metadata::members::MemberChange;
 use crate::metadata::{Command, Rejection, RejectionCode, RequestKey};
+use crate::proposer;
+use crate::security::handshakes;
 
-/// Name and address of the leader.
+/// Returns the leader's name and URL.
 pub(super) fn leader_info(leader: &raft::MemberInfo) -> Option<LeaderInfo> {
     Some(LeaderInfo { id: NodeId::new(&leader.name).ok()?, url: leader.client_url.clone() })
 }
 
-/// All control nodes, by name. A leader that has not heard of one yet counts from when it began to lead, so that one which died before
-/// is missed, too.
+/// Returns all control nodes, sorted by name. For a member that the leader has never had contact with, `last_contact_ms` counts
+/// from the start of the leadership. So a member that died earlier also shows as missing.
 pub(super) fn members(app: &App) -> Vec<Member> {
     let mut members: Vec<Member> = app.node.members().into_iter().filter_map(member).collect();
     if let Some(led_for_ms) = app.coordinator.led_for_ms().filter(|_| app.leads()) {
@@ -49,10 +52,10 @@ struct MemberList {
     members: Vec<Member>,
 }
 
-/// All control nodes with what only the leader knows of them.
+/// Returns all control nodes, including the fields that only the leader knows.
 ///
 /// # Errors
-/// 503 when the leader does not answer.
+/// 503 if the leader doesn't respond.
 pub(super) async fn as_leader_knows(app: &Arc<App>) -> Result<Vec<Member>, ApiError> {
     if app.leads() {
         return Ok(members(app));
@@ -87,21 +90,71 @@ pub(super) async fn list(State(app): State<Arc<App>>, params: Params) -> Answer 
     page.list(state.revision(), "members", members, |member| member.id.to_string())
 }
 
-/// `POST /v1/leader/transfer`. Once it has begun, this control node proposes nothing more, so that its key is used up before.
+/// `POST /v1/leader/transfer`. Records the idempotency key first, since this node can't propose once the transfer has begun.
 pub(super) async fn transfer(State(app): State<Arc<App>>, write: Write<TransferRequest>) -> Answer {
     if let Some(revision) = earlier(&app, write.key.as_ref()).await? {
         return answer_leader(&app, revision);
     }
-    let successor = async {
-        let to = write.body.to.as_ref().map(|name| raft_id(&app, name)).transpose()?;
-        Ok(app.node.successor(to).await?)
-    };
-    let successor = or_refused(&app, write.key.as_ref(), successor.await).await?;
+    let to = write.body.to.as_ref();
+    let successor = or_refused(&app, write.key.as_ref(), successor(&app, to).await).await?;
     let revision = remember(&app, write.key).await?;
     if successor.is_some() {
+        record(&app, vec![MemberChange::Election]).await;
         app.node.transfer(successor).await?;
     }
+    let leader = app.node.leadership().borrow().leader.clone();
+    if let Some((to, leader)) = to.zip(leader).filter(|(to, leader)| leader.name != to.as_str()) {
+        let detail =
+            format!("{} has won the election instead of {to}; the log of {to} says why", leader.name);
+        return Err(ApiError::new(Code::Conflict, detail));
+    }
     answer_leader(&app, revision)
+}
+
+/// Returns the Raft id of the transfer target, or `None` if it is this node. A voter whose new TLS handshakes fail is ineligible:
+/// it couldn't collect votes, even though its existing connection works.
+async fn successor(app: &App, to: Option<&NodeId>) -> Result<Option<u64>, ApiError> {
+    let chosen = app.node.successor(to.map(|name| raft_id(app, name)).transpose()?).await?;
+    let members: Vec<raft::MemberInfo> = app.node.members().into_iter().map(|member| member.info).collect();
+    let member = members.iter().find(|member| Some(member.raft_id) == chosen);
+    let (Some(security), Some(member)) = (app.security.get(), member) else { return Ok(chosen) };
+    let Some(why) = handshakes::check(security, member).await else { return Ok(chosen) };
+    for other in members.iter().filter(|other| to.is_none() && other.raft_id != member.raft_id) {
+        if let Ok(Some(raft_id)) = app.node.successor(Some(other.raft_id)).await
+            && handshakes::check(security, other).await.is_none()
+        {
+            return Ok(Some(raft_id));
+        }
+    }
+    let name = &member.name;
+    Err(ApiError::invalid(format!(
+        "leadership was not transferred: new connections with {name} are refused: {why}"
+    )))
+}
+
+/// Records the current members and the changes that the caller is about to make, so that the events name the caller. A failure
+/// doesn't stop the change: an operator must be able to repair a cluster that can't commit.
+async fn record(app: &App, requested: Vec<MemberChange>) {
+    let recording = async {
+        let _members = app.node.hold_members().await;
+        let (fence, command) = proposer::members_to_record(&app.node, &app.published(), requested)?;
+        app.propose_operation("client".to_owned(), None, Some(fence), command.into()).await.err()
+    };
+    if let Ok(Some(error)) = tokio::time::timeout(RECORD_TIMEOUT, recording).await {
+        tracing::debug!(%error, "a change of control nodes was not recorded");
+    }
+}
+
+/// Returns the membership changes that this request would make.
+fn changes_by(app: &App, body: &AddMemberRequest, raft_id: u64) -> Vec<MemberChange> {
+    let role = members(app).into_iter().find(|member| member.raft_id == raft_id).map(|member| member.role);
+    let vote = match (role == Some(MemberRole::Voter), body.learner_only) {
+        (false, false) => Some(MemberChange::Promote(body.id.clone())),
+        (true, true) => Some(MemberChange::Demote(body.id.clone())),
+        (false, true) | (true, false) => None,
+    };
+    let added = role.is_none().then(|| MemberChange::Add(body.id.clone()));
+    added.into_iter().chain(vote).chain(body.replaces.clone().map(MemberChange::Remove)).collect()
 }
 
 fn answer_leader(app: &App, revision: Revision) -> Answer {
@@ -114,10 +167,10 @@ fn raft_id(app: &App, name: &NodeId) -> Result<u64, ApiError> {
     found.map(|m| m.info.raft_id).ok_or_else(|| ApiError::not_found(format!("control node {name}")))
 }
 
-/// The revision of the answer that this request had before.
+/// Returns the revision of the outcome that is recorded for `key`, if any.
 ///
 /// # Errors
-/// The refusal that it met before, 422 where its key stands for another request, and 503 without a leader.
+/// The recorded rejection, 422 if the key was used for a different request, or 503 without a leader.
 async fn earlier(app: &App, key: Option<&RequestKey>) -> Result<Option<Revision>, ApiError> {
     if key.is_none() {
         return Ok(None);
@@ -126,18 +179,18 @@ async fn earlier(app: &App, key: Option<&RequestKey>) -> Result<Option<Revision>
     Ok(App::earlier(&state, key)?.map(|(revision, _)| revision))
 }
 
-/// Uses the key up: from here on a repeat finds the request done. Members are no part of the replicated state, so that a command
-/// that changes nothing holds the key.
+/// Records the idempotency key, so that a retry finds the request completed. Membership is not in the replicated state, so a
+/// no-op command carries the key.
 async fn remember(app: &App, key: Option<RequestKey>) -> Result<Revision, ApiError> {
     let state = app.published();
-    // A restored cluster that is suspended takes no such command; its operator repeats by hand.
+    // A suspended cluster rejects this command, so its operator has to retry manually.
     if key.is_none() || state.is_suspended() {
         return Ok(state.revision());
     }
     Ok(app.propose(key, Command::Coordinate { changes: Vec::new() }).await?.0)
 }
 
-/// As [`remember`], where the change is made already: whatever hinders it leaves the outcome unknown.
+/// Like [`remember`], after the change has been made. Any failure other than a rejection becomes `outcome_unknown`.
 async fn remember_done(app: &App, key: Option<RequestKey>) -> Result<Revision, ApiError> {
     remember(app, key).await.map_err(|error| match error.code {
         Code::Rejected(_) => error,
@@ -145,7 +198,8 @@ async fn remember_done(app: &App, key: Option<RequestKey>) -> Result<Revision, A
     })
 }
 
-/// A refusal for what does not pass by itself is told again to a repeat; `quorum_lost` and what is retryable may pass.
+/// Records a permanent error under `key`, so that a retry gets the same one. `quorum_lost` and retryable errors may be transient,
+/// and are not recorded.
 async fn or_refused<T>(
     app: &App,
     key: Option<&RequestKey>,
@@ -165,7 +219,7 @@ async fn or_refused<T>(
     app.refuse(key.cloned(), rejection).await.and(Err(ApiError::unexpected("a refusal")))
 }
 
-/// `POST /v1/members`: asks the control node at `client_url` who it is, and takes it in as a learner.
+/// `POST /v1/members`: fetches the identity of the control node at `client_url` and adds it, initially as a learner.
 pub(super) async fn add(State(app): State<Arc<App>>, write: Write<AddMemberRequest>) -> Answer {
     let revision = match earlier(&app, write.key.as_ref()).await? {
         Some(revision) => revision,
@@ -178,7 +232,7 @@ pub(super) async fn add(State(app): State<Arc<App>>, write: Write<AddMemberReque
     let body = &write.body;
     match members(&app).into_iter().find(|m| m.id == body.id) {
         Some(member) => answer::ok(revision, &member),
-        // A repeat, and it has gone since.
+        // This is a retry, and the member has been removed since.
         None => answer::ok(
             revision,
             &json!({ "id": body.id, "client_url": body.client_url, "peer_url": body.peer_url }),
@@ -187,6 +241,9 @@ pub(super) async fn add(State(app): State<Arc<App>>, write: Write<AddMemberReque
 }
 
 async fn take_in(app: &App, body: &AddMemberRequest) -> Result<(), ApiError> {
+    if has_replaced(app, body).await {
+        return Ok(());
+    }
     let seat = match (&body.replaces, body.learner_only) {
         (Some(_), true) => {
             return Err(ApiError::invalid(
@@ -221,6 +278,7 @@ async fn take_in(app: &App, body: &AddMemberRequest) -> Result<(), ApiError> {
     if hello.cluster_id.is_none() && !matches!(seat, raft::Seat::InsteadOf(_)) && !is_taken(app, body) {
         wait_until_found(app, body).await?;
     }
+    record(app, changes_by(app, body, hello.member.raft_id)).await;
     let info = raft::MemberInfo {
         name: hello.member.name,
         raft_id: hello.member.raft_id,
@@ -230,7 +288,26 @@ async fn take_in(app: &App, body: &AddMemberRequest) -> Result<(), ApiError> {
     Ok(app.node.add_member(info, hello.command_version, seat).await?)
 }
 
-/// Whether a member has this name or an address of it. Such a node is not let in by itself, and `add_member` says why.
+/// Returns whether this request retries a completed replacement: the node is a voter that replaced a former member, and no other
+/// member has the name in `replaces`.
+async fn has_replaced(app: &App, body: &AddMemberRequest) -> bool {
+    let Some(old) = body.replaces.as_ref().filter(|_| !body.learner_only) else { return false };
+    let members = app.node.members();
+    let has_replaced = |new: &&raft::Member| {
+        let is_old = |other: &raft::Member| {
+            Some(other.info.raft_id) == new.replaces || (other.info.name == old.as_str() && other != *new)
+        };
+        (new.info.name == body.id.as_str() && new.info.client_url == body.client_url)
+            && (new.role == raft::MemberRole::Voter && new.replaces.is_some())
+            && !members.iter().any(is_old)
+    };
+    let Some(new) = members.iter().find(has_replaced) else { return false };
+    // A node that lost its disk returns with the same name and address, but a different Raft id.
+    ask_hello(app, &body.client_url).await.is_ok_and(|hello| hello.member.raft_id == new.info.raft_id)
+}
+
+/// Returns whether a member already has this name or one of these URLs. Such a node can't join automatically, and `add_member`
+/// reports why.
 fn is_taken(app: &App, body: &AddMemberRequest) -> bool {
     let AddMemberRequest { id, client_url, peer_url, .. } = body;
     app.node.members().into_iter().any(|raft::Member { info, .. }| {
@@ -238,7 +315,8 @@ fn is_taken(app: &App, body: &AddMemberRequest) -> bool {
     })
 }
 
-/// A control node that has not found this cluster takes no entries from it, and would be a member in name only.
+/// Waits until the new node has discovered this cluster. Until then it accepts no log entries, and would be a member in name
+/// only.
 async fn wait_until_found(app: &App, body: &AddMemberRequest) -> Result<(), ApiError> {
     let deadline = Instant::now() + FINDS_WITHIN;
     while ask_hello(app, &body.client_url).await?.cluster_id.is_none() {
@@ -254,7 +332,7 @@ async fn wait_until_found(app: &App, body: &AddMemberRequest) -> Result<(), ApiE
     Ok(())
 }
 
-/// A member that cannot be reached would be a voter lost.
+/// Checks that the new node listens on `peer_url`. An unreachable member would count as a failed voter.
 async fn check_peer_url(app: &App, peer_url: &str, raft_id: u64) -> Result<(), ApiError> {
     let refuse = |why: String| ApiError::invalid(format!("`peer_url` {peer_url}: {why}"));
     let addr = address_of(peer_url).ok_or_else(|| refuse("it must read http://host:port".to_owned()))?;
@@ -269,11 +347,13 @@ async fn check_peer_url(app: &App, peer_url: &str, raft_id: u64) -> Result<(), A
     Err(refuse(format!("another control node, {}, listens there", found.name)))
 }
 
-/// How long a control node that is to join may take to say who it is.
+/// How long a membership change waits for its record to commit. This is many times the usual commit latency.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for fetching a joining node's identity.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long it may take to find this cluster: it looks for it several times a second.
+/// How long a joining node may take to discover this cluster. It tries several times a second.
 const FINDS_WITHIN: Duration = Duration::from_secs(3);
-/// Between two looks at whether it has.
+/// The polling interval while waiting for that discovery.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 async fn ask_hello(app: &App, client_url: &str) -> Result<raft::Greeting, ApiError> {
@@ -287,7 +367,7 @@ async fn ask_hello(app: &App, client_url: &str) -> Result<raft::Greeting, ApiErr
     })
 }
 
-/// `host:port` of an `http` URL without a path.
+/// Returns the `host:port` of an `http` URL without a path.
 fn address_of(url: &str) -> Option<String> {
     let uri: Uri = url.parse().ok()?;
     let is_plain = uri.scheme_str() == Some("http") && uri.path() == "/" && uri.query().is_none();
@@ -301,7 +381,7 @@ pub(super) async fn remove(
     Path(id): Path<String>,
     write: Write<NoBody>,
 ) -> Answer {
-    // What makes a removal conditional is the quorum; members have no ETag.
+    // Members have no ETag. The quorum check is the only precondition of a removal.
     if write.if_match.is_some() {
         return Err(ApiError::malformed("members have no ETag: leave `If-Match` out"));
     }
@@ -309,7 +389,13 @@ pub(super) async fn remove(
     let revision = match earlier(&app, write.key.as_ref()).await? {
         Some(revision) => revision,
         None => {
+            let removal = raft_id(&app, &name).is_ok().then(|| MemberChange::Remove(name.clone()));
+            // A leader transfers leadership before it is removed.
+            let election = (name.as_str() == app.node.name()).then_some(MemberChange::Election);
+            record(&app, removal.into_iter().chain(election).collect()).await;
             let removed = remove_once(&app, &name, write.key.as_ref()).await;
+            // Record the removal now, because a retried command looks for its event.
+            record(&app, Vec::new()).await;
             or_refused(&app, write.key.as_ref(), removed).await?;
             remember_done(&app, write.key).await?
         }
@@ -317,15 +403,15 @@ pub(super) async fn remove(
     answer::ok(revision, &json!({ "members": members(&app) }))
 }
 
-/// Under a key, whom it removes is noted first: a repeat after a leader's death, which finds nobody of that name or another
-/// one, was carried out already.
+/// Removes a member. With an idempotency key, first commits the member's Raft id. A retry after a leader failure then counts as
+/// done if the name is gone or belongs to a different node.
 async fn remove_once(app: &App, name: &NodeId, key: Option<&RequestKey>) -> Result<(), ApiError> {
     let found = raft_id(app, name);
     let Some(key) = key.filter(|_| !app.published().is_suspended()) else {
         return Ok(app.node.remove_member(found?).await?);
     };
     let noted = |raft_id: u64| RequestKey {
-        // No client can send this one: it is no ASCII.
+        // The key is not ASCII, so it can't collide with a client's.
         key: format!(
             "\u{2192}removal {:016x}",
             hashing::hash_of_key(&format!("{}\n{}", key.fingerprint, key.key))
@@ -348,7 +434,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_url_names_a_host_and_a_port() {
+    fn address_of_accepts_only_plain_http_urls() {
         let told = |url| address_of(url).unwrap_or_default();
         assert_eq!(told("http://127.0.0.1:7001"), "127.0.0.1:7001");
         assert_eq!(told("HTTP://n4.example:7001/"), "n4.example:7001");

@@ -1,4 +1,4 @@
-//! Migrations: started, listed, waited for, cancelled.
+//! Endpoints to start, list, await and cancel migrations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,12 +20,11 @@ use super::to_leader;
 use crate::metadata::{Answer, Command, Metadata, NewMigration, Rejection, RejectionCode, ShardRow};
 use crate::placement;
 
-/// A target that is still deleting an earlier copy of the shard, as after a migration that was cancelled, takes no other one: that is over in
-/// some milliseconds, or in seconds for a large copy.
+/// How long to wait for a target that is still deleting an earlier copy of the shard, for example after a cancelled migration. It
+/// can't take a new copy until then. Deletion takes milliseconds, or seconds for a large copy.
 const DELETION_WAIT: Duration = Duration::from_secs(2);
 
-/// `POST /v1/migrations`: answers the migration as it was queued, also to a repeated request, while its row is
-/// kept.
+/// `POST /v1/migrations`. Returns the migration as it was when queued. A retry gets the same response while the row is retained.
 pub(super) async fn start(
     State(app): State<Arc<App>>,
     headers: HeaderMap,
@@ -38,7 +37,9 @@ pub(super) async fn start(
     if earlier.is_none() && !is_deleted(&state) {
         state = app.wait_until(DELETION_WAIT, is_deleted).await;
         if !is_deleted(&state) {
-            let detail = format!("{to} is still deleting an earlier copy of the shard; nothing was done");
+            let detail = format!(
+                "{to} is still deleting an earlier copy of the shard: it has not reported `retired`; nothing was done"
+            );
             return Ok(LaterError::not_yet(detail).response(&request_id(&headers)));
         }
     }
@@ -57,7 +58,7 @@ pub(super) async fn start(
     let id = started.ok_or_else(|| ApiError::unexpected("a migration"))??;
     let state = app.published();
     let row = state.migration(id).ok_or_else(|| gone(id))?;
-    let mut migration = rows::migration(&state, row, None);
+    let mut migration = rows::migration(&state, row, None).migration;
     migration.phase = Phase::Queued;
     migration.error = None;
     migration.updated_at = migration.created_at;
@@ -71,8 +72,8 @@ fn queue(MigrateRequest { shard, to, from, if_epoch }: MigrateRequest) -> Comman
     Command::Migrate { migrations: vec![migration], plan: None }
 }
 
-/// Where the target has no room, or its rack has its share: what the replicated state doesn't know. The rest it refuses itself, as
-/// far as anything else is wrong.
+/// Rejects a target that lacks free space or whose rack already has its share of copies. The state machine can't check these, and
+/// does all other checks itself.
 fn unfit(app: &App, state: &Metadata, asked: &MigrateRequest) -> Result<Option<Rejection>, ApiError> {
     let leader_view = app.leader_view().ok_or_else(ApiError::no_leader)?;
     let is_asked = |row: &&ShardRow| {
@@ -102,10 +103,11 @@ pub(super) async fn list(State(app): State<Arc<App>>, params: Params) -> answer:
     let rows = state.migrations_from(from).filter(|row| !active || !row.phase.is_ended());
     let rows = rows.filter(|row| shard.is_none_or(|shard| row.shard == shard));
     let migrations = rows.map(|row| rows::migration(&state, row, leader_view.as_deref()));
-    page.list(state.revision(), "migrations", migrations, |migration| migration.id.to_string())
+    page.list(state.revision(), "migrations", migrations, |last| last.migration.id.to_string())
 }
 
-/// `GET /v1/migrations/{id}`: with `wait_ms` it waits for the end here, and asks the leader for what is soft afterwards.
+/// `GET /v1/migrations/{id}`. With `wait_ms`, waits locally for the migration to end, and then fetches the soft fields from the
+/// leader.
 pub(super) async fn get(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,

@@ -1,4 +1,7 @@
-//! Data nodes: registration, heartbeats, reports, and what operators wish of them.
+//! Endpoints for data nodes: registration, heartbeats, drain and maintenance.
+
+mod ahead;
+mod heartbeat;
 
 use std::sync::Arc;
 
@@ -6,7 +9,7 @@ use axum::Extension;
 use axum::extract::{Path, State};
 use ruvector_cluster_client::ids::{NodeId, Revision, check_host_port};
 use ruvector_cluster_client::wire::{
-    DrainRequest, FullHeartbeat, Heartbeat, Intent, MaintenanceRequest, PatchNodeRequest, RegisterRequest,
+    Checkpoints, DrainRequest, Intent, MaintenanceRequest, PatchNodeRequest, RegisterRequest,
     RegisterResponse,
 };
 use serde::Serialize;
@@ -26,8 +29,11 @@ use crate::metadata::{
     end_the_drain,
 };
 
-/// Data nodes that are registered at once: ten times as many as one cluster was measured with, since each is a row that every
-/// control node keeps, and walks over when it plans.
+pub(super) use ahead::NodesAhead;
+pub(super) use heartbeat::{Renewed, heartbeat};
+
+/// The maximum number of registered data nodes: ten times the largest cluster that was measured. Each is a row that every control
+/// node stores, and that planning iterates over.
 const MAX_DATA_NODES: usize = 100_000;
 
 /// `GET /v1/nodes`.
@@ -107,6 +113,7 @@ pub(super) async fn register(
     let Answer::Registered { node: row } = answer else {
         return Err(ApiError::unexpected("a registration"));
     };
+    super::resume::recovery::note_registration(&app, &row.id, row.incarnation).await?;
     app.coordinator.observe_registration(&row.id, row.incarnation);
     let state = app.published();
     let founded = founded(&state)?;
@@ -119,20 +126,26 @@ pub(super) async fn register(
         revision,
         assigned_revision: row.assigned_revision,
     };
-    answer::tagged(row.revision, answer::ok(revision, &Registered { response, ignored: write.ignored }))
+    let checkpoints = app.coordinator.checkpoints_of(&row.id);
+    answer::tagged(
+        row.revision,
+        answer::ok(revision, &Registered { response, checkpoints, ignored: write.ignored }),
+    )
 }
 
-/// The answer names what it passed over, so that a misspelt field is noticed.
+/// The response to a registration. It lists the ignored fields, so that a misspelled field is noticed.
 #[derive(Serialize, schemars::JsonSchema)]
 pub(super) struct Registered {
     #[serde(flatten)]
     response: RegisterResponse,
+    /// What the node must have on disk, unless its disk was rolled back.
+    checkpoints: Checkpoints,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     ignored: Vec<String>,
 }
 
-/// `If-Match: *` and `If-None-Match: *`. Of two first registrations at once both may pass: apply lets another store have a taken name
-/// only once its lease is over.
+/// Checks `If-Match: *` and `If-None-Match: *`. Two concurrent first registrations may both pass. That is safe, because apply
+/// gives a registered name to another store only after its lease has expired.
 async fn check_existence(
     app: &App,
     id: &NodeId,
@@ -155,7 +168,7 @@ async fn check_existence(
     app.refuse(key.cloned(), rejection).await.map(drop)
 }
 
-/// Refuses one node too many before it is proposed. Registrations that are under way at once may pass it together.
+/// Enforces the node limit before proposing. Concurrent registrations may exceed it together.
 fn check_room(is_registered: bool, registered: usize) -> Result<(), ApiError> {
     if is_registered || registered < MAX_DATA_NODES {
         return Ok(());
@@ -189,7 +202,7 @@ pub(super) async fn delete(
     answer::ok(revision, &json!({ "revision": revision }))
 }
 
-/// `POST /v1/nodes/{id}/drain`: what it would take with `dry_run`.
+/// `POST /v1/nodes/{id}/drain`. With `dry_run`, only returns the plan.
 pub(super) async fn drain(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,
@@ -212,7 +225,7 @@ pub(super) async fn drain(
     }
 }
 
-/// `DELETE /v1/nodes/{id}/drain`: the node takes copies again. One that is not drained is answered as it is.
+/// `DELETE /v1/nodes/{id}/drain`: lets the node take copies again. A node that is not draining or drained is returned unchanged.
 pub(super) async fn end_drain(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,
@@ -238,11 +251,11 @@ pub(super) async fn maintain(
         if matches!(row.map(|row| row.intent), Some(Intent::Draining | Intent::Drained)) {
             return answer_node(&app, app.refuse(write.key, end_the_drain(&node)).await?);
         }
-        // A drain that begins meanwhile is not overwritten: apply sees to that once all control nodes know the rule.
+        // Don't overwrite a drain that starts concurrently. Apply enforces this once all control nodes support the rule.
         let knows = state.command_version() >= DRAIN_OUTLASTS_MAINTENANCE;
         let as_seen = write.if_match.or(row.map(|row| row.revision).filter(|_| !knows));
         match wish(&app, node.clone(), as_seen, write.key.clone(), asked).await {
-            // Nobody asked for a condition, and no key holds the refusal.
+            // Retry: the client didn't set this precondition, and no idempotency key has recorded the rejection.
             Err(ApiError { code: Code::Rejected(RejectionCode::PreconditionFailed), .. })
                 if write.if_match.is_none() && write.key.is_none() => {}
             answer => return answer,
@@ -250,7 +263,7 @@ pub(super) async fn maintain(
     }
 }
 
-/// `DELETE /v1/nodes/{id}/maintenance`: the node is back. One that is not in maintenance is answered as it is.
+/// `DELETE /v1/nodes/{id}/maintenance`: ends maintenance. A node that is not in maintenance is returned unchanged.
 pub(super) async fn end_maintenance(
     State(app): State<Arc<App>>,
     Path(id): Path<String>,
@@ -270,37 +283,11 @@ async fn wish(
     answer_node(app, committed)
 }
 
-/// The node as it was after the change, also when the request is repeated later.
+/// Returns the node as it was right after the change, even to a later retry.
 fn answer_node(app: &App, (revision, answer): (Revision, Answer)) -> answer::Answer {
     let Answer::Node { node: row } = answer else { return Err(ApiError::unexpected("a change of a node")) };
     let node = rows::node_now(app, &app.published(), &row);
     answer::tagged(row.revision, answer::ok(revision, &node))
-}
-
-/// `POST /v1/nodes/{id}/heartbeat`.
-pub(super) async fn heartbeat(
-    State(app): State<Arc<App>>,
-    Path(id): Path<String>,
-    write: Write<FullHeartbeat>,
-) -> answer::Answer {
-    let node = node_id(&id)?;
-    let disk_total_bytes = write.body.disk_total_bytes.filter(|bytes| *bytes > 0);
-    let (request, trouble) = Heartbeat::from(write.body).split();
-    let stops = trouble.stopped;
-    if stops {
-        // First: a node that is committed down must not seem to come back by its last heartbeat.
-        app.coordinator.observe_trouble(&node, request.incarnation, trouble.clone());
-    }
-    let mut response = app.coordinator.heartbeat(&node, &request).await?;
-    app.coordinator.observe_trouble(&node, request.incarnation, trouble);
-    if let Some(total_bytes) = disk_total_bytes {
-        app.coordinator.observe_disk(&node, request.incarnation, total_bytes);
-    }
-    if stops {
-        // So it knows that this build understood: nobody waits for its lease any more.
-        response.lease_ms = 0;
-    }
-    answer::ok(response.revision, &response).map(|response| super::certificates::with_version(&app, response))
 }
 
 #[cfg(test)]
@@ -308,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_are_made_up_do_not_fill_the_state() {
+    fn number_of_data_nodes_is_bounded() {
         assert!(check_room(false, MAX_DATA_NODES - 1).is_ok());
         assert!(check_room(true, MAX_DATA_NODES).is_ok(), "it registers again");
         let refused = check_room(false, MAX_DATA_NODES).unwrap_err();

@@ -1,4 +1,7 @@
-//! The outermost layer: gives each request an id, reads the rest of refused ones, writes problems out, counts and logs.
+//! The outermost layer. Assigns request ids, drains the bodies of rejected requests, renders errors, and records metrics and
+//! logs.
+
+pub(super) mod control_nodes;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,6 +11,7 @@ use axum::extract::{ConnectInfo, MatchedPath, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
+use ruvector_cluster_client::control::CONTROL_NODES;
 use ruvector_cluster_client::security::Peer;
 
 use super::answer::CLUSTER_REVISION;
@@ -16,15 +20,17 @@ use super::error::{ApiError, Code, PROBLEM_JSON};
 use super::strangers::Own;
 use super::unread::Unread;
 
-/// The request's id: taken over where the client sends a sane one.
+/// The request id header. A valid id from the client is reused.
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// The route of readiness probes.
 pub(super) const READY_ROUTE: &str = "/readyz";
 
+const HEARTBEAT_ROUTE: &str = "/v1/nodes/{id}/heartbeat";
+
 const MAX_REQUEST_ID_BYTES: usize = 128;
 
-/// The layer.
+/// Runs a request through the inner layers and completes its response.
 pub(super) async fn observe(State(app): State<Arc<App>>, mut request: Request<Body>, next: Next) -> Response {
     let started = tokio::time::Instant::now();
     let id = sane_id(request.headers()).unwrap_or_else(|| app.next_request_id());
@@ -36,7 +42,7 @@ pub(super) async fn observe(State(app): State<Arc<App>>, mut request: Request<Bo
     }
 
     let unread = Unread::of(&mut request);
-    let own = Own::of(&app.published());
+    let own = Own::of(&app.published(), request.headers());
     let hides_details = matches!(&*route, "/livez" | READY_ROUTE) && is_anonymous(&app, &request);
     let checked = app.strangers.check(request.headers(), own.as_ref(), || !is_anonymous(&app, &request));
     let address = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|from| from.ip().to_canonical());
@@ -48,7 +54,11 @@ pub(super) async fn observe(State(app): State<Arc<App>>, mut request: Request<Bo
         unread.discard_after(response.status()).await;
     }
     write_problem(&mut response, &id);
+    let is_heartbeat = route == HEARTBEAT_ROUTE && response.status().is_success();
     let headers = response.headers_mut();
+    if is_heartbeat && let Some(urls) = app.control_nodes.header(&app.node) {
+        headers.insert(CONTROL_NODES, urls);
+    }
     if let Ok(value) = HeaderValue::from_str(&id) {
         headers.insert(REQUEST_ID, value);
     }
@@ -66,7 +76,7 @@ pub(super) async fn observe(State(app): State<Arc<App>>, mut request: Request<Bo
 
     let (status, elapsed) = (response.status(), started.elapsed());
     app.metrics.observe_request(&route, &method, status, elapsed);
-    // Probes ask several times a second, and each cause of a 503 has a line of its own.
+    // Probes poll several times a second, and each cause of their 503 is logged elsewhere.
     if status.is_server_error() && route != READY_ROUTE {
         tracing::warn!(request_id = %id, %method, %path, status = status.as_u16(), elapsed_ms = elapsed.as_millis(), "request failed");
     } else {
@@ -75,7 +85,7 @@ pub(super) async fn observe(State(app): State<Arc<App>>, mut request: Request<Bo
     response
 }
 
-/// Whether security is enforced, and the caller has neither a valid token nor a certificate of the cluster's CA.
+/// Returns whether security is enforced and the caller has neither a valid token nor a certificate of the cluster's CA.
 fn is_anonymous(app: &App, request: &Request<Body>) -> bool {
     app.security.get().is_some_and(|security| {
         let (roster, proof) =
@@ -86,7 +96,7 @@ fn is_anonymous(app: &App, request: &Request<Body>) -> bool {
     })
 }
 
-/// The id of a request that has passed this layer.
+/// Returns the id of a request that has passed this layer.
 pub(super) fn request_id(headers: &HeaderMap) -> String {
     sane_id(headers).unwrap_or_default()
 }
@@ -97,7 +107,7 @@ fn sane_id(headers: &HeaderMap) -> Option<String> {
     sane.then(|| id.to_owned())
 }
 
-/// Writes out what a handler refused; what axum itself refused gets a problem too.
+/// Renders a handler's error, or one of axum's own, as a problem body.
 fn write_problem(response: &mut Response, id: &str) {
     let status = response.status();
     if !status.is_client_error() && !status.is_server_error() {

@@ -1,4 +1,4 @@
-//! The OpenAPI document, made from the table of routes and the wire types.
+//! Generates the OpenAPI document from the route table and the wire types.
 
 use ruvector_cluster_client::ids::{MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_client::security::Need;
@@ -14,7 +14,7 @@ use super::route::{AnsweredBy, Query, Route};
 use super::shapes::Answers;
 
 const ABOUT: &str = "The API of a control node. Any control node answers any request. Answers may gain fields. Fields that are \
-                     described as soft come from the leader's memory, and may be null. docs/api.md has the conventions.";
+                     described as soft come from the leader's memory, and may be null. docs/reference/api.md has the conventions.";
 
 /// Describes the routes that have a summary.
 pub(super) fn document(routes: &[Route]) -> Value {
@@ -36,7 +36,8 @@ pub(super) fn document(routes: &[Route]) -> Value {
     })
 }
 
-/// Generators of clients know `int64` and `enum`. They make 32 bits of other integers, and a class for each `const`.
+/// Adapts a schema for client generators, which understand `int64` and `enum`. They map other integer formats to 32 bits, and
+/// emit a class for each `const`.
 fn for_generators(schema: &mut Schema) {
     let maximum = match schema.get("format").and_then(Value::as_str) {
         Some("uint32") => Some(u64::from(u32::MAX)),
@@ -63,12 +64,12 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
     let mut responses = answers.responses;
     let mut refusals = json!({ PROBLEM_JSON: { "schema": generator.subschema_for::<Problem>() } });
     if matches!(route.path, "/livez" | "/readyz") {
-        // What a secure cluster answers to unknown callers.
+        // A secure cluster sends plain text to unauthenticated callers.
         let plain = json!({ "schema": { "type": "string" } });
         (responses["200"]["content"]["text/plain"], refusals["text/plain"]) = (plain.clone(), plain);
     }
     responses["default"] =
-        json!({ "description": "A problem of RFC 9457 (docs/errors.md)", "content": refusals });
+        json!({ "description": "A problem of RFC 9457 (docs/reference/errors.md)", "content": refusals });
     let mut operation = json!({
         "operationId": route.name.replace("::", "_"),
         "summary": route.summary.trim(),
@@ -80,7 +81,7 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
     if (route.body)() != "()" {
         let schema = (route.describe_body)(generator);
         let name = schema.get("$ref").and_then(|path| path.as_str()?.rsplit('/').next()).unwrap_or_default();
-        // An empty body stands for `{}`.
+        // An empty body counts as `{}`.
         let required = generator.definitions().get(name).is_some_and(|body| body.get("required").is_some());
         operation["requestBody"] =
             json!({ "required": required, "content": { "application/json": { "schema": schema } } });
@@ -124,7 +125,7 @@ fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
     all
 }
 
-/// The schema and meaning of a query parameter. A name means the same on each route.
+/// Returns the schema and description of a query parameter. A name has the same meaning on every route.
 fn query(route: &Route, name: &str, generator: &mut SchemaGenerator) -> Option<(Value, &'static str)> {
     let one_of = |names: [&str; 2]| json!({ "type": "string", "enum": names });
     let (text, switch) = (json!({ "type": "string" }), json!({ "type": "boolean" }));

@@ -1,9 +1,8 @@
-//! How many writes are carried out at once: fewer where they take long, more where they don't.
+//! An adaptive limit on concurrent writes, driven by proposal latency.
 //!
-//! A longer queue carries out nothing more; it only makes all wait, and with the writes wait what confirms leases and linearizable
-//! reads, which stands in the same line before consensus. So places are given by how long proposals take: a slow one takes a
-//! third of the places away, once in the time that it may take; each round of quick ones adds one. (Additive increase and
-//! multiplicative decrease, as in RFC 5681.)
+//! A longer queue adds latency but no throughput. It also delays lease confirmations and linearizable reads, which share the
+//! queue into Raft. So the limit uses additive increase and multiplicative decrease, as in RFC 5681. A slow proposal lowers it by
+//! a third, at most once per `SLOW` interval. Each full window of fast proposals raises it by one.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,21 +10,21 @@ use std::time::Duration;
 use ruvector_cluster_raft::ProposeError;
 use tokio::time::Instant;
 
-/// The most places.
+/// The maximum limit.
 pub(super) const MOST: usize = 1_024;
-/// The places at first: what a slow machine carries out at once before it is known how slow it is.
+/// The initial limit, which even a slow machine can handle before its latency is known.
 const AT_FIRST: usize = 512;
-/// The fewest places: so many writes share a sync, and are a matter of milliseconds on any machine.
+/// The minimum limit. This many writes share one fsync, and take milliseconds on any machine.
 const FEWEST: usize = 32;
-/// A proposal that takes longer is slow: a small part of a lease, and far more than one takes where nothing waits.
+/// The latency from which a proposal counts as slow: a small fraction of a lease, and far above the latency of an idle cluster.
 const SLOW: Duration = Duration::from_millis(500);
 
-/// The places, as proposals went so far.
+/// The adaptive limit on concurrent writes.
 pub(super) struct Pace(Mutex<State>);
 
 struct State {
     places: usize,
-    /// Quick proposals since the places changed.
+    /// The number of fast proposals since the limit last changed.
     quick: usize,
     lowered: Option<Instant>,
 }
@@ -41,13 +40,13 @@ impl Pace {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many writes may be under way.
+    /// Returns how many writes may be in flight.
     pub(super) fn places(&self) -> usize {
         self.lock().places
     }
 
-    /// A proposal ended after that time: with an outcome, or for want of one, which is slow however soon it was told. One that was
-    /// refused before it was appended says nothing.
+    /// Records the latency of a finished proposal. An unknown outcome always counts as slow. A proposal that failed before it was
+    /// appended is ignored.
     pub(super) fn note_end(&self, error: Option<&ProposeError>, took: Duration, now: Instant) {
         match error {
             None => self.note(took, now),
@@ -76,9 +75,9 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Only those that had an outcome were counted: where all took too long, as many places stayed.
+    /// Otherwise the limit would never fall while all proposals time out.
     #[test]
-    fn proposals_that_are_given_up_take_places_away() {
+    fn unknown_outcomes_lower_the_limit() {
         let (pace, now) = (Pace::default(), Instant::now());
         pace.note_end(Some(&ProposeError::Overloaded), SLOW, now);
         assert_eq!(pace.places(), AT_FIRST);
@@ -87,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_proposals_take_places_away_step_by_step_and_quick_ones_give_them_back() {
+    fn slow_proposals_lower_the_limit_and_fast_ones_raise_it() {
         let (pace, begun) = (Pace::default(), Instant::now());
         for _ in 0..100 {
             pace.note(SLOW, begun);

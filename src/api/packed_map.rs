@@ -1,7 +1,9 @@
-//! The map, written out once for all who ask meanwhile, on a thread for such, and kept; the same packed.
+//! Caches the encoded and gzipped map per revision. Concurrent requests share one encoding.
 //!
-//! Invariants: one map is written or packed at a time, however many ask and hang up; who waited for a turn gets a map that is no
-//! older than the state that its read was placed at, and perhaps a newer one; nobody holds a worker of the runtime meanwhile.
+//! Invariants:
+//! - At most one map is encoded or gzipped at a time, however many clients connect or disconnect.
+//! - A request gets a map at least as new as the revision of its read.
+//! - Encoding runs on a background thread, and never blocks a runtime worker.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,17 +18,17 @@ use super::error::{ApiError, Code, founded};
 use crate::coordinator::aside;
 use crate::metadata::{Metadata, view};
 
-/// How a body is sent.
+/// The content encoding of a response body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Coding {
-    /// As it is.
+    /// Uncompressed.
     Identity,
-    /// Packed.
+    /// Gzipped.
     Gzip,
 }
 
 impl Coding {
-    /// The ETag of the map at `revision`, so coded.
+    /// Returns the ETag of the map at `revision` in this encoding.
     pub(super) fn tag(self, revision: Revision) -> String {
         match self {
             Self::Identity => format!("\"{revision}\""),
@@ -35,7 +37,7 @@ impl Coding {
     }
 }
 
-/// A map, written out.
+/// An encoded map.
 #[derive(Clone)]
 pub(super) struct Written {
     pub(super) revision: Revision,
@@ -47,7 +49,7 @@ impl Written {
     fn of(state: &Metadata) -> Result<Self, ApiError> {
         founded(state)?;
         let mut json = serde_json::to_vec(&view::map(state)).map_err(failed)?;
-        // It is kept for long, and grew by doubling.
+        // The buffer grew by doubling, and may stay cached for a long time.
         json.shrink_to_fit();
         Ok(Self { revision: state.revision(), json: json.into(), gzip: None })
     }
@@ -60,7 +62,7 @@ impl Written {
         Ok(Self { gzip: Some(gzip.into()), ..self })
     }
 
-    /// Its bytes, where they are there so coded.
+    /// Returns the bytes in this encoding, if they have been produced.
     pub(super) fn coded(&self, coding: Coding) -> Option<Bytes> {
         match coding {
             Coding::Identity => Some(self.json.clone()),
@@ -73,7 +75,7 @@ fn failed(error: impl std::fmt::Display) -> ApiError {
     ApiError::new(Code::Internal, format!("the map was not written: {error}"))
 }
 
-/// The map that was asked for last.
+/// The cache of the most recently requested map.
 #[derive(Clone, Default)]
 pub(super) struct Maps {
     kept: Arc<Mutex<Option<Written>>>,
@@ -81,10 +83,10 @@ pub(super) struct Maps {
 }
 
 impl Maps {
-    /// The map as of `revision`, which is published, or of a later one.
+    /// Returns the map at `revision` or later. `revision` must already be published.
     ///
     /// # Errors
-    /// 503 before the cluster is founded.
+    /// 503 before the cluster is bootstrapped.
     pub(super) async fn at_least(
         &self,
         revision: Revision,
@@ -109,7 +111,7 @@ impl Maps {
             return Ok(kept);
         }
         let (maps, state) = (self.clone(), published.borrow().clone());
-        // The turn ends with the work, also where nobody waits for it any more.
+        // The work holds the lock until it finishes, even if the request is dropped.
         let work = move || {
             let _turn = turn;
             let written = maps.kept_at(revision, Coding::Identity).map_or_else(|| write(&state), Ok)?;

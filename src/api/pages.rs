@@ -1,4 +1,4 @@
-//! Web pages of other origins change nothing here (see [`ruvector_cluster_client::origin`]).
+//! Rejects writes from web pages of other origins (see [`ruvector_cluster_client::origin`]).
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::app::App;
 use super::error::LaterError;
 use super::observe::request_id;
 
-/// The layer that refuses them, before a body is read or a request is passed on.
+/// Rejects a cross-origin write before its body is read or it is forwarded.
 pub(super) async fn refuse_foreign(
     State((app, allowed)): State<(Arc<App>, Arc<AllowedOrigins>)>,
     request: Request<Body>,
@@ -26,7 +26,7 @@ pub(super) async fn refuse_foreign(
     }
 }
 
-/// Whether a control node of this cluster is told to be at that host.
+/// Returns whether a control node of this cluster advertises this host.
 fn is_told(app: &App, host: &str) -> bool {
     let members = app.node.members().into_iter().map(|member| member.info);
     let mut urls = members.chain([app.node.info()]).flat_map(|info| [info.client_url, info.peer_url]);

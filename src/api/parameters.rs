@@ -1,6 +1,6 @@
-//! What a request names in its path and query, checked.
+//! Parses and validates path and query parameters.
 //!
-//! Whatever is wrong is refused by name. Nothing here knows the state.
+//! Each error names the offending parameter. This module doesn't read the replicated state.
 
 use std::time::Duration;
 
@@ -12,19 +12,19 @@ use ruvector_cluster_client::ids::{NodeId, ShardId};
 
 use super::error::ApiError;
 
-/// Longest wait of a long poll. nginx gives up on an answer after 60 s, and what is asked of the leader before and after the wait may take 15.
+/// The maximum wait of a long poll. nginx times out after 60 s, and the requests to the leader around the wait may take 15 s.
 pub(super) const MAX_WAIT_MS: u64 = 45_000;
 
-/// How fresh an answer must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Consistency {
-    /// Contains every change that was acknowledged before the request came.
+    /// Includes every change that was acknowledged before the request arrived.
     Linearizable,
-    /// What this control node has.
+    /// Uses this control node's local state.
     Stale,
 }
 
-/// The query's parameters. The table of routes names those that each route knows; others are refused.
+/// The query parameters. The route table lists those that each route accepts, and others are rejected.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Params(Vec<(String, String)>);
 
@@ -37,10 +37,10 @@ impl<S: Send + Sync> FromRequestParts<S> for Params {
 }
 
 impl Params {
-    /// Those of `uri`.
+    /// Parses the query of `uri`.
     ///
     /// # Errors
-    /// 400 where the query is not understood.
+    /// 400 if the query is malformed.
     pub(super) fn of(uri: &Uri) -> Result<Self, ApiError> {
         let query = uri.query().unwrap_or_default();
         if percent_decode_str(query).decode_utf8().is_err() {
@@ -51,7 +51,7 @@ impl Params {
         Ok(Self(pairs))
     }
 
-    /// Refuses parameters other than `names`, and any given twice.
+    /// Rejects duplicate parameters, and those not in `names`.
     ///
     /// # Errors
     /// 400 naming the parameter.
@@ -70,17 +70,17 @@ impl Params {
         Ok(())
     }
 
-    /// A parameter's text.
+    /// Returns a parameter's raw value.
     pub(super) fn text(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(n, _)| n == name).map(|(_, v)| v.as_str())
     }
 
-    /// The same; absent and empty are the same.
+    /// Returns a parameter's raw value. An empty value counts as absent.
     pub(super) fn given(&self, name: &str) -> Option<&str> {
         self.text(name).filter(|text| !text.is_empty())
     }
 
-    /// A parameter that is parsed; absent and empty are the same.
+    /// Parses a parameter. An empty value counts as absent.
     ///
     /// # Errors
     /// 400 naming the parameter and what it should be.
@@ -92,7 +92,7 @@ impl Params {
         self.given(name).map(parse).transpose()
     }
 
-    /// An integer.
+    /// Parses an unsigned integer parameter.
     ///
     /// # Errors
     /// 400 naming the parameter.
@@ -100,7 +100,7 @@ impl Params {
         self.parsed(name, "an integer from 0")
     }
 
-    /// `true` or `false`; absent is false.
+    /// Parses a boolean parameter, which defaults to `false`.
     ///
     /// # Errors
     /// 400 naming the parameter.
@@ -108,19 +108,19 @@ impl Params {
         Ok(self.parsed(name, "true or false")?.unwrap_or(false))
     }
 
-    /// `wait_ms`, at most [`MAX_WAIT_MS`]; longer waits are shortened.
+    /// Parses `wait_ms`, capped at [`MAX_WAIT_MS`].
     ///
     /// # Errors
-    /// 400 where it is no integer.
+    /// 400 if it is not an integer.
     pub(super) fn wait(&self) -> Result<Duration, ApiError> {
         let ms = self.integer("wait_ms")?.unwrap_or(0).min(MAX_WAIT_MS);
         Ok(Duration::from_millis(ms))
     }
 
-    /// `consistency`.
+    /// Parses `consistency`.
     ///
     /// # Errors
-    /// 400 where it is neither.
+    /// 400 if it is neither `linearizable` nor `stale`.
     pub(super) fn consistency(&self) -> Result<Consistency, ApiError> {
         match self.text("consistency") {
             None | Some("" | "linearizable") => Ok(Consistency::Linearizable),
@@ -132,18 +132,18 @@ impl Params {
     }
 }
 
-/// A data or control node's name from the path.
+/// Parses the name of a data node or control node.
 ///
 /// # Errors
-/// 400 where it is outside the alphabet.
+/// 400 if it is not a valid name.
 pub(super) fn node_id(text: &str) -> Result<NodeId, ApiError> {
     NodeId::new(text).map_err(|e| ApiError::malformed(e.to_string()))
 }
 
-/// A shard's number from the path.
+/// Parses a shard number.
 ///
 /// # Errors
-/// 400 where it is no integer.
+/// 400 if it is not an integer.
 pub(super) fn shard_id(text: &str) -> Result<ShardId, ApiError> {
     let refuse = |_| ApiError::malformed(format!("a shard is an integer from 0, not {text:?}"));
     text.parse().map(ShardId).map_err(refuse)
@@ -153,9 +153,9 @@ pub(super) fn shard_id(text: &str) -> Result<ShardId, ApiError> {
 mod tests {
     use super::*;
 
-    /// Clients of earlier builds ask for up to a minute.
+    /// Clients of older builds request up to a minute.
     #[test]
-    fn longer_waits_are_shortened_and_not_refused() {
+    fn long_waits_are_capped_not_rejected() {
         let wait = |ms: &str| Params(vec![("wait_ms".to_owned(), ms.to_owned())]).wait().unwrap();
         assert_eq!(
             [wait("250"), wait("60000"), wait("86400000")].map(|wait| wait.as_millis()),

@@ -1,4 +1,4 @@
-//! How this process does, for supervisors and load balancers.
+//! Liveness, readiness and version probes for supervisors and load balancers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,17 +11,17 @@ use super::answer::{self, Answer};
 use super::app::App;
 use super::error::{ApiError, Code};
 
-/// How long a control node that is ready takes at most to have a quorum confirm its leader, and to reach what is committed: many
-/// elections of the default length.
+/// How long a ready node may take to confirm its leader with a quorum and apply the committed entries. This covers many elections
+/// at the default timeout.
 pub(super) const READY_PATIENCE: Duration = Duration::from_millis(1_500);
 
-/// `GET /livez`: this process works, whatever the cluster does.
+/// `GET /livez`: succeeds while this process runs, regardless of the cluster's state.
 pub(super) async fn livez(State(app): State<Arc<App>>) -> Answer {
     answer::ok(app.published().revision(), &json!({ "status": "ok" }))
 }
 
-/// `GET /readyz`: this control node knows a leader that a quorum confirms, and has what is committed. What is known of the leader
-/// alone does not tell: Raft goes on naming it on a node that nobody reaches any more, also where it is that node itself.
+/// `GET /readyz`: succeeds if a quorum confirms the leader and this node has applied the committed entries. A known leader is not
+/// enough: Raft keeps reporting it on a partitioned node, even if that node is the leader itself.
 pub(super) async fn readyz(State(app): State<Arc<App>>) -> Answer {
     let unready = |detail: String| Err(ApiError::new(Code::Unready, detail));
     if app.shutdown.is_cancelled() {

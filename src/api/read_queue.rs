@@ -1,4 +1,4 @@
-//! Reads of one row that wait for the next message to the leader.
+//! The queue of single-row reads that wait for the next message to the leader.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -15,11 +15,11 @@ use super::parameters::{node_id, shard_id};
 use crate::metadata::Metadata;
 use crate::metadata::view::{NodeSoft, ShardSoft};
 
-/// Reads of one message, which is then far below the longest body.
+/// The maximum number of reads per message, which keeps it far below the body size limit.
 const MAX_ROWS: usize = 1_024;
-/// Reads that wait, twice as many as have a place: the others have hung up.
+/// The queue length at which abandoned reads are pruned. It is twice the number of read permits, so the excess has disconnected.
 const MAX_WAITING: usize = 2_048;
-/// Of what a read is.
+/// The row that a read requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Row {
@@ -28,7 +28,7 @@ pub(super) enum Row {
 }
 
 impl Row {
-    /// The row that is asked for, where it is one and everything about the request is plain.
+    /// Returns the requested row if this is a linearizable `GET` of one row without other parameters.
     pub(super) fn of(method: &Method, uri: &Uri) -> Option<Self> {
         let is_plain = uri.query().is_none_or(|query| matches!(query, "" | "consistency=linearizable"));
         if method != Method::GET || !is_plain {
@@ -41,13 +41,13 @@ impl Row {
         path.strip_prefix("/v1/nodes/").and_then(|id| node_id(id).ok()).map(Self::Node)
     }
 
-    /// Whether a [`RowView`] suffices for the answer. It lacks the progress of a drain.
+    /// Returns whether a [`RowView`] is enough for the response. It lacks the progress of a drain.
     pub(super) fn is_brief(&self, state: &Metadata) -> bool {
         !matches!(self, Self::Node(id) if state.node(id).is_some_and(|row| row.intent == Intent::Draining))
     }
 }
 
-/// What only the leader knows of a data node.
+/// The soft fields of a data node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct KnownNode {
     #[serde(flatten)]
@@ -56,7 +56,7 @@ pub(super) struct KnownNode {
     pub(super) usage: Usage,
 }
 
-/// What the leader knows of a row.
+/// The soft fields of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum RowView {
@@ -64,14 +64,14 @@ pub(super) enum RowView {
     Node(KnownNode),
 }
 
-/// Goes with a request whose answer may be made from the published state, and has this from the leader.
+/// A request extension with the leader's soft fields. The handler may then respond from the published state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FromLeader(pub(super) RowView);
 
-/// None: the leader is to be asked for the whole answer.
+/// The result of a queued read. `None` means that the whole request must be forwarded.
 pub(super) type Outcome = Result<Option<RowView>, ApiError>;
 
-/// A read, and who waits for what comes of it.
+/// A queued read and the channel for its result.
 pub(super) type Reader = (Row, oneshot::Sender<Outcome>);
 
 /// The reads that wait for the next message.
@@ -83,9 +83,9 @@ pub(super) struct Queue {
 #[derive(Default)]
 pub(super) struct Inner {
     pub(super) waiting: Vec<Reader>,
-    /// Messages under way.
+    /// The number of messages in flight.
     pub(super) messages: usize,
-    /// A leader that does not know the message, and until when that is believed.
+    /// A leader that doesn't support the message, and when to try it again.
     pub(super) unknown_to: Option<(u64, Instant)>,
 }
 
@@ -94,7 +94,7 @@ impl Queue {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next message's reads; None where there are none, and then the sender has ended.
+    /// Takes the reads for the next message. Returns `None` if there are none, and then the calling task must exit.
     pub(super) fn take(&self) -> Option<Vec<Reader>> {
         let mut queue = self.lock();
         queue.forget_gone();
@@ -125,9 +125,9 @@ impl Inner {
 mod tests {
     use super::*;
 
-    /// They stayed until the leader answered.
+    /// Otherwise they would stay queued until the leader responds.
     #[test]
-    fn readers_that_hang_up_while_the_leader_is_slow_do_not_pile_up() {
+    fn disconnected_readers_are_pruned() {
         let queue = Queue::default();
         let join = || {
             let (send, reader) = oneshot::channel();
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn only_plain_reads_of_one_row_are_asked_for() {
+    fn only_plain_single_row_reads_are_batched() {
         let shard = Some(Row::Shard(ShardId(7)));
         for uri in ["/v1/shards/7", "/v1/shards/7?", "/v1/shards/7?consistency=linearizable"] {
             assert_eq!(row(uri), shard, "{uri}");

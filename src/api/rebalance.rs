@@ -1,4 +1,4 @@
-//! Plans and the policy that they follow.
+//! Endpoints for rebalancing and its policy.
 
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ use super::parameters::Params;
 use crate::metadata::{Answer, Command, MAX_BATCH, NewMigration};
 use crate::placement::{self, Extent, PlanOptions};
 
-/// `POST /v1/rebalance`: the plan, and with it, unless it is a dry run, the migrations that carry it out, queued.
+/// `POST /v1/rebalance`: computes a plan and, unless it is a dry run, queues its migrations.
 ///
-/// A dry run tells the whole way. What is queued is one move a shard, since a shard has one migration at a time, and at most
-/// [`MAX_BATCH`] at once; the answer has those that were queued, and what is left is planned by the next request. A repeat
-/// is told the same plan: it is remembered with the outcome.
+/// A dry run returns the complete plan. A real run queues at most [`MAX_BATCH`] moves, and only one per shard, since a shard has
+/// one migration at a time. The response lists the queued moves, and the next request plans the rest. The plan is recorded with
+/// the outcome, so a retry under the same key gets the same plan.
 pub(super) async fn rebalance(State(app): State<Arc<App>>, write: Write<RebalanceRequest>) -> answer::Answer {
     let state = app.read_linearizable().await?;
     if let Some(earlier) = App::earlier(&state, write.key.as_ref())? {
@@ -60,7 +60,7 @@ pub(super) async fn rebalance(State(app): State<Arc<App>>, write: Write<Rebalanc
     queued(app.propose(write.key, command).await?, Some(plan))
 }
 
-/// The plan with those of its moves that were queued. `planned` is asked where none is remembered.
+/// Returns the plan with only the moves that were queued. Uses `planned` if the outcome has no recorded plan.
 fn queued((revision, answer): (Revision, Answer), planned: Option<Plan>) -> answer::Answer {
     let Answer::Migrations { started, plan } = answer else {
         return Err(ApiError::unexpected("a rebalance"));

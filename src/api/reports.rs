@@ -1,16 +1,80 @@
-//! What data nodes report. Bytes alone are soft: the leader remembers them, and nothing is proposed.
+//! Reports from data nodes. A report of byte progress alone is soft state: the leader keeps it in memory and proposes nothing.
+//!
+//! The log's outcome has only a code for each report. The leader adds `detail` and `ignored` from its published state.
+
+mod effect;
 
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
-use ruvector_cluster_client::wire::{Report, ReportResult, ReportsRequest, ReportsResponse};
+use ruvector_cluster_client::ids::{Incarnation, NodeId, Revision};
+use ruvector_cluster_client::wire::{Report, ReportResult};
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::answer;
 use super::app::App;
 use super::error::{ApiError, Code};
 use super::extract::Write;
 use super::parameters::node_id;
-use crate::metadata::{Answer, Command, Metadata, NodeRow, RejectionCode};
+use crate::metadata::view::awaited;
+use crate::metadata::{Answer, Command, MAX_BATCH, Metadata, Rejection, RejectionCode};
+
+/// The maximum number of unknown fields that a result lists, and the maximum length of each name.
+const MAX_IGNORED: usize = 16;
+const MAX_NAME_CHARS: usize = 128;
+
+/// `POST /v1/nodes/{id}/reports`.
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct ReportsRequest {
+    /// From the registration.
+    incarnation: Incarnation,
+    /// Each report is accepted or rejected independently.
+    #[schemars(with = "Vec<Report>")]
+    reports: Vec<Sent>,
+}
+
+/// A report with the names of its unknown fields.
+struct Sent(Report, Vec<String>);
+
+impl<'de> Deserialize<'de> for Sent {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut unknown = Vec::new();
+        let report = serde_ignored::deserialize(deserializer, |path| {
+            if unknown.len() < MAX_IGNORED {
+                // serde_ignored writes `?` for the inside of an `Option`.
+                unknown.push(path.to_string().replace(".?", "").chars().take(MAX_NAME_CHARS).collect());
+            }
+        })?;
+        Ok(Self(report, unknown))
+    }
+}
+
+/// The response to reports.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ReportsResponse {
+    /// The revision of the map.
+    revision: Revision,
+    /// In the order of the reports.
+    results: Vec<ExplainedResult>,
+    /// Unknown fields of the request, outside of its reports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ignored: Vec<String>,
+}
+
+/// The result of one report.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ReportResult")]
+struct ExplainedResult {
+    #[serde(flatten)]
+    result: ReportResult,
+    /// A human-readable reason why the report was rejected, or why all or part of it has no effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    detail: Option<String>,
+    /// The report's fields that are unknown or have no effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ignored: Vec<String>,
+}
 
 /// `POST /v1/nodes/{id}/reports`.
 pub(super) async fn report(
@@ -20,15 +84,16 @@ pub(super) async fn report(
 ) -> answer::Answer {
     let id = node_id(&id)?;
     let ReportsRequest { incarnation, reports } = write.body;
-    let state = app.published();
-    let row = state.node(&id);
-    // Under a key it is for the replicated state to say, which knows whether this is a repeat.
-    if row.is_none() && write.key.is_none() {
+    let (reports, unknown): (Vec<_>, Vec<_>) = reports.into_iter().map(|sent| (sent.0, sent.1)).unzip();
+    let before = app.published();
+    // With an idempotency key the state machine decides, because it knows whether this is a retry.
+    if before.node(&id).is_none() && write.key.is_none() {
         return Err(ApiError::not_found(format!("data node {id}")));
     }
+    let is_repeat = write.key.as_ref().is_some_and(|key| before.earlier_outcome(key).is_some());
     let hard: Vec<Report> = reports.iter().filter(|r| !is_bytes_alone(r)).cloned().collect();
     let (revision, committed) = if hard.is_empty() {
-        (state.revision(), Vec::new())
+        (before.revision(), Vec::new())
     } else {
         let command = Command::Reports { node: id.clone(), incarnation, reports: hard };
         match app.propose_as(format!("node:{id}"), write.key, None, command).await? {
@@ -36,49 +101,107 @@ pub(super) async fn report(
             _ => return Err(ApiError::unexpected("a list of reports")),
         }
     };
+    let after = app.published();
+    let batch = Batch { node: &id, incarnation, before: &before, after: &after, is_repeat };
     let mut committed = committed.into_iter();
     let mut results = Vec::with_capacity(reports.len());
     for report in &reports {
         results.push(if is_bytes_alone(report) {
-            let refusal = refuse_bytes(&state, row, incarnation, report);
-            ReportResult { accepted: refusal.is_none(), code: refusal.map(|c| c.as_str().to_owned()) }
+            let refusal = batch.check_bytes(report).err();
+            ReportResult {
+                accepted: refusal.is_none(),
+                code: refusal.map(|why| why.code.as_str().to_owned()),
+            }
         } else {
             let missing = || ApiError::new(Code::Internal, "a report was not answered");
             committed.next().ok_or_else(missing)?
         });
     }
     app.coordinator.observe_reports(&id, &reports, &results);
-    answer::ok(revision, &ReportsResponse { revision, results })
+    let explain = |(index, (result, unknown)): (usize, (ReportResult, Vec<String>))| match index < MAX_BATCH {
+        true => batch.explain(&reports[index], result, unknown),
+        // Only the body's size limits the number of soft reports. This keeps the response in proportion to it.
+        false => ExplainedResult { result, detail: None, ignored: unknown },
+    };
+    let results = results.into_iter().zip(unknown).enumerate().map(explain).collect();
+    let ignored = write.ignored.into_iter().filter(|path| !path.starts_with("reports.")).collect();
+    answer::ok(revision, &ReportsResponse { revision, results, ignored })
 }
 
-/// Whether the report says nothing that is to be committed.
+/// Returns whether the report has nothing to commit.
 fn is_bytes_alone(report: &Report) -> bool {
     let Report { done, error, retired, lost, in_sync_set, .. } = report;
     !done && error.is_none() && !retired && !lost && in_sync_set.is_none()
 }
 
-/// The checks of committed reports, for those that are not.
-fn refuse_bytes(
-    state: &Metadata,
-    row: Option<&NodeRow>,
-    incarnation: ruvector_cluster_client::ids::Incarnation,
-    report: &Report,
-) -> Option<RejectionCode> {
-    let Some(row) = row else { return Some(RejectionCode::NotFound) };
-    if row.incarnation != incarnation {
-        return Some(RejectionCode::StaleIncarnation);
-    }
-    let Some(shard) = state.shard(report.shard) else { return Some(RejectionCode::NotFound) };
-    if shard.epoch != report.epoch {
-        return Some(RejectionCode::StaleEpoch);
-    }
-    let migration = report.migration.and_then(|id| state.migration(id));
-    match (report.migration, migration) {
-        (Some(_), None) => Some(RejectionCode::NotFound),
-        (_, Some(row)) if row.shard != report.shard => Some(RejectionCode::NotFound),
-        (_, Some(row)) if report.phase.is_some_and(|phase| phase != row.phase) => {
-            Some(RejectionCode::StalePhase)
+/// The sender of a request, and the published state before and after its proposal.
+struct Batch<'a> {
+    node: &'a NodeId,
+    incarnation: Incarnation,
+    before: &'a Metadata,
+    after: &'a Metadata,
+    /// The request repeats an `Idempotency-Key`, so `before` already has its effects.
+    is_repeat: bool,
+}
+
+impl Batch<'_> {
+    /// Runs the state machine's checks on a soft report, which is never proposed.
+    fn check_bytes(&self, report: &Report) -> Result<(), Rejection> {
+        let (state, node) = (self.before, self.node);
+        let refuse = |code, detail| Err(Rejection { code, detail });
+        let Some(row) = state.node(node) else {
+            return refuse(RejectionCode::NotFound, format!("there is no node {node}"));
+        };
+        if row.incarnation != self.incarnation {
+            let detail = format!("{node} has incarnation {}, not {}", row.incarnation, self.incarnation);
+            return refuse(RejectionCode::StaleIncarnation, detail);
         }
-        _ => None,
+        let Some(shard) = state.shard(report.shard) else {
+            return refuse(RejectionCode::NotFound, format!("there is no shard {}", report.shard));
+        };
+        if shard.epoch != report.epoch {
+            let detail = format!("shard {} is at epoch {}, not {}", shard.id, shard.epoch, report.epoch);
+            return refuse(RejectionCode::StaleEpoch, detail);
+        }
+        let Some(id) = report.migration else { return Ok(()) };
+        match state.migration(id).filter(|row| row.shard == shard.id) {
+            None => refuse(RejectionCode::NotFound, format!("shard {} has no migration {id}", shard.id)),
+            Some(row) if report.phase.is_some_and(|phase| phase != row.phase) => refuse(
+                RejectionCode::StalePhase,
+                format!("migration {id} is in phase `{}`", row.phase.name()),
+            ),
+            Some(_) => Ok(()),
+        }
+    }
+
+    fn explain(&self, report: &Report, result: ReportResult, mut ignored: Vec<String>) -> ExplainedResult {
+        let mut remarks = Vec::new();
+        if let Some(code) = &result.code {
+            remarks.push(self.refusal(report, code));
+        } else if let Some((fields, why)) = effect::unused(report) {
+            remarks.push(why);
+            ignored.extend(fields.into_iter().map(str::to_owned));
+        } else if !self.is_repeat {
+            remarks.extend(effect::futile(self.before, self.node, report));
+        }
+        if let Some(shard) = self.after.shard(report.shard).filter(|_| !remarks.is_empty()) {
+            remarks.extend(awaited::by_shard(self.after, shard).into_iter().map(|owed| owed.detail));
+        }
+        if remarks.is_empty() && !ignored.is_empty() {
+            remarks.push("the fields in `ignored` are unknown, and the rest takes effect".to_owned());
+        }
+        ExplainedResult { result, detail: (!remarks.is_empty()).then(|| remarks.join("; ")), ignored }
+    }
+
+    /// Finds the reason for `code` by checking the report again.
+    fn refusal(&self, report: &Report, code: &str) -> String {
+        let check = |state: &Metadata| match is_bytes_alone(report) {
+            true => self.check_bytes(report),
+            false => state.check_report(self.node, self.incarnation, report),
+        };
+        let mut refusals = [self.after, self.before].into_iter().filter_map(|state| check(state).err());
+        let changed =
+            || "the shard has changed since the report was refused: read the assignments".to_owned();
+        refusals.find(|refusal| refusal.code.as_str() == code).map_or_else(changed, |refusal| refusal.detail)
     }
 }

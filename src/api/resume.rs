@@ -1,58 +1,113 @@
-//! `POST /v1/cluster/resume`: an operator says that a restored cluster's data nodes are back.
+//! `POST /v1/cluster/resume`: lets a restored cluster serve, once an operator confirms that its data nodes are back.
 
+pub(super) mod arrivals;
+pub(super) mod findings;
+pub(super) mod recovery;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::State;
 use ruvector_cluster_client::ids::{NodeId, Revision};
+use ruvector_cluster_client::wire::operator::Finding;
 use ruvector_cluster_client::wire::security::TokenInfo;
-use ruvector_cluster_client::wire::{ResumeRequest, ResumeResponse};
+use ruvector_cluster_client::wire::{HeldShard, ResumeResponse};
+use ruvector_cluster_raft::Leadership;
 
 use super::answer::{self, Answer};
 use super::app::App;
-use super::error::ApiError;
-use super::error::founded;
+use super::error::{ApiError, founded};
 use super::extract::Write;
+use super::{members, roll_call};
 use crate::coordinator::{ResumePlan, plan_resume};
-use crate::metadata::{Choice, Command, Metadata, Rejection, RejectionCode, Resume};
+use crate::leader_view::LeaderView;
+use crate::metadata::{
+    Choice, Command, Extension, Metadata, RecoveryCommand, Rejection, RejectionCode, Resume, ShardRow,
+};
+use crate::text::some;
 
-/// Shards that are named in an answer.
+/// The maximum number of shards or nodes that a response lists.
 const NAMED: usize = 100;
 
-/// The answer, and the tokens that hold: those from the backup may have been revoked after it was made.
+/// The body of `POST /v1/cluster/resume`: the client's `ResumeRequest` plus fields added since.
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(rename = "ResumeRequest")]
+pub(super) struct Options {
+    /// Returns the expected result without changing anything.
+    dry_run: bool,
+    /// Data nodes that will not come back. The cluster resumes without their reports.
+    without: Vec<NodeId>,
+    /// Resumes without the reports of any data node. Shards without a copy start empty.
+    accept_data_loss: bool,
+    /// Keeps the backup's tokens, although no data node could report which were revoked later.
+    keep_tokens: bool,
+}
+
+/// The response to a resume.
 #[derive(serde::Serialize, schemars::JsonSchema)]
 #[schemars(rename = "Resumed")]
 pub(super) struct WithTokens {
     #[serde(flatten)]
     body: ResumeResponse,
+    /// The valid tokens.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     tokens: Vec<TokenInfo>,
+    /// The resume needs `keep_tokens`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    tokens_unconfirmed: bool,
+    /// Why control nodes refuse data nodes, with the remedies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    refusals: Vec<Finding>,
+    /// In a dry run after the resume: the number of shards whose primary does not serve yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    not_serving: Option<u64>,
 }
 
-/// Decides who leads what by what the data nodes told, and ends the suspension. Of a cluster that serves it changes nothing.
+/// What a resume would do now.
+struct Survey {
+    leadership: Leadership,
+    leader_view: LeaderView,
+    plan: ResumePlan,
+    refusals: Vec<Finding>,
+}
+
+/// Chooses each shard's primary from the data nodes' reports, and ends the suspension. Does nothing if the cluster is not
+/// suspended.
 ///
-/// Large clusters take several commands. Until the last one nothing is served, so that a resume that is cut short is
-/// repeated as a whole. A repeat of one that took effect under its key is told the same revision, and empty lists. A refusal
-/// is not remembered, since it rests on what was not heard yet.
-pub(super) async fn resume(State(app): State<Arc<App>>, write: Write<ResumeRequest>) -> Answer {
-    let state = app.read_linearizable().await?;
+/// A large cluster needs several commands. Nothing is served until the last one, so an interrupted resume is retried as a whole.
+/// A retry under the same key gets the same revision and empty lists. A rejection is not recorded under the key, since later
+/// reports may resolve it.
+pub(super) async fn resume(State(app): State<Arc<App>>, write: Write<Options>) -> Answer {
+    let (state, options) = (app.read_linearizable().await?, write.body);
     if let Some((revision, _)) = App::earlier(&state, write.key.as_ref())? {
-        return told(&state, revision, &ResumePlan::default());
+        return ok(response(&state, revision, &ResumePlan::default())?);
     }
-    let ResumeRequest { dry_run, without, accept_data_loss } = write.body;
-    let (fence, plan) = if state.is_suspended() {
-        let (leadership, leader_view) = app.coordinator.heard().ok_or_else(ApiError::no_leader)?;
-        (Some(leadership), plan_resume(&state, &leader_view, &without.into_iter().collect()))
-    } else if write.key.is_some() {
-        // Changes nothing, and is remembered.
-        (None, ResumePlan::default())
-    } else {
-        return told(&state, state.revision(), &ResumePlan::default());
-    };
-    if dry_run {
-        return told(&state, state.revision(), &plan);
+    if !state.is_suspended() && (options.dry_run || write.key.is_none()) {
+        let not_serving = options.dry_run.then(|| count_not_serving(&app, &state)).transpose()?;
+        return ok(WithTokens { not_serving, ..response(&state, state.revision(), &ResumePlan::default())? });
     }
-    if let Some(refusal) = refusal(&plan).filter(|_| !accept_data_loss) {
-        return Err(refusal.into());
+    // If the cluster is not suspended, the command is a no-op that only records the idempotency key.
+    let (mut fence, mut plan) = (None, ResumePlan::default());
+    if state.is_suspended() {
+        let survey = survey(&app, &state, &options).await?;
+        if options.dry_run {
+            return ok(WithTokens {
+                refusals: survey.refusals,
+                ..response(&state, state.revision(), &survey.plan)?
+            });
+        }
+        if let Some(refusal) = refusal(&app.published(), &survey.plan, &options) {
+            return Err(refusal.into());
+        }
+        let held = survey.leader_view.nodes.values().flat_map(|last| last.held.values());
+        let epoch = held.map(|held| held.epoch).max();
+        if let Some(epoch) = epoch.filter(|epoch| *epoch >= state.epoch_floor() && state.is_recovering()) {
+            let command =
+                Extension::Recovery(RecoveryCommand::EpochSeen(recovery::bounded_epoch(&state, epoch)));
+            app.propose_operation("client".to_owned(), None, Some(survey.leadership), command.into()).await?;
+        }
+        (fence, plan) = (Some(survey.leadership), survey.plan);
     }
     let batches = plan.batches();
     let (mut key, mut revision) = (write.key, state.revision());
@@ -61,37 +116,101 @@ pub(super) async fn resume(State(app): State<Arc<App>>, write: Write<ResumeReque
         let command = Command::Resume(Resume {
             heard: plan.heard.clone(),
             without: plan.without.clone(),
-            accept_data_loss,
+            accept_data_loss: options.accept_data_loss,
             choices: choices.to_vec(),
             last,
         });
         let key = if last { key.take() } else { None };
         (revision, _) = app.propose_as("client".to_owned(), key, fence, command).await?;
     }
-    told(&app.published(), revision, &plan)
+    ok(response(&app.published(), revision, &plan)?)
 }
 
-/// Why the cluster is not to be resumed without more being said.
-fn refusal(plan: &ResumePlan) -> Option<Rejection> {
-    if !plan.missing.is_empty() {
+async fn survey(app: &App, state: &Metadata, options: &Options) -> Result<Survey, ApiError> {
+    // Query all members, since a rejected data node may have contacted only one follower.
+    let reports = roll_call::ask(app, &members::members(app), &[]).await;
+    let mut refusals: Vec<Finding> = Vec::new();
+    for finding in reports.into_iter().flatten().flat_map(|report| report.findings) {
+        let is_refusal = findings::REFUSALS.contains(&&*finding.code) || finding.code == "foreign_data_nodes";
+        if is_refusal && !refusals.contains(&finding) {
+            refusals.push(finding);
+        }
+    }
+    let (leadership, leader_view) = app.coordinator.heard().ok_or_else(ApiError::no_leader)?;
+    let mut leader_view = Arc::unwrap_or_clone(leader_view);
+    let without: BTreeSet<NodeId> = options.without.iter().cloned().collect();
+    // A node that has reported may have lost its key since, along with the token that authorized its signing.
+    let is_keyless = |node: &NodeId| {
+        state.security().key_of(node).is_none() && refusals.iter().any(|finding| finding.nodes.contains(node))
+    };
+    let wrong_disks = findings::wrong_disks(state, &leader_view);
+    let has_wrong_disk = |node: &NodeId| wrong_disks.iter().any(|finding| finding.nodes.contains(node));
+    for row in state.nodes() {
+        let is_awaited = !options.accept_data_loss && !without.contains(&row.id);
+        if !recovery::is_back(app, state, &leader_view, row)
+            || is_keyless(&row.id)
+            || (is_awaited && (has_wrong_disk(&row.id) || recovery::owes_roster(app, state, &row.id)))
+        {
+            leader_view.nodes.remove(&row.id);
+        }
+    }
+    let mut plan = plan_resume(state, &leader_view, &without);
+    for node in recovery::unregistered(app, state, &refusals) {
+        if without.contains(&node) { &mut plan.without } else { &mut plan.missing }.push(node);
+    }
+    plan.missing.sort();
+    refusals.extend(wrong_disks);
+    Ok(Survey { leadership, leader_view, plan, refusals })
+}
+
+/// Returns why the resume needs the operator's explicit consent, if it does.
+fn refusal(state: &Metadata, plan: &ResumePlan, options: &Options) -> Option<Rejection> {
+    let (code, detail) = if !plan.missing.is_empty() && !options.accept_data_loss {
         let names: Vec<&str> = plan.missing.iter().take(NAMED).map(NodeId::as_str).collect();
         let detail = format!(
-            "{} data nodes have not told yet what they hold: {}. Wait for them, name in `without` those that will not come \
+            "{} data nodes have not reported their copies: {}. Wait for them, name in `without` those that will not come \
              back, or set accept_data_loss",
             plan.missing.len(),
             names.join(", ")
         );
-        return Some(Rejection { code: RejectionCode::NodesMissing, detail });
-    }
-    let first = plan.unheld.first()?;
-    let detail = format!(
-        "nobody holds a full copy of shard {first} and {} more: bring their nodes back, or set accept_data_loss",
-        plan.unheld.len() - 1
-    );
-    Some(Rejection { code: RejectionCode::LastCopy, detail })
+        (RejectionCode::NodesMissing, detail)
+    } else if !plan.unheld.is_empty() && !options.accept_data_loss {
+        let shards = some(&plan.unheld);
+        let detail = format!(
+            "nobody holds a full and current copy of these shards: {shards}. Bring their nodes back, or set accept_data_loss"
+        );
+        (RejectionCode::LastCopy, detail)
+    } else if state.has_unconfirmed_tokens() && !options.keep_tokens {
+        let detail = "tokens or keys changed after the backup, and the data nodes are of a build that can't report how: repeat \
+                      the revocations, then set keep_tokens";
+        (RejectionCode::Conflict, detail.to_owned())
+    } else {
+        return None;
+    };
+    Some(Rejection { code, detail })
 }
 
-fn told(state: &Metadata, revision: Revision, plan: &ResumePlan) -> Answer {
+/// Counts the shards whose primary is silent, has not installed the assignments of the resume, or has not opened its copy.
+fn count_not_serving(app: &App, state: &Metadata) -> Result<u64, ApiError> {
+    let leader_view = app.leader_view().ok_or_else(ApiError::no_leader)?;
+    let resumed = state.events(Revision(0), usize::MAX).filter(|event| event.kind == "resumed").last();
+    let resumed = resumed.map_or(Revision(0), |event| event.revision);
+    let serves = |row: &ShardRow| {
+        let primary = state.node(row.primary.as_ref()?).filter(|node| !node.is_down() && !row.lost)?;
+        let last = leader_view.nodes.get(&primary.id).filter(|last| last.installed_revision >= resumed)?;
+        let is_open = |held: &HeldShard| !held.begins && !held.filling && held.epoch <= row.epoch;
+        // A node need not list its copies.
+        let is_open = last.held.get(&row.id).map_or(last.held.is_empty(), is_open);
+        Some(is_open && recovery::is_back(app, state, &leader_view, primary))
+    };
+    Ok(state.shards().filter(|row| serves(row) != Some(true)).count() as u64)
+}
+
+fn ok(response: WithTokens) -> Answer {
+    answer::ok(response.body.revision, &response)
+}
+
+fn response(state: &Metadata, revision: Revision, plan: &ResumePlan) -> Result<WithTokens, ApiError> {
     let led = plan.choices.iter().filter(|choice| matches!(choice, Choice::Lead { .. })).count();
     let body = ResumeResponse {
         suspended: state.is_suspended(),
@@ -103,8 +222,7 @@ fn told(state: &Metadata, revision: Revision, plan: &ResumePlan) -> Answer {
         unheld: plan.unheld.iter().take(NAMED).copied().collect(),
         unheld_total: plan.unheld.len() as u64,
     };
-    answer::ok(
-        revision,
-        &WithTokens { body, tokens: state.security().tokens().map(super::tokens::info).collect() },
-    )
+    let tokens = state.security().tokens().map(super::tokens::info).collect();
+    let tokens_unconfirmed = state.has_unconfirmed_tokens();
+    Ok(WithTokens { body, tokens, tokens_unconfirmed, refusals: Vec::new(), not_serving: None })
 }

@@ -1,4 +1,4 @@
-//! What a row of the table of routes says.
+//! The types of an entry in the route table.
 
 use std::sync::Arc;
 
@@ -16,21 +16,21 @@ use super::shapes::Answers;
 pub struct Route {
     /// `GET`, `POST` and so on.
     pub method: &'static str,
-    /// With `{id}` where a name stands.
+    /// The path, with `{id}` as the placeholder for a name.
     pub path: &'static str,
-    /// What it needs of its caller in a secure cluster.
+    /// The permission that the caller needs in a secure cluster.
     pub need: Need,
-    /// Which control node answers.
+    /// Which control node handles the request.
     pub answered_by: AnsweredBy,
-    /// What may stand in its query.
+    /// The accepted query parameters.
     pub query: Query,
-    /// The name of its body's type; `()` where it has none.
+    /// Returns the name of the request body's type, or `()` if there is no body.
     pub body: fn() -> &'static str,
-    /// The name of its answer's type.
+    /// Returns the name of the response type.
     pub answer: fn() -> &'static str,
-    /// What it does. Empty for a route that the OpenAPI document leaves out.
+    /// The OpenAPI summary. Empty for a route that the OpenAPI document omits.
     pub summary: &'static str,
-    /// The name of its handler. Generated clients name their functions after it, so it stays.
+    /// The handler's name. Generated clients derive function names from it, so it must not change.
     pub(super) name: &'static str,
     pub(super) describe_body: fn(&mut SchemaGenerator) -> Schema,
     pub(super) describe_answer: fn(&mut Answers<'_>),
@@ -38,7 +38,7 @@ pub struct Route {
 }
 
 impl Route {
-    /// Whether it reads or changes security itself. Its need holds even before security is enforced.
+    /// Returns whether the route reads or changes security settings. Such a route is protected even before security is enforced.
     pub(super) fn is_of_security(&self) -> bool {
         self.path
             .split('/')
@@ -46,22 +46,22 @@ impl Route {
     }
 }
 
-/// Which control node answers a route.
+/// Which control node handles a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AnsweredBy {
-    /// Each, from what is published.
+    /// Any control node, from its published state.
     Any,
-    /// The leader. Others pass the request on; it takes this kind of place there.
+    /// The leader. Followers forward the request, which takes this kind of permit.
     Leader(Place),
-    /// Each, to other control nodes alone.
+    /// Any control node, but only for requests from other control nodes.
     Peers,
 }
 
-/// What may stand in a route's query.
+/// The query parameters that a route accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Query {
-    /// These names, each once.
+    /// Only these names, each at most once.
     Only(&'static [&'static str]),
-    /// Anything; it means nothing. Probes add what they like.
+    /// The query is ignored, since probes may add arbitrary parameters.
     Ignored,
 }

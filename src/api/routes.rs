@@ -1,8 +1,8 @@
-//! The one table of routes: for each its method and path, who may ask, who answers, the names that its query may have, its body,
-//! its answer and its handler.
+//! The route table. Each entry has the method, path, required permission, handling node, query parameters, body type, response
+//! type and handler.
 //!
-//! The router, the roles, the checks of queries and `/openapi.json` are made from it; tests/api/routes.rs holds it against the running
-//! server and docs/api.md. To add an endpoint, add a row here, a handler, and its wire types.
+//! The router, authorization, query validation and `/openapi.json` are derived from it. tests/api/routes.rs checks it against the
+//! running server and docs/reference/api.md. To add an endpoint, add an entry here, a handler, and its wire types.
 
 use std::any::type_name;
 use std::sync::{Arc, LazyLock};
@@ -23,11 +23,11 @@ use ruvector_cluster_client::wire::security::{
     TokenInfo,
 };
 use ruvector_cluster_client::wire::{
-    AddMemberRequest, AssignmentsResponse, ClusterView, DrainRequest, Explanation, ForcePrimaryRequest,
-    FullHeartbeat, HeartbeatResponse, Hotspots, MaintenanceRequest, Member, MigrateRequest, Migration,
-    PatchNodeRequest, Plan, RebalancePolicy, RebalanceRequest, RegisterRequest, ReportsRequest,
-    ReportsResponse, ResumeRequest, Route as KeyRoute, RouteRequest, RouteResponse, Shard, ShardMap,
-    TransferRequest, WatchResponse,
+    AddMemberRequest, AssignmentsResponse, ClusterView, CurrentGeneration, DrainRequest, Explanation,
+    ForcePrimaryRequest, FullHeartbeat, Hotspots, MaintenanceRequest, Member, MigrateRequest,
+    MigrationDetails, NodeHistory, PatchNodeRequest, Plan, RebalancePolicy, RebalanceRequest,
+    RegisterRequest, Route as KeyRoute, RouteRequest, RouteResponse, ShardDetails, ShardMap, TransferRequest,
+    WatchResponse,
 };
 use schemars::SchemaGenerator;
 use serde_json::Value;
@@ -89,13 +89,13 @@ pub const ROUTES: &[Route] = routes! {
     /// The shards and nodes of up to 10,000 keys
     POST   "/v1/route",                     Routing,  Any,                  READ,    RouteRequest => RouteResponse, shards::route_many;
     /// Lists shards
-    GET    "/v1/shards",                    Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "node", "rack", "zone", "status", "consistency"]), () => Page<Shard>, shards::list;
+    GET    "/v1/shards",                    Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "node", "rack", "zone", "status", "consistency"]), () => Page<ShardDetails>, shards::list;
     /// One shard
-    GET    "/v1/shards/{id}",               Reader,   Leader(LeaderRead),   READ,    () => Shard, shards::get;
+    GET    "/v1/shards/{id}",               Reader,   Leader(LeaderRead),   READ,    () => ShardDetails, shards::get;
     /// Why each copy of a shard is where it is
     GET    "/v1/shards/{id}/explain",       Reader,   Leader(LeaderRead),   READ,    () => Explanation, explain::explain;
     /// Makes an out-of-sync copy primary, and gives writes up
-    POST   "/v1/shards/{id}/force-primary", Admin,    Leader(Write),        NOTHING, ForcePrimaryRequest => Shard, shards::force_primary;
+    POST   "/v1/shards/{id}/force-primary", Admin,    Leader(Write),        NOTHING, ForcePrimaryRequest => ShardDetails, shards::force_primary;
 
     // Data nodes, for operators.
     /// Lists data nodes
@@ -115,25 +115,27 @@ pub const ROUTES: &[Route] = routes! {
     /// Ends a maintenance
     DELETE "/v1/nodes/{id}/maintenance",    Operator, Leader(Write),        NOTHING, () => NodeDetails, nodes::end_maintenance;
 
-    // What data nodes ask themselves.
+    // Called by data nodes.
     /// Registers a data node
     PUT    "/v1/nodes/{id}",                OwnNode,  Leader(Registration), NOTHING, RegisterRequest => nodes::Registered, nodes::register;
     /// Renews a data node's lease
-    POST   "/v1/nodes/{id}/heartbeat",      OwnNode,  Leader(NodeWrite),    NOTHING, FullHeartbeat => HeartbeatResponse, nodes::heartbeat;
+    POST   "/v1/nodes/{id}/heartbeat",      OwnNode,  Leader(NodeWrite),    NOTHING, FullHeartbeat => nodes::Renewed, nodes::heartbeat;
+    /// Tells a restored cluster what a data node remembers
+    POST   "/v1/nodes/{id}/history",        OwnNode,  Leader(Registration), NOTHING, NodeHistory => CurrentGeneration, resume::recovery::history;
     /// What a data node is to hold
     GET    "/v1/nodes/{id}/assignments",    OwnNode,  Any,                  Only(&["since", "wait_ms", "delta", "consistency"]), () => Events<AssignmentsResponse>, assignments::assignments;
     /// Reports the progress of copies
-    POST   "/v1/nodes/{id}/reports",        OwnNode,  Leader(NodeWrite),    NOTHING, ReportsRequest => ReportsResponse, reports::report;
+    POST   "/v1/nodes/{id}/reports",        OwnNode,  Leader(NodeWrite),    NOTHING, reports::ReportsRequest => reports::ReportsResponse, reports::report;
 
     // Migrations and the planner.
     /// Lists migrations
-    GET    "/v1/migrations",                Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "active", "shard", "consistency"]), () => Page<Migration>, migrations::list;
+    GET    "/v1/migrations",                Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "active", "shard", "consistency"]), () => Page<MigrationDetails>, migrations::list;
     /// Moves a copy
-    POST   "/v1/migrations",                Operator, Leader(Write),        NOTHING, MigrateRequest => With<202, Migration>, migrations::start;
+    POST   "/v1/migrations",                Operator, Leader(Write),        NOTHING, MigrateRequest => With<202, MigrationDetails>, migrations::start;
     /// One migration
-    GET    "/v1/migrations/{id}",           Reader,   Leader(LeaderRead),   Only(&["wait_ms", "consistency"]), () => Migration, migrations::get;
+    GET    "/v1/migrations/{id}",           Reader,   Leader(LeaderRead),   Only(&["wait_ms", "consistency"]), () => MigrationDetails, migrations::get;
     /// Cancels a migration
-    DELETE "/v1/migrations/{id}",           Operator, Leader(Write),        NOTHING, () => With<202, Migration>, migrations::cancel;
+    DELETE "/v1/migrations/{id}",           Operator, Leader(Write),        NOTHING, () => With<202, MigrationDetails>, migrations::cancel;
     /// Plans the moves that even the cluster out, and starts them unless it is a dry run
     POST   "/v1/rebalance",                 Operator, Leader(Write),        NOTHING, RebalanceRequest => Or<Plan, With<202, Plan>>, rebalance::rebalance;
     /// The policy
@@ -157,7 +159,9 @@ pub const ROUTES: &[Route] = routes! {
     /// The leader, the members and the fixed settings
     GET    "/v1/cluster",                   Routing,  Any,                  Only(&["consistency", "state_hash"]), () => ClusterView, cluster::cluster;
     /// Lets a restored cluster serve
-    POST   "/v1/cluster/resume",            Admin,    Leader(Write),        NOTHING, ResumeRequest => resume::WithTokens, resume::resume;
+    POST   "/v1/cluster/resume",            Admin,    Leader(Write),        NOTHING, resume::Options => resume::WithTokens, resume::resume;
+    /// Lets a restored cluster accept the data nodes of an earlier restore
+    POST   "/v1/cluster/adopt",             Admin,    Leader(Write),        NOTHING, resume::recovery::AdoptRequest => CurrentGeneration, resume::recovery::adopt;
     /// What has happened, and who did it
     GET    "/v1/events",                    Reader,   Any,                  Only(&["since", "kind", "node", "shard", "after", "before", "order", "limit", "cursor", "consistency"]), () => Page<EventDetails>, events::list;
     /// A backup
@@ -189,7 +193,7 @@ pub const ROUTES: &[Route] = routes! {
     /// Clears a data node's recorded key: `{revision}`
     POST   "/v1/nodes/{id}/rekey",          Admin,    Leader(Write),        NOTHING, () => Value, certificates::rekey;
 
-    // What control nodes ask each other.
+    // Called by other control nodes.
     POST   "/v1/security/report",           Control,  Peers,                Ignored, () => SecurityReport, security::report;
     POST   "/v1/self",                      Control,  Peers,                Ignored, () => Value, roll_call::answer;
     GET    "/v1/hello",                     Reader,   Any,                  NOTHING, () => Value, cluster::hello;
@@ -206,7 +210,7 @@ pub const ROUTES: &[Route] = routes! {
     /// This build: `{name, version, wire_version, command_version}`
     GET    "/version",                      Reader,   Any,                  Ignored, () => Value, probes::version;
 
-    // For browsers and generators.
+    // For browsers and client generators.
     GET    "/openapi.json",                 Anyone,   Any,                  Ignored, () => Value, document;
     GET    "/",                             Anyone,   Any,                  Ignored, () => With<307, Empty>, dashboard::redirect;
     GET    "/ui",                           Anyone,   Any,                  Ignored, () => With<307, Empty>, dashboard::redirect;
@@ -219,7 +223,7 @@ async fn document() -> Json<&'static Value> {
     Json(&DOCUMENT)
 }
 
-/// The router of all of them.
+/// Builds the router from the route table.
 pub(super) fn router(app: &Arc<App>) -> Router<Arc<App>> {
     ROUTES.iter().fold(Router::new(), |router, route| {
         let handler = (route.handler)();

@@ -1,34 +1,34 @@
-//! Rows with what only the leader knows laid over them.
+//! Builds API objects from replicated rows and the leader's soft fields.
 
 use ruvector_cluster_client::wire::operator::{NodeDetails, Usage};
-use ruvector_cluster_client::wire::{HeldShard, Migration, Shard};
+use ruvector_cluster_client::wire::{HeldShard, MigrationDetails, ShardDetails};
 
 use super::app::App;
 use super::parameters::Params;
 use super::read_queue::KnownNode;
 use crate::leader_view::LeaderView;
-use crate::metadata::view::{self, MigrationSoft, NodeSoft, ShardSoft};
+use crate::metadata::view::{self, MigrationSoft, NodeSoft, ShardSoft, awaited};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 
-/// One data node, as this control node knows it now: its soft fields are null where it does not lead.
+/// Returns a data node with its current soft fields, which are null on a follower.
 pub(super) fn node_now(app: &App, state: &Metadata, row: &NodeRow) -> NodeDetails {
     let boot_ms = app.clock.boot_ms();
     node(state, row, app.look(|leader_view| of_node(row, leader_view, boot_ms)).unwrap_or_default())
 }
 
-/// One shard, likewise.
-pub(super) fn shard_now(app: &App, state: &Metadata, row: &ShardRow) -> Shard {
-    app.look(|leader_view| shard(state, row, Some(leader_view))).unwrap_or_else(|| shard(state, row, None))
+/// Returns a shard with its current soft fields, which are null on a follower.
+pub(super) fn shard_now(app: &App, state: &Metadata, row: &ShardRow) -> ShardDetails {
+    shard(state, row, app.look(|leader_view| of_shard(row, leader_view)).unwrap_or_default())
 }
 
-/// One migration, likewise.
-pub(super) fn migration_now(app: &App, row: &MigrationRow) -> Migration {
+/// Returns a migration with its current soft fields, which are null on a follower.
+pub(super) fn migration_now(app: &App, row: &MigrationRow) -> MigrationDetails {
     let state = app.published();
     app.look(|leader_view| migration(&state, row, Some(leader_view)))
         .unwrap_or_else(|| migration(&state, row, None))
 }
 
-/// A data node, without the progress of its drain.
+/// Returns a data node with the given soft fields, but without drain progress.
 pub(super) fn node(state: &Metadata, row: &NodeRow, known: KnownNode) -> NodeDetails {
     let mut node = NodeDetails::from(view::node(state, row, known.soft));
     node.usage = known.usage;
@@ -36,14 +36,14 @@ pub(super) fn node(state: &Metadata, row: &NodeRow, known: KnownNode) -> NodeDet
     node
 }
 
-/// Whether a data node is in the `zone` and `rack` of a query.
+/// Returns whether a data node matches the query's `zone` and `rack`.
 pub(super) fn is_in_place(row: &NodeRow, params: &Params) -> bool {
     let fits =
         |name, own: &Option<String>| params.given(name).is_none_or(|asked| own.as_deref() == Some(asked));
     fits("zone", &row.zone) && fits("rack", &row.rack)
 }
 
-/// What is known of a data node.
+/// Extracts a data node's soft fields from the leader view.
 pub(super) fn of_node(row: &NodeRow, leader_view: &LeaderView, boot_ms: u64) -> KnownNode {
     let said = leader_view.nodes.get(&row.id);
     let rate = |thousandths: fn(&HeldShard) -> u64| {
@@ -64,24 +64,31 @@ pub(super) fn of_node(row: &NodeRow, leader_view: &LeaderView, boot_ms: u64) -> 
     KnownNode { soft, usage }
 }
 
-/// A shard; without `leader_view` its soft fields are null.
-pub(super) fn shard(state: &Metadata, row: &ShardRow, leader_view: Option<&LeaderView>) -> Shard {
-    view::shard(state, row, leader_view.map(|leader_view| of_shard(row, leader_view)).unwrap_or_default())
+/// Returns a shard with the given soft fields.
+pub(super) fn shard(state: &Metadata, row: &ShardRow, known: ShardSoft) -> ShardDetails {
+    ShardDetails::new(view::shard(state, row, known), awaited::by_shard(state, row))
 }
 
-/// What is known of a shard.
+/// Extracts a shard's soft fields from the leader view.
 pub(super) fn of_shard(row: &ShardRow, leader_view: &LeaderView) -> ShardSoft {
     let held = row.primary.as_ref().and_then(|primary| leader_view.held(primary, row.id));
     ShardSoft { size_bytes: held.map(|h| h.size_bytes), vectors: held.map(|h| h.vectors) }
 }
 
-/// A migration; without `leader_view` its soft fields are null.
-pub(super) fn migration(state: &Metadata, row: &MigrationRow, leader_view: Option<&LeaderView>) -> Migration {
+/// Returns a migration. Its soft fields are null without `leader_view`.
+pub(super) fn migration(
+    state: &Metadata,
+    row: &MigrationRow,
+    leader_view: Option<&LeaderView>,
+) -> MigrationDetails {
     let progress = leader_view.and_then(|leader_view| leader_view.progress.get(&row.id));
     let known = progress.map(|progress| MigrationSoft {
         bytes_done: progress.bytes_done,
         bytes_total: progress.bytes_total,
         eta_ms: progress.eta_ms(),
     });
-    view::migration_in(state, row, known.unwrap_or_default())
+    MigrationDetails::new(
+        view::migration_in(state, row, known.unwrap_or_default()),
+        awaited::by_migration(state, row),
+    )
 }

@@ -1,4 +1,4 @@
-//! `GET /metrics`: the metrics that are kept, and those that are read off the state, the health and the leader's view.
+//! `GET /metrics`: the accumulated metrics, plus gauges computed at scrape time from the state, health and the leader view.
 
 use std::sync::Arc;
 

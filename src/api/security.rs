@@ -1,5 +1,6 @@
-//! The state of security on all nodes, its part in health, and the switch that enforces it.
+//! The security status of all nodes, its health findings, and the endpoint that turns on enforcement.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use axum::extract::State;
 use futures::future::join_all;
 use http::StatusCode;
 use ruvector_cluster_client::ids::NodeId;
+use ruvector_cluster_client::security::time_text;
 use ruvector_cluster_client::wire::operator::Finding;
 use ruvector_cluster_client::wire::security::{
     EnforceRequest, NodeSecurityStatus, SecurityReport, SecurityStatus,
@@ -20,14 +22,15 @@ use super::error::{ApiError, Code};
 use super::extract::Write;
 use super::{forward, members};
 use crate::health::Remedy;
+use crate::health::certificates::{self, TlsReport};
 use crate::metadata::{Command, Metadata, SecurityChange};
 use crate::security::{Security, no_key};
 
 /// How long the leader waits for the report of another control node.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Certificates that end within this time are named in health.
+/// Health reports certificates that expire within this time.
 const ENDS_SOON_MS: u64 = 14 * 86_400_000;
-/// Most findings in a refusal, and most reasons about data nodes in health.
+/// The maximum number of findings in a rejection, and of health findings about data nodes.
 const MAX_NAMED: usize = 8;
 
 /// `GET /v1/security`.
@@ -42,7 +45,7 @@ pub(super) async fn report(State(app): State<Arc<App>>) -> Answer {
     answer::ok(state.revision(), &app.security()?.report(&state))
 }
 
-/// `POST /v1/security/enforce`. A refusal is not remembered under the request's key, since its findings pass.
+/// `POST /v1/security/enforce`. A rejection is not recorded under the idempotency key, since its findings are transient.
 pub(super) async fn enforce(State(app): State<Arc<App>>, write: Write<EnforceRequest>) -> Answer {
     let EnforceRequest { off, anyway } = write.body;
     let (state, security) = app.read_secure().await?;
@@ -51,7 +54,7 @@ pub(super) async fn enforce(State(app): State<Arc<App>>, write: Write<EnforceReq
         let findings = gather(&app, &state, security).await.findings;
         if !findings.is_empty() {
             let detail = format!(
-                "security is not enforced, since `security status` has findings ({}). Mend them and wait a minute, or use \
+                "security is not enforced, since `security status` has findings ({}). Fix them and wait a minute, or use \
                  --anyway.\n{}",
                 findings.len(),
                 findings[..findings.len().min(MAX_NAMED)].join("\n")
@@ -135,7 +138,7 @@ fn findings(node: &NodeSecurityStatus) -> Vec<String> {
     node.missing.iter().map(|why| format!("{name} {why}")).chain(refused).collect()
 }
 
-/// The reasons in health about this control node.
+/// Returns the security findings about this control node.
 pub(super) fn own_reasons(app: &App) -> Vec<Finding> {
     let Some(security) = app.security.get() else { return Vec::new() };
     let state = app.published();
@@ -144,8 +147,20 @@ pub(super) fn own_reasons(app: &App) -> Vec<Finding> {
     if !security.dir().authority.stage().finished {
         let detail = format!("control node {} still trusts the old CA", app.node.name());
         reasons.push(notice("rotation_unfinished", detail).remedy(
-            "In the folder of `security init`, run this, and copy `control` to each control node",
+            "Once all access files are refreshed, run this in the folder of `security init`, and copy `control` to each control node",
             "security rotate --finish --security-dir control",
+        ));
+    }
+    let (start_ms, now_ms) = (security.dir().authority.validity().from_ms, security.now_ms());
+    if now_ms < start_ms {
+        let detail = format!(
+            "the CA of control node {} is not valid before {}, which is in the future by that node's clock; Python and curl refuse it",
+            app.node.name(),
+            time_text(start_ms)
+        );
+        reasons.push(notice("ca_not_yet_valid", detail).remedy(
+            "If that clock is right, the CA was made under a wrong one. In the folder of `security init`, make a new one",
+            "security rotate --security-dir control",
         ));
     }
     if !security.roster(&state).enforced {
@@ -158,11 +173,37 @@ pub(super) fn own_reasons(app: &App) -> Vec<Finding> {
     reasons
 }
 
-/// The reasons in health about data nodes, on the leader.
+/// Returns the TLS details that health compares between control nodes. `None` if security is disabled.
+pub(super) fn tls_report(app: &App) -> Option<TlsReport> {
+    let security = app.security.get()?;
+    let authority = &security.dir().authority;
+    Some(TlsReport {
+        clock_ms: security.now_ms(),
+        ca_generation: authority.stage().generation,
+        ca_sha256: authority.sha256(),
+        refusals: security.refusals(),
+    })
+}
+
+/// Returns the security findings about data nodes. Only the leader has their reports.
 pub(super) fn reasons_of_data_nodes(app: &App, state: &Metadata) -> Vec<Finding> {
     let Some(security) = app.security.get() else { return Vec::new() };
-    let of = |id| Some(reasons(&format!("data node {id}"), &security.report_of(id)?, security.now_ms()));
-    state.nodes().filter_map(|node| of(&node.id)).flatten().take(MAX_NAMED).collect()
+    let (now_ms, own) = (security.now_ms(), security.credentials().validity());
+    let of = |id| {
+        let report = security.report_of(id)?;
+        let clock = report.clock_ms.zip(own).and_then(|(clock_ms, own)| {
+            certificates::data_node_clock(
+                (id, clock_ms),
+                (app.node.name(), now_ms),
+                own.from_ms..=own.until_ms,
+            )
+        });
+        Some(clock.into_iter().chain(reasons(&format!("data node {id}"), &report, now_ms)))
+    };
+    let mut all: Vec<Finding> = state.nodes().filter_map(|node| of(&node.id)).flatten().collect();
+    all.sort_by_key(|finding| Reverse(finding.status));
+    all.truncate(MAX_NAMED);
+    all
 }
 
 fn reasons(node: &str, report: &SecurityReport, now_ms: u64) -> Vec<Finding> {
@@ -194,7 +235,7 @@ fn reasons(node: &str, report: &SecurityReport, now_ms: u64) -> Vec<Finding> {
         });
     let fault = report.fault.iter().map(|fault| {
         notice("security_files", format!("{node}: {fault}"))
-            .remedy("Mend the files. Then check", "security status")
+            .remedy("Fix the files. Then check", "security status")
     });
     ending.chain(fault).collect()
 }
@@ -203,7 +244,8 @@ fn notice(code: &str, detail: String) -> Finding {
     Finding::new(HealthStatus::Healthy, code, detail)
 }
 
-/// The end of each kind of certificate, in seconds since 1970. Of the data nodes' the leader has the earliest.
+/// Returns the expiry of each kind of certificate, in seconds since the Unix epoch. The leader adds the earliest among the data
+/// nodes.
 pub(super) fn certificate_ends(app: &App) -> Vec<(String, i64)> {
     let (Some(security), state) = (app.security.get(), app.published()) else { return Vec::new() };
     let of_nodes =

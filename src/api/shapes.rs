@@ -1,4 +1,4 @@
-//! The shapes that answers have in the table of routes, and how each is described in the OpenAPI document.
+//! Marker types for the responses in the route table, and their OpenAPI descriptions.
 
 use std::marker::PhantomData;
 
@@ -8,20 +8,20 @@ use serde_json::{Value, json};
 
 /// A page of a list: `{<name>: [T, ...], next_cursor}`.
 pub struct Page<T>(PhantomData<T>);
-/// A stream of server-sent events, or `T` as the answer to a long poll.
+/// A stream of server-sent events, or `T` as the response to a long poll.
 pub struct Events<T>(PhantomData<T>);
 /// A file.
 pub struct File;
-/// Text, as Prometheus reads it.
+/// Metrics in the Prometheus text format.
 pub struct Metrics;
-/// `T` with another status than 200.
+/// `T` with a status other than 200.
 pub(super) struct With<const STATUS: u16, T>(PhantomData<T>);
-/// One of two.
+/// Either of two responses.
 pub(super) struct Or<A, B>(PhantomData<(A, B)>);
 /// No body.
 pub(super) struct Empty;
 
-/// The answers of one route, while they are described.
+/// Collects the OpenAPI responses of one route.
 pub(super) struct Answers<'a> {
     path: &'a str,
     generator: &'a mut SchemaGenerator,
@@ -54,7 +54,7 @@ pub(super) trait Shape {
 impl<T: JsonSchema> Shape for T {
     fn describe(answers: &mut Answers<'_>) {
         let schema: Value = answers.generator.subschema_for::<T>().into();
-        // `Value` stands for an object whose fields the summary names.
+        // `Value` stands for an object whose fields are listed in the summary.
         answers.add("application/json", if schema == true { json!({ "type": "object" }) } else { schema });
     }
 }

@@ -1,4 +1,4 @@
-//! Shards and routes.
+//! Endpoints for shards and key routing.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use super::read_queue::{FromLeader, RowView};
 use super::rows;
 use crate::metadata::{Answer, Command, Metadata, view};
 
-/// Most keys of one `POST /v1/route`.
+/// The maximum number of keys in one `POST /v1/route`.
 const MAX_KEYS: usize = 10_000;
 
 /// `GET /v1/shards`.
@@ -40,8 +40,11 @@ pub(super) async fn list(State(app): State<Arc<App>>, params: Params) -> answer:
     let is_anywhere = params.given("zone").or(params.given("rack")).is_none();
     let is_in_place = |copy| state.node(copy).is_some_and(|node| rows::is_in_place(node, &params));
     let rows = rows.filter(|row| is_anywhere || row.copies().any(is_in_place));
-    let shards = rows.map(|row| rows::shard(&state, row, leader_view.as_deref()));
-    page.list(state.revision(), "shards", shards, |shard| shard.id.to_string())
+    let shards = rows.map(|row| {
+        let known = leader_view.as_ref().map(|leader_view| rows::of_shard(row, leader_view));
+        rows::shard(&state, row, known.unwrap_or_default())
+    });
+    page.list(state.revision(), "shards", shards, |last| last.shard.id.to_string())
 }
 
 fn shards_of<'s>(
@@ -71,7 +74,7 @@ pub(super) async fn get(
     if let Some(Extension(FromLeader(RowView::Shard(known)))) = heard {
         let state = app.published();
         let row = state.shard(id).ok_or_else(|| no_shard(&state, id))?;
-        return answer::tagged(row.revision, answer::ok(state.revision(), &view::shard(&state, row, known)));
+        return answer::tagged(row.revision, answer::ok(state.revision(), &rows::shard(&state, row, known)));
     }
     let state = app.read(&params).await?;
     let row = state.shard(id).ok_or_else(|| no_shard(&state, id))?;
@@ -115,7 +118,7 @@ fn no_route() -> ApiError {
     ApiError::new(Code::Internal, "a key has no shard in a cluster that is founded")
 }
 
-/// `POST /v1/route`: reads, whatever its method.
+/// `POST /v1/route`. This is a read, despite its method.
 pub(super) async fn route_many(
     State(app): State<Arc<App>>,
     params: Params,

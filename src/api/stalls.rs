@@ -1,4 +1,4 @@
-//! The drains that stand still. To explain them takes several plans, so the result is shared between requests.
+//! Diagnoses stalled drains. A diagnosis takes several plans, so requests share the result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,15 +13,16 @@ use crate::health::drains;
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
 
-/// A result holds for this long, and for ten times as long as it took.
+/// A result is cached for this long, or for ten times its computation time if that is longer.
 const FRESH_FOR: Duration = Duration::from_secs(2);
-/// How long a request waits for a new result. Then it takes the last one.
+/// How long a request waits for a fresh result before it uses the previous one.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Shards that are explained of the first nodes. Of further ones only a pause and stuck migrations are found.
+/// How many shards are diagnosed for each of the first 8 stalled drains. Further drains are checked only for a pause and stuck
+/// migrations.
 const PLANS: [usize; 8] = [3, 1, 1, 1, 1, 1, 1, 1];
 
-/// The progress of all drains.
+/// Returns the progress of all drains.
 pub(super) async fn drains(
     app: &Arc<App>,
     state: &Arc<Metadata>,
@@ -55,7 +56,7 @@ async fn refresh(app: Arc<App>, state: Arc<Metadata>, leader_view: Arc<LeaderVie
             .map(|(node, plans)| (node.clone(), drains::blocked(&state, &leader_view, node, now, plans)))
             .collect()
     };
-    // A task of its own, which goes on when the request has stopped waiting.
+    // A separate task, so that the computation continues after the request stops waiting.
     let task = app.node.clone().spawn(async move {
         if let Ok(blocked) = app.plan(explain).await {
             app.stalls.blocked.send_replace(blocked);

@@ -1,4 +1,4 @@
-//! The whole cluster in one answer, for the command line and the page; and one process, for a debug bundle.
+//! The cluster overview for the command line and the dashboard, and one process's details for a debug bundle.
 
 use std::sync::Arc;
 

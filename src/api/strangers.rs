@@ -1,7 +1,7 @@
-//! Whoever belongs to another cluster: refused, remembered for a while, and named in health.
+//! Rejects requests from foreign nodes, which belong to another cluster, and reports them in health for a while.
 //!
-//! A control node that lost its disk founds a new cluster where the old one answered. The data nodes still hold what the old one
-//! entrusted to them. Taken in, they would be told to delete it.
+//! A control node that lost its disk bootstraps a new cluster at the old address. The data nodes still hold the old cluster's
+//! copies. If the new cluster accepted them, it would tell them to delete those copies.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,22 +10,24 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderValue};
 use ruvector_cluster_client::control::{CLUSTER_ID, NODE_ID, RESTORED_FROM};
 use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::HealthStatus;
 use ruvector_cluster_client::wire::operator::Finding;
+use ruvector_cluster_client::wire::{HealthStatus, Lineage};
 use tokio::time::Instant;
 
 use super::error::LaterError;
+use super::resume::findings;
 use crate::health::Remedy;
 use crate::metadata::Metadata;
+use crate::text::quoted;
 
-/// A data node that is refused asks again within seconds: one that was silent for so long has gone.
+/// A rejected data node retries within seconds, so one that is silent for this long is gone.
 const REMEMBERED_FOR: Duration = Duration::from_secs(20);
-/// Names that are made up don't fill the memory.
+/// Bounds the memory that made-up node names can use.
 const MAX_REMEMBERED: usize = 1_000;
-/// Of these so many are named in health.
+/// The maximum number of foreign nodes that health lists.
 const MAX_NAMED: usize = 10;
 
-/// Data nodes of other clusters that were refused lately.
+/// Recently rejected data nodes of other clusters.
 #[derive(Debug, Default)]
 pub(super) struct Strangers(Mutex<BTreeMap<NodeId, Stranger>>);
 
@@ -35,23 +37,27 @@ struct Stranger {
     seen: Instant,
 }
 
-/// This control node's cluster, as answers name it.
+/// This cluster's identity, as sent in response headers.
 pub(super) struct Own {
     id: HeaderValue,
-    /// The cluster of the backup that it began from: whoever belongs to that one is welcome.
+    /// The request's cluster id if this cluster is its successor, so that the client switches over. Otherwise the backup's
+    /// cluster id.
     restored_from: Option<HeaderValue>,
 }
 
 impl Own {
-    /// None before the cluster is founded.
-    pub(super) fn of(state: &Metadata) -> Option<Self> {
+    /// Returns `None` before the cluster is bootstrapped.
+    pub(super) fn of(state: &Metadata, request: &HeaderMap) -> Option<Self> {
         let value = |id: &str| HeaderValue::from_str(id).ok();
         let id = value(&state.founded()?.cluster_id)?;
-        let restored_from = state.restored().and_then(|restored| value(&restored.backup_cluster_id));
+        let restored_from = state.restored().and_then(|restored| {
+            let theirs = request.get(CLUSTER_ID).filter(|id| id.to_str().is_ok_and(|id| state.succeeds(id)));
+            theirs.cloned().or_else(|| value(&restored.backup_cluster_id))
+        });
         Some(Self { id, restored_from })
     }
 
-    /// Names it in an answer.
+    /// Adds the identity to the response headers.
     pub(super) fn name_in(self, headers: &mut HeaderMap) {
         headers.insert(CLUSTER_ID, self.id);
         if let Some(restored_from) = self.restored_from {
@@ -67,10 +73,10 @@ impl Strangers {
         remembered
     }
 
-    /// Lets a request pass that names this cluster, or none. Only a credible stranger is named in health.
+    /// Accepts a request that names this cluster or none. A foreign node is recorded for health only if `is_credible` holds.
     ///
     /// # Errors
-    /// 421 for one that is meant for another.
+    /// 421 if the request is for another cluster.
     pub(super) fn check(
         &self,
         headers: &HeaderMap,
@@ -98,10 +104,20 @@ impl Strangers {
         )))
     }
 
-    /// What health says of them.
-    pub(super) fn reason(&self) -> Option<Finding> {
-        let remembered = self.remembered();
+    /// Returns the health finding about foreign nodes, if there are any.
+    pub(super) fn reason(&self, state: &Metadata) -> Option<Finding> {
+        let mut remembered = self.remembered();
+        remembered.retain(|_, stranger| !state.succeeds(&stranger.cluster));
         let (_, Stranger { cluster, .. }) = remembered.first_key_value()?;
+        let own = state.founded().filter(|_| state.is_suspended()).map(|own| Lineage::of(&own.cluster_id));
+        let is_related = |id: &&String| own.is_some_and(|own| own.origin == Lineage::of(id).origin);
+        if let Some(other) = remembered.values().map(|stranger| &stranger.cluster).find(is_related) {
+            let nodes = remembered.iter().filter(|(_, stranger)| stranger.cluster == *other);
+            return Some(findings::other_restore(
+                other,
+                &nodes.map(|(node, _)| node.clone()).collect::<Vec<_>>(),
+            ));
+        }
         let names: Vec<&str> = remembered.keys().take(MAX_NAMED).map(NodeId::as_str).collect();
         let more = remembered.len() - names.len();
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
@@ -112,6 +128,11 @@ impl Strangers {
             names.join(", ")
         );
         let finding = Finding::new(HealthStatus::Healthy, "foreign_data_nodes", detail);
+        if own.is_some() && remembered.keys().any(|node| state.node(node).is_some()) {
+            let advice = "The backup has nodes of these names. Only if that cluster is an earlier restore of this one, made by version \
+                          0.1.0";
+            return Some(finding.remedy(advice, &format!("cluster adopt {}", quoted(cluster))));
+        }
         Some(finding.remedy("These are the steps of a restore", "snapshot restore --help"))
     }
 }
@@ -126,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_data_node_of_another_cluster_is_refused_and_named_while_it_asks() {
+    async fn foreign_node_is_rejected_and_reported_until_it_goes_silent() {
         let own = |restored_from| Own { id: HeaderValue::from_static("c2"), restored_from };
         let (strangers, restored) = (Strangers::default(), own(Some(HeaderValue::from_static("c1"))));
         strangers.check(&request("c1", "d1"), Some(&restored), || true).unwrap();
@@ -134,13 +155,13 @@ mod tests {
         strangers.check(&HeaderMap::new(), Some(&own), || true).unwrap();
         strangers.check(&request("c2", "d1"), Some(&own), || true).unwrap();
         strangers.check(&request("c1", "d1"), None, || true).unwrap();
-        assert_eq!(strangers.reason(), None);
+        assert_eq!(strangers.reason(&Metadata::new()), None);
         let refused = strangers.check(&request("c1", "d1"), Some(&own), || true).unwrap_err();
         assert_eq!(refused.response("r").status(), 421);
         assert!(format!("{refused:?}").contains("other_cluster"), "{refused:?}");
-        let reason = strangers.reason().unwrap().detail;
+        let reason = strangers.reason(&Metadata::new()).unwrap().detail;
         assert!(reason.contains("c1") && reason.contains("d1") && reason.contains("backup"), "{reason}");
         tokio::time::advance(REMEMBERED_FOR).await;
-        assert_eq!(strangers.reason(), None);
+        assert_eq!(strangers.reason(&Metadata::new()), None);
     }
 }

@@ -1,8 +1,8 @@
-//! Routes that only the leader can answer: writes, and reads of what only the leader knows.
+//! The layer for routes that only the leader can serve: writes, and reads of the leader view.
 //!
-//! A control node that does not lead passes such a request on, once, with its headers and body; the leader runs it through the same
-//! router. A read of one row is asked for together with others, and answered here ([`super::leader_reads`]). While there is no leader
-//! the request waits a little for one.
+//! A follower forwards such a request once, with its headers and body. The leader runs it through the same router. Single-row
+//! reads are instead batched and served locally ([`super::leader_reads`]). If there is no leader, the request waits briefly for
+//! one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,16 +24,16 @@ use super::leader_reads;
 use super::limits::Place;
 use super::read_queue::{FromLeader, Row};
 
-/// Refuses to be forwarded.
+/// A request header that forbids forwarding.
 pub(super) const X_NO_FORWARD: HeaderName = HeaderName::from_static("x-no-forward");
 
-/// How long a request waits for a leader: longer than an election takes.
+/// How long a request waits for a leader. This is longer than an election takes.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
 
-/// Between two looks at who leads, where nothing tells of a change.
+/// The retry interval while no leadership change is signalled.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The layer of such routes.
+/// Runs the request locally on the leader, or forwards it.
 pub(super) async fn to_leader(
     State((app, place)): State<(Arc<App>, Place)>,
     request: Request<Body>,
@@ -45,7 +45,7 @@ pub(super) async fn to_leader(
     at_leader(&app, place, request, next).await.unwrap_or_else(ApiError::into_response)
 }
 
-/// Stale reads need no leader, and long polls wait here and then ask it.
+/// Returns whether a read is served locally. Stale reads need no leader, and long polls wait locally before they query it.
 fn is_answered_here(uri: &Uri) -> bool {
     let pairs = uri.query().unwrap_or_default().split('&');
     pairs.into_iter().any(|pair| pair == "consistency=stale" || pair.starts_with("wait_ms="))
@@ -58,10 +58,11 @@ async fn at_leader(
     next: Next,
 ) -> Result<Response, ApiError> {
     let (mut parts, body) = request.into_parts();
-    // Whoever sends slowly takes no place meanwhile.
+    // Read the body first, so that a slow sender doesn't hold a permit.
     let mut room = place.room(&app.limits);
     let body = read_body(&parts.headers, body, place.body_limit(), &mut room).await?;
     let _place = place.take(&app.limits, app.leads())?;
+    parts.headers.remove(header::CONTENT_ENCODING);
     parts.headers.remove(header::CONTENT_LENGTH);
     parts.headers.remove(header::TRANSFER_ENCODING);
     let forwarded = parts.extensions.get::<Forwarded>().is_some();
@@ -111,19 +112,19 @@ async fn at_leader(
             return Err(ApiError::no_leader());
         }
         let changed = tokio::time::timeout(RETRY_PAUSE, leadership.changed()).await;
-        // One that has handed over knows by whom it is answered.
+        // A node that has transferred leadership can still forward to the new leader while it stops.
         let has_leader = leadership.borrow().leader.as_ref().is_some_and(|l| l.raft_id != app.node.raft_id());
         if (app.shutdown.is_cancelled() && !has_leader) || matches!(changed, Ok(Err(_))) {
-            // Who passed it on asks the next leader.
+            // On 421, the forwarding node retries with the next leader.
             return Err(if forwarded { ApiError::not_leading_any_more() } else { ApiError::stopping() });
         }
     }
 }
 
-/// Asks the leader on behalf of a long poll that this control node answers.
+/// Sends an internal `GET` through the router, which forwards it to the leader.
 ///
 /// # Errors
-/// 500 where `uri` is none: a bug.
+/// 500 if `uri` is invalid, which is a bug.
 pub(super) async fn ask_leader(app: &Arc<App>, uri: &str) -> Result<Response, ApiError> {
     let refuse = |e: http::Error| ApiError::new(Code::Internal, e.to_string());
     let request = app.own_request().method(Method::GET).uri(uri).body(Body::empty()).map_err(refuse)?;

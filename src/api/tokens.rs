@@ -1,4 +1,4 @@
-//! Tokens. The control nodes see only their hashes here, and return none.
+//! Endpoints for tokens. They receive only a token's hash, and never return it.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::extract::{NoBody, Write};
 use super::parameters::Params;
 use crate::metadata::{Command, SecurityChange, TokenRow};
 
-/// The longest life of a token that has an end: 100 years.
+/// The maximum lifetime of an expiring token: 100 years.
 const MAX_LIFE_MS: u64 = 36_500 * 86_400_000;
 
 /// `GET /v1/tokens`.
@@ -39,7 +39,7 @@ pub(super) async fn create(State(app): State<Arc<App>>, write: Write<CreateToken
         TokenRow { name, role, sha256, expires_ms: expires_in_ms.map(|life_ms| security.now_ms() + life_ms) };
     let change = SecurityChange::CreateToken(token.clone());
     let (revision, _) = app.propose(write.key, Command::Secure { change }).await?;
-    // A repeat under the same key gets the end that the first request has set.
+    // A retry under the same key gets the expiry that the first request set.
     let state = app.published();
     let stored = state.security().tokens().find(|stored| stored.sha256 == sha256);
     answer::json(StatusCode::CREATED, revision, &info(stored.unwrap_or(&token)))
@@ -58,7 +58,8 @@ pub(super) async fn revoke(
     answer::ok(revision, &json!({ "revision": revision }))
 }
 
-/// The error does not quote the name, which may be a token that was pasted in its place. Dots alone could not stand in a path.
+/// Validates a token's name. The error doesn't quote it, since it may be a token pasted by mistake. A name of only dots can't be
+/// used in a URL path.
 fn check_name(name: &str) -> Result<(), ApiError> {
     if NodeId::new(name).is_err() || name.bytes().all(|byte| byte == b'.') {
         return Err(ApiError::malformed(

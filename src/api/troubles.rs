@@ -17,11 +17,11 @@ use super::{security, stalls, to_leader};
 use crate::health::{data_nodes, drains};
 use crate::metadata::Metadata;
 
-/// What the leader knows of its data nodes.
+/// The leader's report about the data nodes.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct LeaderReport {
     pub(super) troubles: Vec<Finding>,
-    /// Nodes that said that they stop, and are not back.
+    /// Nodes that announced their shutdown and have not returned.
     #[serde(default)]
     pub(super) stopped: Vec<NodeId>,
     #[serde(default)]
@@ -30,19 +30,23 @@ pub(super) struct LeaderReport {
     pub(super) takers: Option<usize>,
 }
 
-/// `GET /v1/troubles`: empty in a `stale` answer of a control node that does not lead.
+/// `GET /v1/troubles`. A stale read on a follower returns an empty report.
 pub(super) async fn list(State(app): State<Arc<App>>, params: Params) -> Answer {
     let state = app.read(&params).await?;
     answer::ok(state.revision(), &leader_report(&app, &state).await)
 }
 
-/// What this control node knows: nothing where it does not lead.
+/// Builds the report locally. It is empty on a follower.
 pub(super) async fn leader_report(app: &Arc<App>, state: &Arc<Metadata>) -> LeaderReport {
     let Some(leader_view) = app.leader_view() else { return LeaderReport::default() };
     let mut troubles = data_nodes::troubles(state, &leader_view);
+    troubles.extend(data_nodes::behind(state, &leader_view, app.now().wall_ms));
     for (node, drain) in stalls::drains(app, state, &leader_view).await {
         troubles.extend(drains::stalled(state, &node, &drain.blocked));
     }
+    troubles.extend(drains::stalled_migrations(state, &leader_view, app.now()));
+    troubles.extend(super::resume::recovery::leader_findings(app, state, &leader_view));
+    troubles.extend(app.nodes_ahead.finding());
     troubles.extend(security::reasons_of_data_nodes(app, state));
     LeaderReport {
         troubles,
@@ -52,10 +56,10 @@ pub(super) async fn leader_report(app: &Arc<App>, state: &Arc<Metadata>) -> Lead
     }
 }
 
-/// What the leader knows; nothing where that is of a build which does not say.
+/// Fetches the leader's report. It is empty if the leader's build lacks the endpoint.
 ///
 /// # Errors
-/// 503 when the leader does not answer.
+/// 503 if the leader doesn't respond.
 pub(super) async fn as_leader_knows(app: &Arc<App>) -> Result<LeaderReport, ApiError> {
     if app.leads() {
         return Ok(leader_report(app, &app.published()).await);

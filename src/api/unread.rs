@@ -1,7 +1,7 @@
-//! The rest of a refused request's body.
+//! Drains the body of a rejected request.
 //!
-//! Many clients send all of a request before they read. If the connection is closed over unread bytes, they get a broken pipe
-//! instead of the refusal. So the outermost layer reads the rest, whichever layer refused.
+//! Many clients send the whole request before they read the response. If the server closes the connection with unread bytes, they
+//! get a broken pipe instead of the error. So the outermost layer reads the rest, whichever layer rejected the request.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,9 +11,9 @@ use bytes::Bytes;
 use futures::stream::{self, Fuse, Stream, StreamExt};
 use http::{Request, StatusCode, header};
 
-/// Most bytes that are read and dropped.
+/// The maximum number of bytes to discard.
 const DISCARD_LIMIT_BYTES: usize = 64 << 20;
-/// For how long: as long as a body may take.
+/// The time limit for discarding, which is the same as for reading a body.
 const DISCARD_WITHIN: Duration = super::extract::BODY_WITHIN;
 
 /// A second handle on a request's body.
@@ -21,12 +21,12 @@ pub(super) struct Unread(Arc<Mutex<Shared>>);
 
 struct Shared {
     body: Fuse<BodyDataStream>,
-    /// False while a client that sent `Expect: 100-continue` was not asked for its body.
+    /// False until a client that sent `Expect: 100-continue` is asked for its body.
     is_coming: bool,
 }
 
 impl Unread {
-    /// `None` for a request without a body.
+    /// Attaches to the request's body. Returns `None` if there is no body.
     pub(super) fn of(request: &mut Request<Body>) -> Option<Self> {
         if request.body().is_end_stream() {
             return None;
@@ -47,7 +47,7 @@ impl Unread {
         })
     }
 
-    /// Reads the rest and drops it, if `status` is a refusal that the client would miss otherwise.
+    /// Reads and discards the rest of the body, if `status` is an error that the client would otherwise miss.
     pub(super) async fn discard_after(self, status: StatusCode) {
         let is_coming = self.0.lock().unwrap_or_else(PoisonError::into_inner).is_coming;
         if !is_coming || status.is_success() || status == StatusCode::REQUEST_TIMEOUT {
@@ -61,7 +61,7 @@ impl Unread {
                 bytes += piece.len();
             }
         };
-        // A slower client may miss the refusal.
+        // A slower client may miss the error.
         tokio::time::timeout(DISCARD_WITHIN, discarding).await.ok();
     }
 }

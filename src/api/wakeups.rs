@@ -1,8 +1,8 @@
-//! Tells watches and long polls that something may have changed: all at once, and not too often.
+//! Wakes all watches and long polls at a limited rate when the state may have changed.
 //!
-//! Were each woken by every publication, thousands of them would cost more than all else, and would cost it where entries are
-//! applied, since whoever publishes wakes. Here one task hears of publications and wakes the others, then rests for a time that
-//! grows with their number.
+//! Waking thousands of waiters on every publication would dominate CPU time. It would also slow the task that applies entries,
+//! because the publisher does the waking. Instead one task observes publications, wakes the waiters, and then pauses for a time
+//! proportional to their number.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::metadata::Metadata;
 
-/// The rest for each who waits. To be woken and to find nothing costs 1 to 2 microseconds, so that all of them take some 40 % of one
-/// processor at most; 1,000 of them are told 5 ms late at most, and 20,000 of them 100 ms.
+/// The pause per waiter. A wakeup that finds nothing costs 1 to 2 microseconds, so wakeups use at most about 40 % of one core.
+/// The added delay is at most 5 ms with 1,000 waiters, and 100 ms with 20,000.
 const REST_EACH: Duration = Duration::from_micros(5);
 
-/// What is waited on, and the task that tells.
+/// Returns the channel that waiters subscribe to, and the task that notifies it.
 pub fn wakeups(
     mut state: watch::Receiver<Arc<Metadata>>,
     shutdown: CancellationToken,
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn many_who_wait_are_woken_seldom_and_told_of_the_last_change_all_the_same() {
+    async fn wakeups_are_throttled_but_the_last_change_is_delivered() {
         const WAITING: usize = 10_000;
         let (publish, state) = watch::channel(Arc::new(Metadata::new()));
         let (mut told, telling) = wakeups(state, CancellationToken::new());
@@ -63,7 +63,7 @@ mod tests {
             told.mark_unchanged();
             tokio::time::advance(Duration::from_millis(1)).await;
         }
-        // A second, at 50 ms each.
+        // One second at 50 ms per wakeup.
         assert!((15..=25).contains(&woken), "{woken} times");
         publish.send_replace(Arc::new(Metadata::new()));
         told.changed().await.unwrap();
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_who_waits_alone_is_woken_at_once() {
+    async fn single_waiter_is_woken_immediately() {
         let (publish, state) = watch::channel(Arc::new(Metadata::new()));
         let (mut told, telling) = wakeups(state, CancellationToken::new());
         let begun = tokio::time::Instant::now();

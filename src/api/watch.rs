@@ -1,4 +1,5 @@
-//! `GET /v1/watch`: every change in order, without gap or duplicate; as a stream, or as a long poll for whom no stream reaches.
+//! `GET /v1/watch`: delivers every change in order, without gaps or duplicates. Clients that can't receive a stream use a long
+//! poll.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,18 +28,18 @@ use super::parameters::Params;
 use crate::metadata::Metadata;
 use crate::state_machine::{ChangeLog, Compacted, Logged};
 
-/// While nothing happens, the watcher is told so this often; well below what clients take for a dead stream.
+/// The bookmark interval of an idle stream. It is well below the clients' timeout for a dead stream.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(5);
 
-/// Events of a long poll's answer.
+/// The maximum number of events in a long poll's response.
 const BATCH: usize = 256;
 
-/// Changes that a watch takes from the log at once: enough that it seldom looks there. It keeps them from being freed, so that it takes
-/// no further one from [`AHEAD_BYTES`] on: the slowest of 20,000 readers hold 320 MiB.
+/// How many changes a watch prefetches from the change log, so that it seldom accesses the log. Prefetched changes can't be
+/// freed, so prefetching also stops at [`AHEAD_BYTES`]. Then 20,000 stalled readers pin 320 MiB.
 const AHEAD: usize = 16;
 const AHEAD_BYTES: usize = 16 << 10;
 
-/// A long poll's answer takes no further event from this length on, in bytes.
+/// A long poll's response takes no more events once it reaches this size.
 const MAX_POLL_BYTES: usize = 1 << 20;
 
 /// `GET /v1/watch`.
@@ -50,16 +51,17 @@ pub(super) async fn watch(
     if wants_json(&headers) {
         return poll(app, params).await;
     }
-    // The row in the table of routes names the long poll's parameters, too.
+    // The route table also allows the long poll's parameters, which a stream doesn't accept.
     params.only(&["from", "consistency"])?;
     let permit = app.limits.stream()?;
-    // A browser that reconnects repeats its first URL, `from` included, and says in the header how far it came.
+    // A reconnecting browser repeats its original URL, including `from`, and sends its actual position in the header.
     let from = last_event_id(&headers)?.or(params.integer("from")?).map(Revision);
     let (told, published, map) = match from {
         Some(from) => {
             params.consistency()?;
             let state = app.published();
             founded(&state)?;
+            check_not_of_predecessor(&state, from)?;
             app.changes.after(from, from, 1).map_err(|c| compacted(from, c))?;
             (from, state.revision(), None)
         }
@@ -77,7 +79,7 @@ pub(super) async fn watch(
     Ok(response.map(|changes| behind_snapshot(told, map, changes)))
 }
 
-/// `changes`, behind the map where there is one: an event whose bytes are those that all share, since it may be long.
+/// Prepends the map, if any, to `changes` as a snapshot event. The map may be large, so its bytes are shared and not copied.
 fn behind_snapshot(revision: Revision, map: Option<Bytes>, changes: Body) -> Body {
     let Some(map) = map else { return changes };
     let head = Bytes::from(format!("event: snapshot\nid: {revision}\ndata: "));
@@ -85,7 +87,7 @@ fn behind_snapshot(revision: Revision, map: Option<Bytes>, changes: Body) -> Bod
     Body::from_stream(futures::stream::iter(snapshot).chain(changes.into_data_stream()))
 }
 
-/// Whoever accepts a stream, if only by not saying otherwise, gets one.
+/// Returns whether the client accepts JSON but not a stream. The default is a stream.
 fn wants_json(headers: &HeaderMap) -> bool {
     let (mut json, mut stream) = (false, false);
     for accept in headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok()) {
@@ -95,7 +97,7 @@ fn wants_json(headers: &HeaderMap) -> bool {
     json && !stream
 }
 
-/// What changed after `from`: at once where something did, else once something does or after the wait.
+/// Returns the changes after `from`. If there are none, waits for one until `wait_ms` elapses.
 async fn poll(app: Arc<App>, params: Params) -> Result<Response, ApiError> {
     params.consistency()?;
     let from = params.integer("from")?.map(Revision).ok_or_else(|| {
@@ -109,14 +111,15 @@ async fn poll(app: Arc<App>, params: Params) -> Result<Response, ApiError> {
     let is_news = |state: &Metadata| {
         app.changes.after(from, state.revision(), 1).map_or(true, |changes| !changes.is_empty())
     };
+    check_not_of_predecessor(&app.published(), from)?;
     let state = app.wait_until(wait, is_news).await;
     let (revision, body) =
         changes_after(&app.changes, from, state.revision()).map_err(|c| compacted(from, c))?;
     Ok(answer::json_bytes(StatusCode::OK, revision, body.into()))
 }
 
-/// A [`WatchResponse`](ruvector_cluster_client::wire::WatchResponse) of what happened after `from` up to `published`, or up to where
-/// it became too long; and its revision. Events are written once, for all who ask.
+/// Encodes a [`WatchResponse`](ruvector_cluster_client::wire::WatchResponse) with the changes after `from`, up to `published` or
+/// the size limit. Also returns its revision. Each event is encoded once and shared by all watchers.
 fn changes_after(
     changes: &ChangeLog,
     from: Revision,
@@ -135,7 +138,7 @@ fn changes_after(
         events.push_str(logged.json());
         taken += 1;
     }
-    // Where there may be more, the next question begins behind the last event that was told.
+    // If there may be more, the next poll continues after the last returned event.
     let is_all = taken == logged.len() && logged.len() < BATCH;
     let last = logged.get(..taken).and_then(<[_]>::last).map(|logged| logged.revision());
     let told = last.filter(|_| !is_all).unwrap_or(published);
@@ -148,6 +151,19 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
     id.map(Some).ok_or_else(|| ApiError::malformed("header `Last-Event-ID` is not a revision"))
 }
 
+/// Rejects a `from` that is far ahead of a restored cluster. A cluster restored under a slow clock has lower revisions than its
+/// predecessor, so a watcher with an old revision would wait forever. No follower lags this much, and a false positive only costs
+/// the watcher a read of the map.
+fn check_not_of_predecessor(state: &Metadata, from: Revision) -> Result<(), ApiError> {
+    if state.restored().is_none() || from.0.saturating_sub(state.revision().0) < 1 << 20 {
+        return Ok(());
+    }
+    Err(ApiError::new(
+        Code::Compacted,
+        format!("revision {from} is from before the restore: read the map again"),
+    ))
+}
+
 fn compacted(from: Revision, compacted: Compacted) -> ApiError {
     ApiError::new(
         Code::Compacted,
@@ -158,10 +174,10 @@ fn compacted(from: Revision, compacted: Compacted) -> ApiError {
     )
 }
 
-/// What a watch tells next. Changes are shared with all other watches; each is written out when the connection has room for it, so
-/// that one that reads nothing costs next to no memory.
+/// The changes that a watch sends next. They are shared with all other watches. Each is copied out only when the connection is
+/// writable, so a stalled watcher uses almost no memory.
 struct Ahead {
-    /// Up to here all is told, or taken.
+    /// All changes up to this revision have been sent or prefetched.
     taken_up_to: Revision,
     taken: vec::IntoIter<Arc<Logged>>,
 }
@@ -171,12 +187,12 @@ impl Ahead {
         Self { taken_up_to: told, taken: Vec::new().into_iter() }
     }
 
-    /// Takes more, up to `published`, once what was taken is told.
+    /// Prefetches more changes, up to `published`. Call it only after all prefetched changes were sent.
     fn take_more(&mut self, changes: &ChangeLog, published: Revision) -> Result<(), Compacted> {
         self.take_within(changes, published, AHEAD_BYTES)
     }
 
-    /// The same, and no further change once those taken have `max_bytes`.
+    /// Like `take_more`, but stops once the prefetched changes reach `max_bytes`.
     fn take_within(
         &mut self,
         changes: &ChangeLog,
@@ -191,7 +207,7 @@ impl Ahead {
             bytes = bytes.saturating_add(logged.bytes());
             fits
         });
-        // Revisions that changed nothing to tell of pass without an event.
+        // Revisions without a visible change are skipped.
         let is_all = logged.len() == found && found < AHEAD;
         let last = logged.last().filter(|_| !is_all).map(|logged| logged.revision());
         self.taken_up_to = last.unwrap_or(published);
@@ -204,7 +220,7 @@ struct Watching {
     app: Arc<App>,
     wakeups: watch::Receiver<()>,
     ahead: Ahead,
-    /// Unless something is told before. Not put off by what wakes it and tells nothing.
+    /// When the next bookmark is due. Sending an event postpones it, but a wakeup without an event doesn't.
     bookmark_at: Instant,
     _permit: Permit,
 }
@@ -217,7 +233,8 @@ fn events(watching: Watching) -> impl Stream<Item = Result<Event, Infallible>> {
 }
 
 impl Watching {
-    /// The next event; None ends the stream: we stop, or the watcher fell behind what is kept and asks again to be told so.
+    /// Waits for the next event. Returns `None` if this node stops, or if the watcher's revision was compacted. The watcher then
+    /// gets that error when it reconnects.
     async fn next(&mut self) -> Option<Event> {
         loop {
             if let Some(logged) = self.ahead.taken.next() {
@@ -258,9 +275,9 @@ mod tests {
     use crate::metadata::{COMMAND_VERSION, Command, Envelope, Settings};
     use crate::state_machine::{Machine, encode};
 
-    /// Each held up to 256 of them, written out for it alone.
+    /// A private copy for each watch would multiply the memory that stalled watchers use.
     #[test]
-    fn a_watch_that_reads_nothing_holds_a_few_changes_and_no_copies_of_them() {
+    fn watch_prefetches_few_changes_and_shares_them() {
         let settings = Settings {
             num_shards: 4,
             replication_factor: 1,
@@ -288,7 +305,7 @@ mod tests {
             }
         }
         assert_eq!(told, all.len());
-        // Long ones are taken one by one, and each is told once.
+        // Large changes are prefetched one at a time, and each is sent once.
         let (mut ahead, mut told) = (Ahead::behind(from), 0);
         while ahead.taken_up_to < published {
             ahead.take_within(&changes, published, 1).unwrap();
@@ -299,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_is_the_answer_unless_json_alone_is_accepted() {
+    fn stream_is_the_default_unless_only_json_is_accepted() {
         for (accept, json) in [
             (None, false),
             (Some("*/*"), false),

@@ -52,7 +52,7 @@ fn rows_of(state: &Metadata) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 #[test]
-fn a_backup_is_read_back_as_it_was() {
+fn backup_round_trips() {
     let state = state();
     let backup = read_bytes(&bytes_of(&state)).unwrap();
     assert_eq!(rows_of(&backup.state), rows_of(&state));
@@ -61,7 +61,7 @@ fn a_backup_is_read_back_as_it_was() {
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_is_refused() {
+fn every_bit_flip_and_truncation_is_rejected() {
     let bytes = bytes_of(&state());
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
@@ -75,7 +75,7 @@ fn every_flipped_bit_and_every_cut_is_refused() {
 }
 
 #[test]
-fn a_newer_format_and_a_snapshot_of_a_data_directory_are_told_apart_from_damage() {
+fn newer_format_and_raft_snapshot_have_their_own_errors() {
     let with_head = |head: &[u8]| {
         let (encoder, first) = SnapshotEncoder::begin(3, head);
         read_bytes(&[first, encoder.end()].concat()).unwrap_err()
@@ -85,7 +85,7 @@ fn a_newer_format_and_a_snapshot_of_a_data_directory_are_told_apart_from_damage(
 }
 
 #[test]
-fn pieces_in_another_order_are_refused_although_each_is_whole() {
+fn reordered_or_missing_rows_are_rejected() {
     let state = state();
     let head = Head {
         backup_format: FORMAT,
@@ -122,7 +122,7 @@ fn pieces_in_another_order_are_refused_although_each_is_whole() {
     assert!(matches!(written(&order[1..]), Err(BackupError::Damaged { .. })));
 }
 
-/// The first released format: a file that this version wrote once, and every later one reads.
+/// Every later version must be able to read this golden file of the first released format.
 #[test]
 fn a_backup_of_format_1_is_read() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/backup/format-1.snapshot");
@@ -136,9 +136,9 @@ fn a_backup_of_format_1_is_read() {
     backup.state.restored_as("c2").unwrap().unwrap();
 }
 
-/// Found by hand: a damaged backup was answered with what to do about a damaged data directory.
+/// The error must not give the remedy for a corrupt data directory.
 #[test]
-fn a_damaged_backup_is_told_with_what_to_do_about_a_backup() {
+fn corrupt_backup_error_has_the_backup_remedy() {
     let error = read_from("b.snap", &b"nonsense\n"[..]).unwrap_err().to_string();
     assert!(
         error.contains("b.snap is damaged at byte 9") && error.contains("another copy of the backup"),

@@ -1,4 +1,4 @@
-//! What a cluster is told, checked whole before anything is started.
+//! The configuration of an embedded cluster. It is validated completely before anything starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use ruvector_cluster_client::handler::ShardHandler;
 use ruvector_cluster_client::ids::{NodeId, Thousandths, check_host_port};
 use ruvector_cluster_client::wire::RegisterRequest;
+use ruvector_cluster_process::arguments::host_port;
 use ruvector_cluster_raft::{StartError, Timing};
 use tokio::net::{TcpListener, lookup_host};
 use tokio::time::timeout;
@@ -21,13 +22,13 @@ use crate::metadata::Settings;
 use crate::security::{Security, SecurityOptions};
 use crate::server::ServerError;
 
-/// The folder, in the working directory, that data directories are made in.
+/// The default parent of the data directories, relative to the working directory.
 const DEFAULT_FOLDER: &str = "ruvector-cluster-data";
 
-/// Nobody waits longer.
+/// The cap on `stable_timeout`.
 const MAX_STABLE_TIMEOUT: Duration = Duration::from_secs(86_400);
 
-/// A cluster as this process takes part in it. Fill in what differs from the defaults:
+/// The configuration of this process's part of a cluster. Set the fields that differ from the defaults:
 ///
 /// ```
 /// # use ruvector_cluster::ClusterConfig;
@@ -41,51 +42,53 @@ const MAX_STABLE_TIMEOUT: Duration = Duration::from_secs(86_400);
 pub struct ClusterConfig {
     /// This process's name, as control node and as data node: 1 to 64 of `A-Z a-z 0-9 . _ -`. No default.
     pub node_id: String,
-    /// Where it answers clients and other processes, over HTTP. `0.0.0.0` and `[::]` listen everywhere; what is told to others is then
-    /// `advertise_addr`, else the address of this machine from which the seeds are reached. 127.0.0.1:7000.
+    /// The HTTP address for clients and other processes. With `0.0.0.0` or `[::]`, the advertised address is `advertise_addr`, or
+    /// else the local address that routes to the seeds. Default: 127.0.0.1:7000.
     pub listen_addr: SocketAddr,
-    /// The `listen_addr` of other processes of the cluster, this one's included or not. Empty (the default), and without `seed_names`:
-    /// a cluster of this process alone.
+    /// The `listen_addr` of the cluster's processes, optionally including this one. If this and `seed_names` are empty (the
+    /// default), the process forms a cluster of one.
     pub seeds: Vec<SocketAddr>,
-    /// Copies wanted of each shard, 1 to 7; fixed when the cluster is founded. 3.
+    /// The number of copies of each shard, 1 to 7. Fixed at bootstrap. Default: 3.
     pub replication_factor: usize,
-    /// Shards, 1 to 1,048,576; fixed when the cluster is founded: choose some ten for each node that you expect. 64.
+    /// The number of shards, 1 to 1,048,576. Fixed at bootstrap, so choose about ten per expected node. Default: 64.
     pub num_shards: usize,
-    /// How often a data node says that it is alive, 10 ms to 10 min; fixed when the cluster is founded. 1 s.
+    /// How often a data node sends a heartbeat, 10 ms to 10 min. Fixed at bootstrap. Default: 1 s.
     pub heartbeat_interval: Duration,
-    /// A data node unheard for so long is down, and its primaries are replaced; at least 2.5 times `heartbeat_interval`; fixed when
-    /// the cluster is founded. 5 s.
+    /// After this long without a heartbeat, a data node is declared down and its primaries fail over. At least 2.5 times
+    /// `heartbeat_interval`. Fixed at bootstrap. Default: 5 s.
     pub failure_timeout: Duration,
 
-    /// As `seeds`, as `host:port`: for names, which are resolved anew with each connection.
+    /// Like `seeds`, but as `host:port` names, which are resolved again for each connection.
     pub seed_names: Vec<String>,
-    /// Where other control nodes reach this one. None: the port of `listen_addr` + 1000.
+    /// The address for traffic between control nodes. Default: the port of `listen_addr` + 1000.
     pub peer_addr: Option<SocketAddr>,
-    /// `host:port` told to others instead of `listen_addr`.
+    /// The `host:port` to advertise instead of `listen_addr`.
     pub advertise_addr: Option<String>,
-    /// `host:port` at which your data node answers, told to those who ask where a shard is. None: as `listen_addr`.
+    /// The `host:port` of your data node, which clients get when they look up a shard. Default: the same as `listen_addr`.
     pub data_addr: Option<String>,
-    /// Where this process keeps its part of the cluster's state; its own, and kept: an empty one makes it another node. None:
-    /// `ruvector-cluster-data/<node_id>` in the working directory.
+    /// The directory for this process's cluster state. It must be exclusive and persistent: with an empty directory, the process
+    /// is a different node. Default: `ruvector-cluster-data/<node_id>` in the working directory.
     pub data_dir: Option<PathBuf>,
-    /// Whether processes find each other by gossip too, and hear of each other: UDP, on the ports of `listen_addr` and `peer_addr`. In an
-    /// open cluster it trusts the network (docs/gossip.md). true.
+    /// Whether processes also use gossip for discovery and liveness hints. It uses UDP on the ports of `listen_addr` and
+    /// `peer_addr`. Without security, it trusts the network (docs/internals/gossip.md). Default: true.
     pub gossip: bool,
-    /// How many processes found the cluster. None: the number of seeds, this process included; all of them have to be there then.
+    /// How many processes bootstrap the cluster. Default: the number of seeds including this process, so all of them must be
+    /// running.
     pub bootstrap_expect: Option<usize>,
-    /// So many take part in decisions, 1 to 9; further ones keep a replica, and read from it. 5.
+    /// The maximum number of voters, 1 to 9. Further processes are learners, which keep a replica and serve reads. Default: 5.
     pub max_voters: usize,
-    /// Failure domain above racks: copies of a shard go to different ones, where there are enough.
+    /// The failure domain above racks. A shard's copies go to different zones if there are enough.
     pub zone: Option<String>,
-    /// Failure domain above nodes.
+    /// The failure domain above nodes.
     pub rack: Option<String>,
-    /// Free text, for people.
+    /// Free-form labels for operators.
     pub labels: BTreeMap<String, String>,
-    /// Share of copies relative to other nodes, in thousandths. None: as before, else 1.
+    /// This node's share of copies relative to other nodes, in thousandths. Default: the previous value, or else 1.
     pub capacity: Option<Thousandths>,
-    /// How long [`wait_for_stable`](super::Cluster::wait_for_stable) waits, at most a day. 60 s.
+    /// The timeout of [`wait_for_stable`](super::Cluster::wait_for_stable), at most a day. Default: 60 s.
     pub stable_timeout: Duration,
-    /// Carries out what the cluster assigns to this process. The default acknowledges at once, for those who only want the map.
+    /// Carries out this process's shard assignments. The default acknowledges them immediately, for callers who only need the
+    /// map.
     pub shard_handler: Arc<dyn ShardHandler>,
 }
 
@@ -133,13 +136,13 @@ impl fmt::Debug for ClusterConfig {
     }
 }
 
-/// A configuration that was found good.
+/// A validated configuration.
 pub(super) struct Checked {
-    /// For the control node.
+    /// The control node's configuration.
     pub(super) server: Config,
     pub(super) handler: Arc<dyn ShardHandler>,
     pub(super) stable_timeout: Duration,
-    /// What this process keeps as a data node; the control node has a folder beside it.
+    /// The data node's directory. The control node's directory is next to it.
     pub(super) data_node_dir: PathBuf,
     pub(super) security: Option<SecurityOptions>,
     advertised: String,
@@ -150,7 +153,7 @@ fn refuse<T>(field: &'static str, why: impl fmt::Display) -> Result<T> {
     Err(ClusterError::Config { field, why: why.to_string() })
 }
 
-/// An integer of a field that must be within bounds.
+/// Checks that a field is within `low..=high`.
 fn within(field: &'static str, value: usize, low: u32, high: u32) -> Result<u32> {
     match u32::try_from(value) {
         Ok(n) if (low..=high).contains(&n) => Ok(n),
@@ -159,10 +162,10 @@ fn within(field: &'static str, value: usize, low: u32, high: u32) -> Result<u32>
 }
 
 impl Checked {
-    /// Checks all fields, then takes the address.
+    /// Validates all fields, then binds the address.
     pub(super) async fn of(config: ClusterConfig) -> Result<(Self, TcpListener)> {
         let node_id = match NodeId::new(&config.node_id) {
-            // They name a folder and a path of the API.
+            // The id is used as a directory name and in API paths.
             Ok(id) if [".", ".."].contains(&id.as_str()) => return refuse("node_id", "it is only dots"),
             Ok(id) => id,
             Err(error) => return refuse("node_id", error),
@@ -181,7 +184,7 @@ impl Checked {
         let peer_listen = peer_listen(&config)?;
         let own_host = own_host(&config).await?;
         let listener = listen(config.listen_addr).await?;
-        // A port that was left open is kept for later starts.
+        // If the port was 0, later starts reuse the one that was assigned.
         let bound = listener.local_addr().unwrap_or(config.listen_addr);
         let port = bound.port();
         let advertised = match (config.advertise_addr, own_host) {
@@ -189,7 +192,7 @@ impl Checked {
             (None, Some(host)) => SocketAddr::new(host, port).to_string(),
             (None, None) => SocketAddr::new(config.listen_addr.ip(), port).to_string(),
         };
-        // Peers are told the same host, with the port of their listener, unless that has an address of its own.
+        // Advertise the same host to peers, with the peer listener's port, unless that listener has its own IP address.
         let is_apart = peer_listen.ip() != config.listen_addr.ip() && !peer_listen.ip().is_unspecified();
         let peer_host = advertised.rsplit_once(':').map_or("", |(host, _)| host);
         let peer_told =
@@ -229,28 +232,28 @@ impl Checked {
         ))
     }
 
-    /// Reads the files of security, anew for each start.
+    /// Loads the security files. Each start loads them again.
     pub(super) fn open_security(&self) -> Result<Option<Arc<Security>>> {
         let open = |options| Security::open(&self.server.node_id, options).map(Arc::new);
         self.security.as_ref().map(open).transpose().or_else(|error| refuse("security", error))
     }
 
-    /// `host:port` told to others.
+    /// Returns the advertised `host:port`.
     pub(super) fn advertised(&self) -> &str {
         &self.advertised
     }
 
-    /// Takes the address again, after a stop.
+    /// Binds the address again after a stop.
     pub(super) async fn listen(&self) -> Result<TcpListener> {
         listen(self.server.listen).await
     }
 
-    /// What the data node says of itself.
+    /// Builds the data node's registration request.
     pub(super) fn registration(&self, store_id: String) -> RegisterRequest {
         RegisterRequest { store_id, ..self.registration.clone() }
     }
 
-    /// Why the control node did not start, by the field where one is to blame.
+    /// Converts a startup error, naming the responsible config field if there is one.
     pub(super) fn explained(&self, error: ServerError) -> ClusterError {
         match error {
             ServerError::Start(StartError::Listen { addr, source }) => {
@@ -301,11 +304,11 @@ fn seeds(config: &ClusterConfig) -> Result<Vec<String>> {
         }
         seeds.push(seed.to_string());
     }
-    for name in &config.seed_names {
+    for name in config.seed_names.iter().map(|name| host_port(name)) {
         if let Err(why) = check_host_port(name) {
             return refuse("seed_names", why);
         }
-        seeds.push(name.clone());
+        seeds.push(name.to_owned());
     }
     let mut seen = BTreeSet::new();
     seeds.retain(|seed| seen.insert(seed.clone()));
@@ -325,7 +328,7 @@ fn peer_listen(config: &ClusterConfig) -> Result<SocketAddr> {
     }
 }
 
-/// The address of this machine from which all seeds are reached, where one has to be found.
+/// Finds the local address that routes to all seeds. Returns `None` if the configuration already gives an address.
 async fn own_host(config: &ClusterConfig) -> Result<Option<IpAddr>> {
     if !config.listen_addr.ip().is_unspecified() || config.advertise_addr.is_some() {
         return Ok(None);
@@ -336,7 +339,7 @@ async fn own_host(config: &ClusterConfig) -> Result<Option<IpAddr>> {
             seeds.extend(found);
         }
     }
-    // Nothing listens under IPv6 where 0.0.0.0 was given.
+    // A listener on 0.0.0.0 doesn't accept IPv6.
     seeds.retain(|seed| seed.is_ipv4() || config.listen_addr.is_ipv6());
     let (near, far): (BTreeSet<IpAddr>, BTreeSet<IpAddr>) =
         seeds.into_iter().filter_map(route_to).partition(IpAddr::is_loopback);
@@ -359,7 +362,7 @@ async fn own_host(config: &ClusterConfig) -> Result<Option<IpAddr>> {
     }
 }
 
-/// The address from which `seed` is reached. To connect a datagram socket looks up the route, and sends nothing.
+/// Returns the local address that routes to `seed`. Connecting a UDP socket looks up the route without sending anything.
 fn route_to(seed: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = match seed {
         SocketAddr::V4(_) => std::net::Ipv4Addr::UNSPECIFIED.into(),
@@ -370,7 +373,7 @@ fn route_to(seed: SocketAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
 }
 
-/// The default handler: acknowledges at once whatever it is asked, for those who only want the map.
+/// The default handler. It acknowledges every assignment immediately, for callers who only need the map.
 #[derive(Clone, Copy, Debug, Default)]
 struct Acknowledging;
 

@@ -1,4 +1,4 @@
-//! This process as a data node.
+//! Runs this process as a data node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,13 +26,13 @@ use super::config::Checked;
 use crate::metadata::Metadata;
 use crate::security::NO_KEY_PEM;
 
-/// What the directory says of what is in it; the handler's own copies are its own affair.
+/// The layout tag of the data directory. The handler manages its copies itself.
 const LAYOUT: &str = "embedded";
 
-/// How long a stopping node waits for duties that are under way.
+/// How long a stopping node waits for handler tasks that are in flight.
 const CLOSE_WAIT: Duration = Duration::from_secs(10);
 
-/// The data node, open and not yet registered.
+/// A data node that is opened but not yet registered.
 pub(super) struct DataPart {
     node: NodeId,
     registration: RegisterRequest,
@@ -51,7 +51,7 @@ impl DataPart {
         Ok(Self { node, registration, dir, handler: checked.handler.clone(), gossip, credentials })
     }
 
-    /// Registers and serves until `shutdown`, then lets duties end.
+    /// Registers and serves until `shutdown`, then waits for the handler's tasks.
     pub(super) async fn run(
         self,
         control: ControlClient,
@@ -71,7 +71,8 @@ impl DataPart {
             .as_ref()
             .map(|_| reserve_name(self.node.clone(), control.clone(), state.clone()));
         let config = AgentConfig::new(self.node, self.registration);
-        let agent = Agent::new(config, control, host, clock, lease, outbox);
+        let agent =
+            Agent::new(config, control, host.clone(), clock, lease, outbox).remembering_in(host.dir.path());
         let gossiping = async {
             match self.gossip {
                 Some(config) => gossip(config, self.credentials, state).await,
@@ -106,7 +107,7 @@ async fn reserve_name(node: NodeId, control: ControlClient, state: watch::Receiv
     }
 }
 
-/// This process as others hear of it: at the address of its API.
+/// Builds the data node's gossip configuration, which uses the address of the API.
 fn gossip_of(checked: &Checked, registration: &RegisterRequest) -> GossipConfig {
     let (node, addr) = (checked.server.node_id.clone(), registration.addr.clone());
     GossipConfig {
@@ -118,7 +119,7 @@ fn gossip_of(checked: &Checked, registration: &RegisterRequest) -> GossipConfig 
     }
 }
 
-/// Gossips until it is dropped, and tells the cluster once that is known.
+/// Gossips until dropped, and announces the cluster id once it is known.
 async fn gossip(
     config: GossipConfig,
     credentials: Option<Credentials>,
@@ -133,7 +134,8 @@ async fn gossip(
     std::future::pending().await
 }
 
-/// A handler's host whose cluster and generation are kept on disk, with the directory's free bytes where the handler names none.
+/// Wraps a handler's host to persist the cluster id and generation. Reports the directory's free space if the handler reports
+/// none.
 struct KeptHost {
     handled: Arc<HandlerHost>,
     dir: Arc<DataDir>,

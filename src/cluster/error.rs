@@ -1,4 +1,4 @@
-//! What can go wrong with an embedded cluster, one variant for each way out of it.
+//! The errors of an embedded cluster. Each variant has a different remedy.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,21 +11,21 @@ use ruvector_cluster_client::wire::Problem;
 
 use crate::server::ServerError;
 
-/// What the methods of [`Cluster`](super::Cluster) answer.
+/// The result type of [`Cluster`](super::Cluster)'s methods.
 pub type Result<T, E = ClusterError> = std::result::Result<T, E>;
 
-/// Why something could not be done.
+/// An error of an embedded cluster.
 #[derive(thiserror::Error)]
 pub enum ClusterError {
-    /// A field of [`ClusterConfig`](super::ClusterConfig), or an argument, that can't be.
+    /// A field of [`ClusterConfig`](super::ClusterConfig), or an argument, is invalid.
     #[error("{field}: {why}")]
     Config {
-        /// Its name.
+        /// The name of the field or argument.
         field: &'static str,
-        /// What is wrong, and what would be right.
+        /// What is wrong, and which values are valid.
         why: String,
     },
-    /// The address is taken, or none of this machine's.
+    /// The address is in use, or doesn't belong to this machine.
     #[error(
         "{field}: cannot listen on {addr}: stop what listens there, or choose another address of this machine"
     )]
@@ -38,55 +38,64 @@ pub enum ClusterError {
         #[source]
         source: std::io::Error,
     },
-    /// [`Cluster::start`](super::Cluster::start) comes first; and nothing is answered after [`Cluster::stop`](super::Cluster::stop).
+    /// The call came before [`Cluster::start`](super::Cluster::start) or after [`Cluster::stop`](super::Cluster::stop).
     #[error("the cluster does not run: start it first")]
     NotRunning,
-    /// The data directory can't be used as a data node's.
+    /// The data node's directory is unusable.
     #[error("data_dir")]
     DataDir(#[from] DataDirError),
-    /// The control node does not start.
+    /// The control node failed to start.
     #[error("the control node does not start")]
     Start(#[source] ServerError),
-    /// The control node ended by itself: nothing that it says can be relied on any longer. Start it again.
+    /// The control node stopped on a fatal error, so its state is no longer reliable. Start it again.
     #[error("the control node of this process has ended")]
     Failed(#[source] Arc<ServerError>),
-    /// The control nodes do not take this process as a data node, and would not later either.
+    /// The control nodes permanently reject this process as a data node.
     #[error("this process is refused as a data node: {0}")]
     Registration(String),
-    /// Not known yet, since the control nodes have not met.
+    /// The cluster is not bootstrapped yet, because its control nodes have not found each other.
     #[error(
         "the cluster is not founded yet, so that its number of shards is not known: wait for it with wait_for_stable"
     )]
     NotFounded,
-    /// It did not settle in time; it may still.
+    /// The cluster didn't become stable in time. It may still do so.
     #[error("not stable after {waited_ms} ms (stable_timeout); waiting for {}", .waiting_for.join("; "))]
     NotStable {
-        /// How long was waited.
+        /// How long the call waited.
         waited_ms: u64,
-        /// What was missing at the end, a sentence each.
+        /// The conditions that were still unmet, one phrase each.
         waiting_for: Vec<String>,
     },
     /// The migration ended without moving anything.
     #[error("migration {id} was aborted: {why}")]
     MigrationAborted {
-        /// It.
+        /// The migration's id.
         id: MigrationId,
-        /// Why.
+        /// The reason for the abort.
         why: String,
     },
-    /// What is watched was changed more often than is kept: read the whole again, then watch anew.
+    /// The watch fell behind the retained changes. Read the full state again, then start a new watch.
     #[error("too much has changed since: begin anew")]
     Compacted(#[source] Box<ControlError>),
-    /// The cluster refuses, and would again.
+    /// The cluster rejected the request, and would reject a retry too.
     #[error("refused with {} {}: {}", .0.status, .0.code, .0.detail)]
     Refused(Box<Problem>),
-    /// No control node answered in time. What was asked for may have been done.
+    /// No control node responded in time. The request may have taken effect.
     #[error("no answer")]
     NoAnswer(#[source] ControlError),
 }
 
+impl ClusterError {
+    /// Wraps a rejected registration. Replaces the advice to set a field that [`ClusterConfig`](super::ClusterConfig) does not
+    /// have.
+    pub(super) fn registration(why: &str) -> Self {
+        let remedy = "start with another node_id and data_dir, and give those shards up with `ruvector-cluster shards force-primary`";
+        Self::Registration(why.replace("set accept_data_loss", remedy))
+    }
+}
+
 impl std::fmt::Debug for ClusterError {
-    /// As it reads, since that is what an error that `main` returns is printed by.
+    /// Prints the readable message, since an error that `main` returns is printed with `Debug`.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&with_causes(self))
     }
@@ -98,5 +107,20 @@ impl From<ControlError> for ClusterError {
             ControlError::Refused(problem) => Self::Refused(problem),
             other => Self::NoAnswer(other),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_copy_error_names_no_unavailable_field() {
+        let script = include_str!(
+            "../../tests/golden/metadata/another_store_with_the_last_copy_needs_accept_data_loss.script"
+        );
+        let refusal = script.lines().find(|line| line.contains("last_copy:")).unwrap();
+        let text = ClusterError::registration(refusal).to_string();
+        assert!(text.contains("force-primary") && !text.contains("accept_data_loss"), "{text}");
     }
 }

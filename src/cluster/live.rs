@@ -1,6 +1,9 @@
-//! A cluster's parts while it runs, and the task that ends them in order.
+//! The parts of a running embedded cluster, and the task that shuts them down in order.
 
+use std::fs::{File, TryLockError};
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ruvector_cluster_client::control::{Call, ControlClient, ControlOptions, Http};
 use ruvector_cluster_client::ids::NodeId;
@@ -20,30 +23,30 @@ use crate::metadata::{Metadata, Settings};
 use crate::server::{self, Parts, Running, ServerError};
 use ruvector_cluster_client::causes::with_causes;
 
-/// What methods use.
+/// The handles that the methods of a running `Cluster` use.
 pub(super) struct Live {
     /// This process's name, as control node and as data node.
     pub(super) name: NodeId,
-    /// What this process was told that a cluster is founded with.
+    /// The bootstrap settings in this process's configuration.
     pub(super) asked: Settings,
-    /// Who leads.
+    /// The current leadership.
     pub(super) leadership: watch::Receiver<LeadershipState>,
-    /// Whether this node found its cluster.
+    /// Whether this node has discovered its cluster.
     pub(super) phase: watch::Receiver<Phase>,
-    /// The local replica, as published last.
+    /// The latest published local state.
     pub(super) state: watch::Receiver<Arc<Metadata>>,
-    /// To this process's control node, then to the others.
+    /// A client that tries this process's control node first, then the others.
     pub(super) control: ControlClient,
-    /// Why this process is no data node, where it ended as one.
+    /// Why the data node stopped, if it failed.
     pub(super) refused: watch::Receiver<Option<String>>,
     stage: watch::Receiver<Stage>,
 }
 
-/// How far it is. The channel closes without a word where the runtime ended.
+/// The task's lifecycle stage. If the runtime shuts down, the channel closes without a final value.
 #[derive(Clone)]
 enum Stage {
     Runs,
-    /// By itself; the rest is being ended.
+    /// The node failed, and the remaining parts are shutting down.
     Fails(Arc<ServerError>),
     /// The address and the directory are free.
     Ended(Option<Arc<ServerError>>),
@@ -59,17 +62,17 @@ impl Stage {
     }
 }
 
-/// The handle by which it is ended.
+/// A handle to stop the task.
 pub(super) struct Task {
     shutdown: CancellationToken,
     stage: watch::Receiver<Stage>,
 }
 
-/// What a start comes to; whoever drops it unread ends what was started.
+/// The result of a start. Dropping it unread stops whatever was started.
 pub(super) type Starting = oneshot::Receiver<Result<(Live, DropGuard)>>;
 
 impl Task {
-    /// Whether it runs, and is to go on.
+    /// Returns whether the task is running and has not been asked to stop.
     pub(super) fn is_well(&self) -> bool {
         let runs = matches!(*self.stage.borrow(), Stage::Runs);
         runs && self.stage.has_changed().is_ok() && !self.shutdown.is_cancelled()
@@ -89,7 +92,7 @@ impl Task {
 }
 
 impl Live {
-    /// Starts it all in a task of its own, which also ends it.
+    /// Spawns the task that starts all parts and later shuts them down.
     pub(super) fn start(
         checked: Arc<Checked>,
         listener: TcpListener,
@@ -102,7 +105,7 @@ impl Live {
         tokio::spawn(async move {
             let failed = match begin(&checked, listener, met.as_deref(), seen).await {
                 Ok((live, begun)) => {
-                    // Dropped with the answer where nobody takes it, and then it stops.
+                    // If nobody receives the result, its guard is dropped, which stops the node.
                     let unread = started.send(Ok((live, stop.clone().drop_guard())));
                     drop(unread);
                     run(begun, &tells, stop).await
@@ -117,7 +120,7 @@ impl Live {
         (Task { shutdown, stage }, starting)
     }
 
-    /// Asks this process's control node first.
+    /// Sends a request, to this process's control node first.
     pub(super) async fn ask<T: DeserializeOwned>(&self, call: Call) -> Result<T> {
         let call = call.at(0);
         tokio::select! {
@@ -126,15 +129,15 @@ impl Live {
         }
     }
 
-    /// Why nothing can be asked any more, if so.
+    /// Returns an error if the node has failed or stopped.
     pub(super) fn failure(&self) -> Option<ClusterError> {
-        // In this order: once the channel is closed, its value is the last one.
+        // Check for closure first: once the channel is closed, its value is final.
         let is_gone = self.stage.has_changed().is_err();
         let failure = self.stage.borrow().failure();
         failure.or_else(|| is_gone.then_some(ClusterError::NotRunning))
     }
 
-    /// Returns once nothing can be asked any more.
+    /// Waits until the node fails or stops.
     pub(super) async fn failed(&self) -> ClusterError {
         let mut stage = self.stage.clone();
         let failed = stage.wait_for(|stage| stage.failure().is_some()).await.ok();
@@ -142,7 +145,7 @@ impl Live {
     }
 }
 
-/// What was begun, to be run.
+/// The started parts, which `run` takes over.
 struct Begun {
     running: Running,
     listener: TcpListener,
@@ -191,7 +194,7 @@ async fn begin(
     Ok((live, Begun { running, listener, part, control, refused: refused_by, router: held }))
 }
 
-/// Whether a node that has data is of the cluster that its seeds are of.
+/// Checks that a node with existing data belongs to the same cluster as its seeds.
 fn is_of(running: &Running, met: Option<&str>) -> Result<()> {
     match (running.node.cluster_id(), met) {
         (Some(own), Some(met)) if own != met => Err(ClusterError::Config {
@@ -204,8 +207,18 @@ fn is_of(running: &Running, met: Option<&str>) -> Result<()> {
     }
 }
 
-/// Serves until told to stop or until the node fails; why it failed, if it did. The data node ends first, since it needs a control
-/// node for that.
+/// Waits up to 5 s until the control node's directory is unlocked. Its aborted tasks hold the lock until the runtime has dropped them.
+pub(super) async fn wait_until_unlocked(dir: &Path) {
+    for _ in 0..500 {
+        if !File::open(dir).is_ok_and(|dir| matches!(dir.try_lock(), Err(TryLockError::WouldBlock))) {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Serves until `shutdown` or a failure, and returns the failure if any. Stops the data node first, since its shutdown needs a
+/// control node.
 async fn run(
     begun: Begun,
     tells: &watch::Sender<Stage>,
@@ -244,7 +257,7 @@ async fn run(
     }
 }
 
-/// Until `stopping`; where it ends before, also by a panic of the handler, that is told.
+/// Runs the data node until `stopping`. Reports an earlier exit, including a panic of the handler, through `refused`.
 async fn be_data_node(
     part: DataPart,
     control: ControlClient,

@@ -1,4 +1,4 @@
-//! The way to control nodes: to this process's own without a network, to the others over HTTP.
+//! The transport to control nodes: in-process for the local node, and HTTP for the others.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -13,21 +13,21 @@ use tower::ServiceExt;
 
 use crate::server::Running;
 
-/// Puts requests for `own` to the router itself.
+/// Passes requests for `own` directly to the router.
 pub(super) struct OwnFirst {
-    /// `host:port`.
+    /// The local control node's `host:port`.
     pub(super) own: String,
     pub(super) router: OwnRouter,
-    /// In a secure cluster: that the requests come from within the process.
+    /// In a secure cluster, the proof that a request comes from within the process.
     pub(super) proof: Option<Proof>,
     pub(super) others: Http,
 }
 
-/// The API of this process's control node while it answers. Whoever still holds a client afterwards keeps none of its files.
+/// The local control node's router while it serves. It is cleared afterwards, so that a leftover client doesn't keep files open.
 #[derive(Clone)]
 pub(super) struct OwnRouter {
     router: Arc<Mutex<Option<Router>>>,
-    /// Cancelled once it answers no more.
+    /// Cancelled when the node stops serving.
     ending: CancellationToken,
 }
 
@@ -42,13 +42,13 @@ impl OwnRouter {
         router.filter(|_| !self.ending.is_cancelled())
     }
 
-    /// Lets go of it, when this is dropped.
+    /// Returns a guard that clears the router when dropped.
     pub(super) fn until_dropped(&self) -> Held {
         Held(self.clone())
     }
 }
 
-/// Keeps the router in its place.
+/// A guard that clears the router when dropped.
 pub(super) struct Held(OwnRouter);
 
 impl Drop for Held {

@@ -1,4 +1,4 @@
-//! Nodes and shards as the library shows them.
+//! The node and shard types of the embedded API.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -21,21 +21,21 @@ pub type NodeId = String;
 pub struct Node {
     /// Its name.
     pub id: NodeId,
-    /// Where it answers. Where it is registered under a name that has not resolved yet: `0.0.0.0` with its port.
+    /// Its address. If it registered a host name that doesn't resolve yet, this is `0.0.0.0` with its port.
     pub addr: SocketAddr,
-    /// Alive, suspect (heartbeats are late; the leader's view) or down (committed: its lease ran out).
+    /// Alive, suspect (the leader sees late heartbeats) or down (its lease expired, and that is committed).
     pub status: NodeStatus,
-    /// Shards of which it holds a copy or is to hold one, ascending.
+    /// The shards of which it holds or is assigned a copy, in ascending order.
     pub shards: Vec<ShardId>,
-    /// When the leader last heard of it; when it first registered, where the leader of now has not heard of it.
+    /// When the leader last received its heartbeat. If the current leader has received none, when it first registered.
     pub last_heartbeat: DateTime<Utc>,
-    /// `host:port` as it registered.
+    /// The `host:port` that it registered.
     pub address: String,
-    /// Failure domain above racks.
+    /// The failure domain above racks.
     pub zone: Option<String>,
-    /// Failure domain above nodes.
+    /// The failure domain above nodes.
     pub rack: Option<String>,
-    /// What an operator wishes of it.
+    /// The operator's intent for it.
     pub intent: Intent,
 }
 
@@ -44,21 +44,21 @@ pub struct Node {
 pub struct Shard {
     /// Its number, from 0.
     pub id: ShardId,
-    /// Who takes its writes; empty while it is unassigned.
+    /// The node that takes its writes. Empty while the shard is unassigned.
     pub primary: NodeId,
     /// The other full copies, in order.
     pub replicas: Vec<NodeId>,
-    /// The worst that holds of it.
+    /// The worst status that applies.
     pub status: ShardStatus,
-    /// Bytes of the primary's copy as it reported last; 0 before.
+    /// The last reported size of the primary's copy. 0 until it is reported.
     pub size_bytes: u64,
     /// Raised with every change of the primary.
     pub epoch: Epoch,
-    /// Copies that have every acknowledged write, the primary among them.
+    /// The copies that have every acknowledged write, including the primary.
     pub in_sync: Vec<NodeId>,
 }
 
-/// A name that does not resolve for so long does not resolve.
+/// The timeout for resolving a host name.
 pub(super) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn node(row: wire::Node, known: Arc<Metadata>) -> Node {

@@ -1,4 +1,4 @@
-//! Whose seeds these are, asked before anything is started.
+//! Finds out which cluster the seeds belong to, before anything is started.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use super::config::Checked;
 use super::{ClusterError, Result};
 use crate::server;
 
-/// A seed that does not answer for so long is silent.
+/// A seed that takes longer counts as unresponsive.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The cluster that the seeds belong to, if any does. Silent ones may be started later; until then
-/// [`wait_for_stable`](super::Cluster::wait_for_stable) says who they are.
+/// Returns the id of the seeds' cluster, if any seed has one. Unresponsive seeds are ignored, since they may start later. Until
+/// then [`wait_for_stable`](super::Cluster::wait_for_stable) names them.
 ///
 /// # Errors
-/// [`ClusterError::Config`] when they belong to several, or when something else than a control node answers.
+/// [`ClusterError::Config`] if the seeds belong to several clusters, or if a seed is not a control node.
 pub(super) async fn greet_all(checked: &Checked) -> Result<Option<String>> {
     let transport = server::transport(checked.open_security()?.as_deref()).map_err(ClusterError::Start)?;
     let others = checked.server.seeds.iter().filter(|seed| *seed != checked.advertised());

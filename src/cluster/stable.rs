@@ -1,4 +1,4 @@
-//! Waiting for the cluster to settle.
+//! Waits for the cluster to become stable.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use tokio::time::Instant;
 use super::live::Live;
 use super::{ClusterError, Result, millis};
 
-/// Between two looks: not all that is waited for is a change of the state.
+/// The polling interval. Not every condition is a change of the replicated state.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// So long nothing must be missing, nor change: the leader decides again 50 ms after a change, and between two waves of migrations none is
-/// active for as long.
+/// How long all conditions must hold without a state change. The leader decides again 50 ms after a change, so no migration is
+/// active for that long between two waves.
 const QUIET: Duration = Duration::from_millis(300);
 
 pub(super) async fn wait(live: &Live, timeout: Duration) -> Result<()> {
@@ -23,7 +23,7 @@ pub(super) async fn wait(live: &Live, timeout: Duration) -> Result<()> {
     let mut quiet: Option<(Revision, Instant)> = None;
     loop {
         if let Some(why) = live.refused.borrow().clone() {
-            return Err(ClusterError::Registration(why));
+            return Err(ClusterError::registration(&why));
         }
         if let Some(failure) = live.failure() {
             return Err(failure);
@@ -54,7 +54,7 @@ pub(super) async fn wait(live: &Live, timeout: Duration) -> Result<()> {
     }
 }
 
-/// What is not yet as it should be, a sentence each.
+/// Returns the unmet conditions, one phrase each.
 async fn missing(live: &Live) -> Vec<String> {
     if let Phase::Waiting { why } = &*live.phase.borrow() {
         return vec![format!("this control node to find its cluster (seeds): {why}")];
@@ -94,7 +94,7 @@ async fn missing(live: &Live) -> Vec<String> {
     missing
 }
 
-/// What was fixed at the founding holds, whatever this process was told.
+/// Warns if the bootstrap settings differ from this process's configuration. The bootstrap settings win.
 fn warn_of_other_settings(live: &Live) {
     let state = live.state.borrow();
     let Some(founded) = state.founded().map(|founded| &founded.settings) else { return };
@@ -103,7 +103,7 @@ fn warn_of_other_settings(live: &Live) {
     }
 }
 
-/// Voters that lack something of what was committed when the leader was asked.
+/// Describes the voters that are behind the revision in `view`.
 fn lagging(view: &ClusterView) -> impl Iterator<Item = String> {
     let is_leader = |id: &NodeId| view.leader.as_ref().is_some_and(|leader| leader.id == *id);
     let behind = view.members.iter().filter(move |member| {

@@ -1,4 +1,4 @@
-//! What changes in the cluster, as it is committed.
+//! A watch on the cluster's committed changes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use ruvector_cluster_client::wire::WatchEvent;
 use super::live::Live;
 use super::{ClusterError, Result};
 
-/// How long one request waits for a change, in milliseconds.
+/// The long-poll timeout.
 const WAIT_MS: u64 = 30_000;
 
-/// The pause after a wait that brought nothing.
+/// The pause after an empty poll.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Follows the cluster's changes. Made by [`Cluster::watch`](super::Cluster::watch).
@@ -35,15 +35,15 @@ impl ClusterWatch {
         Ok(Self { live, from, told: VecDeque::new() })
     }
 
-    /// The revision up to which changes were returned.
+    /// Returns the revision up to which changes have been delivered.
     pub fn revision(&self) -> Revision {
         self.from
     }
 
-    /// The next revision's changes; waits for them. To drop the wait loses nothing.
+    /// Waits for the next revision's changes. Cancel safe.
     ///
     /// # Errors
-    /// [`ClusterError::Compacted`] where so much changed that the next is no longer kept; others pass: call it again.
+    /// [`ClusterError::Compacted`] if the next change is no longer retained. Other errors are transient, so call it again.
     pub async fn next(&mut self) -> Result<WatchEvent> {
         loop {
             if let Some(event) = self.told.pop_front() {
@@ -53,7 +53,7 @@ impl ClusterWatch {
             if let Some(failure) = self.live.failure() {
                 return Err(failure);
             }
-            // The process's own control node is asked first.
+            // Try the local control node first.
             let asked = self.live.control.changes(self.from, WAIT_MS, 0);
             let told = tokio::select! {
                 told = asked => told,
@@ -67,7 +67,7 @@ impl ClusterWatch {
             })?;
             if told.events.is_empty() {
                 self.from = self.from.max(told.revision);
-                // A control node that stops answers at once, and with nothing.
+                // A stopping control node returns an empty response immediately, so avoid spinning.
                 tokio::time::sleep(PAUSE).await;
             }
             self.told = told.events.into();

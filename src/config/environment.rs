@@ -1,7 +1,7 @@
-//! The environment: which variables are this program's, and which are only meant to be.
+//! Reads this program's environment variables, and detects mistyped names.
 //!
-//! Others set names that begin like ours: Kubernetes does for each service (`RUVECTOR_CLUSTER_SERVICE_HOST`), and scripts do.
-//! So a name is refused only where it is a mistyped option.
+//! Other software sets variables with the same prefix: Kubernetes does for each service (`RUVECTOR_CLUSTER_SERVICE_HOST`), and so
+//! do scripts. An unknown name is therefore rejected only if it looks like a mistyped option.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,13 +12,13 @@ use ruvector_cluster_process::typo::nearest;
 use super::error::ConfigError;
 use super::options::{ENV_PREFIX, OPTIONS, OptionSpec};
 
-/// What other commands and the tests read.
+/// Variables that other commands and the tests read.
 const OF_OTHER_COMMANDS: [&str; 5] = ["ACCESS", "FAIL_POINTS", "MUTANT", "TOKEN", "URL"];
 
-/// The environment as text, without what can't be: variables of others may have any bytes.
+/// Converts the environment to strings. Skips other programs' variables that are not UTF-8.
 ///
 /// # Errors
-/// [`ConfigError`] naming a variable that begins like ours and is not UTF-8.
+/// [`ConfigError`] naming a variable that has this program's prefix and is not UTF-8.
 pub fn environment(
     variables: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<BTreeMap<String, String>, ConfigError> {
@@ -37,7 +37,7 @@ pub fn environment(
     Ok(read)
 }
 
-/// Names that begin like options and are none, to be mentioned in the log.
+/// Returns the names that have this program's prefix but are not options, so that they can be logged.
 pub fn unknown_variables(environment: &BTreeMap<String, String>) -> Vec<String> {
     let names = options();
     let is_unknown = |name: &&String| {
@@ -48,7 +48,7 @@ pub fn unknown_variables(environment: &BTreeMap<String, String>) -> Vec<String> 
     environment.keys().filter(is_unknown).cloned().collect()
 }
 
-/// Refuses a name that is an option's but for a letter or two.
+/// Rejects a name that differs from an option's by a letter or two.
 pub(super) fn check_names(environment: &BTreeMap<String, String>) -> Result<(), ConfigError> {
     let names = options();
     for name in environment.keys().filter(|name| !names.contains(name)) {
@@ -63,9 +63,9 @@ pub(super) fn check_names(environment: &BTreeMap<String, String>) -> Result<(), 
     Ok(())
 }
 
-/// Whether Kubernetes sets it for a service: `_SERVICE_HOST`, `_SERVICE_PORT`, `_SERVICE_PORT_HTTP`, `_PORT`, `_PORT_7000_TCP`,
-/// `_PORT_7000_TCP_ADDR`, ... after the service's name. That may go on after this program's, as of `ruvector-cluster-peers`.
-/// Source: Kubernetes, `pkg/kubelet/envvars/envvars.go`.
+/// Returns whether Kubernetes sets this variable for a service. Such names end in `_SERVICE_HOST`, `_SERVICE_PORT`,
+/// `_SERVICE_PORT_HTTP`, `_PORT`, `_PORT_7000_TCP`, `_PORT_7000_TCP_ADDR` and so on. The service's name may extend this
+/// program's, as in `ruvector-cluster-peers`. Source: Kubernetes, `pkg/kubelet/envvars/envvars.go`.
 fn is_of_a_service(own: &str) -> bool {
     let name = format!("_{own}");
     let is_number = |rest: &str| rest.starts_with(|first: char| first.is_ascii_digit());

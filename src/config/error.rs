@@ -1,12 +1,12 @@
-//! What is wrong with an option.
+//! The error for an invalid option.
 
-/// A bad option; the process exits 2.
+/// An invalid option. The process exits with 2.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {why}")]
 pub struct ConfigError {
-    /// As the operator typed it: `--num-shards`, `RUVECTOR_CLUSTER_NUM_SHARDS`, `num_shards in FILE`.
+    /// The key as the operator typed it: `--num-shards`, `RUVECTOR_CLUSTER_NUM_SHARDS` or `num_shards in FILE`.
     pub key: String,
-    /// What is wrong, and what would be right.
+    /// What is wrong, and which values are valid.
     pub why: String,
 }
 

@@ -1,4 +1,4 @@
-//! Options that came after [`Config`](super::Config), which programs build field by field: it can't grow.
+//! Options that are not in [`Config`](super::Config). Programs construct that struct field by field, so it can't gain fields.
 
 use std::path::PathBuf;
 
@@ -7,30 +7,30 @@ use ruvector_cluster_client::security::OwnCertificate;
 
 use super::{ConfigError, Sources, Values};
 
-/// What else a control node is told at its start.
+/// Further options of a control node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Extras {
-    /// Origins whose web pages may change things, beside the cluster's own.
+    /// Origins whose web pages may send writes, in addition to the cluster's own.
     pub allowed_origins: AllowedOrigins,
-    /// `None` for an open node.
+    /// `None` if security is disabled.
     pub security: Option<SecurityOptions>,
 }
 
-/// The files of a control node's security.
+/// A control node's security files and options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SecurityOptions {
-    /// The folder `control` of `security init`.
+    /// The `control` directory that `security init` creates.
     pub dir: PathBuf,
-    /// The certificate for clients that ask for another server name than the cluster's.
+    /// The certificate for clients that request a server name other than the cluster's.
     pub own_certificate: Option<OwnCertificate>,
     /// Serves `/metrics` without a token.
     pub open_metrics: bool,
 }
 
 impl SecurityOptions {
-    /// With this security directory.
+    /// Creates the options for this security directory.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self { dir: dir.into(), own_certificate: None, open_metrics: false }
     }
@@ -54,7 +54,7 @@ impl SecurityOptions {
 }
 
 impl Extras {
-    /// Fails if a node that is started without these would be open against its operator's wish.
+    /// Fails if ignoring these options would start the node without the security that the operator configured.
     pub(crate) fn check_dispensable(&self) -> Result<(), ConfigError> {
         let why = "would be ignored: this program has to use `Config::with_extras`, and pass a `Security` to `server::run_with`";
         self.security
@@ -62,10 +62,10 @@ impl Extras {
             .map_or(Ok(()), |_| Err(ConfigError { key: "--security-dir".to_owned(), why: why.to_owned() }))
     }
 
-    /// Understands and checks them.
+    /// Parses and validates these options.
     ///
     /// # Errors
-    /// [`ConfigError`] naming the first key that is wrong.
+    /// [`ConfigError`] naming the first invalid key.
     pub fn from_sources(sources: &Sources) -> Result<Self, ConfigError> {
         let values = Values::resolve(sources)?;
         let origins = AllowedOrigins::parse(values.text("allow-origin").unwrap_or_default());

@@ -1,15 +1,16 @@
-//! The table of options: the one place that names them. Flags, environment, file, help text and errors follow from it.
+//! The option table. Flags, environment variables, file keys, help text and errors are all derived from it.
 
 /// One option.
 #[derive(Clone, Copy, Debug)]
 pub struct OptionSpec {
-    /// As a flag without its dashes; `_` for `-` in the file, and upper case after `RUVECTOR_CLUSTER_` in the environment.
+    /// The flag without its dashes. The file key has `_` for `-`. The environment variable is that in upper case, after
+    /// `RUVECTOR_CLUSTER_`.
     pub key: &'static str,
-    /// What stands for its value in the help; None for a switch.
+    /// The value's placeholder in the help. `None` for a switch.
     pub value: Option<&'static str>,
-    /// As shown in the help; None where there is none.
+    /// The default as shown in the help, if there is one.
     pub default: Option<&'static str>,
-    /// One sentence.
+    /// The help text, one sentence.
     pub help: &'static str,
 }
 
@@ -115,16 +116,16 @@ pub const OPTIONS: &[OptionSpec] = &[
     option("log-format", "FORMAT", Some("text"), "`text` or `json`"),
 ];
 
-/// What the environment's names begin with.
+/// The prefix of all environment variables.
 pub const ENV_PREFIX: &str = "RUVECTOR_CLUSTER_";
 
 impl OptionSpec {
-    /// The option's name in the environment.
+    /// Returns the option's environment variable.
     pub fn env(&self) -> String {
         format!("{ENV_PREFIX}{}", self.key.replace('-', "_").to_ascii_uppercase())
     }
 
-    /// The option's name in the TOML file.
+    /// Returns the option's key in the TOML file.
     pub fn file_key(&self) -> String {
         self.key.replace('-', "_")
     }

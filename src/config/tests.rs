@@ -20,7 +20,7 @@ fn refused(flags: &[(&str, &str)], env: &[(&str, &str)], file: Option<&str>) -> 
 }
 
 #[test]
-fn flag_beats_environment_beats_file_beats_default() {
+fn precedence_is_flag_environment_file_default() {
     let of = |flags: &[(&str, &str)], env: &[(&str, &str)], file| {
         Config::from_sources(&sources(flags, env, file)).unwrap().settings.num_shards
     };
@@ -59,7 +59,7 @@ fn an_error_names_the_key_as_it_was_typed() {
     assert_eq!(refused(&[("heartbeat-interval", "3s")], &[], None).key, "--heartbeat-interval");
     assert_eq!(refused(&[("election-timeout", "50ms")], &[], None).key, "--election-timeout");
     assert_eq!(refused(&[("log-format", "xml")], &[], None).key, "--log-format");
-    assert_eq!(refused(&[], &[("RUVECTOR_CLUSTER_GOSSIP", "yes")], None).key, "RUVECTOR_CLUSTER_GOSSIP");
+    assert_eq!(refused(&[], &[("RUVECTOR_CLUSTER_GOSSIP", "maybe")], None).key, "RUVECTOR_CLUSTER_GOSSIP");
 }
 
 #[test]
@@ -88,9 +88,9 @@ fn variables_that_others_set_are_no_mistyped_options() {
     assert_eq!(unknown, ["RUVECTOR_CLUSTER_BIN", "RUVECTOR_CLUSTER_OVERLOAD_SECONDS"]);
 }
 
-/// Services may be named for this one and go on as they like, even like an option.
+/// A service's name may extend this program's in any way, even so that it looks like an option.
 #[test]
-fn what_kubernetes_sets_for_a_service_is_never_refused() {
+fn kubernetes_service_variables_are_accepted() {
     let of_options = OPTIONS.iter().map(|spec| spec.env()[ENV_PREFIX.len()..].to_owned() + "_");
     let services = of_options.chain(["".to_owned(), "0_".to_owned(), "LO_".to_owned()]);
     let set_for_each = [
@@ -114,7 +114,7 @@ fn what_kubernetes_sets_for_a_service_is_never_refused() {
 }
 
 #[test]
-fn a_filter_of_the_log_that_would_silence_it_is_refused() {
+fn mistyped_log_filter_is_rejected() {
     assert_eq!(refused(&[("log", "inof")], &[], None).key, "--log");
     assert_eq!(refused(&[], &[], Some("log = \"info,raft=debgu\"")).key, "log in c.toml");
     for filter in ["raft=debug,info", "off", "ruvector_cluster::api=trace,warn"] {
@@ -123,7 +123,7 @@ fn a_filter_of_the_log_that_would_silence_it_is_refused() {
 }
 
 #[test]
-fn addresses_for_others_name_a_machine_and_a_port() {
+fn advertised_addresses_need_a_host_and_a_port() {
     for key in ["advertise", "peer-advertise", "seeds"] {
         for addr in ["0.0.0.0:7000", "[::]:7000", "10.0.0.1:0"] {
             let error = refused(&[(key, addr)], &[], None);
@@ -142,13 +142,35 @@ fn gossip_is_on_unless_it_is_switched_off() {
 }
 
 #[test]
-fn what_is_required_is_asked_for() {
+fn all_switches_take_the_same_words_from_each_source() {
+    let environment = [("RUVECTOR_CLUSTER_INSECURE_LISTEN", "On")];
+    let given = sources(&[("listen", "10.0.0.1:7000")], &environment, Some("gossip = false"));
+    assert!(!Config::from_sources(&given).unwrap().gossip);
+}
+
+#[test]
+fn addresses_may_be_urls() {
+    let flags = [
+        ("listen", "http://127.0.0.1:7001/"),
+        ("advertise", "http://a:1/"),
+        ("seeds", "http://a:1/, a:1 http://b:2/ui/"),
+    ];
+    let config = Config::from_sources(&sources(&flags, &[], None)).unwrap();
+    assert_eq!((config.listen.port(), config.peer_advertise.as_deref()), (7001, Some("a:8001")));
+    assert_eq!(config.seeds, ["a:1", "b:2"]);
+    assert!(refused(&[("seeds", "https://a:1")], &[], None).why.contains("--security-dir"));
+    let secure = sources(&[("seeds", "https://a:1"), ("security-dir", "sec")], &[], None);
+    assert_eq!(Config::with_extras(&secure).unwrap().0.seeds, ["a:1"]);
+}
+
+#[test]
+fn missing_required_option_is_named() {
     let error = Config::from_sources(&Sources::default()).unwrap_err();
     assert_eq!((error.key.as_str(), error.why.as_str()), ("--node-id", "is required"));
 }
 
 #[test]
-fn a_listener_that_is_not_loopback_needs_to_be_called_insecure() {
+fn non_loopback_listener_needs_insecure_listen() {
     assert_eq!(refused(&[("listen", "10.0.0.1:7000")], &[], None).key, "--listen");
     assert_eq!(refused(&[("peer-listen", "10.0.0.1:8000")], &[], None).key, "--peer-listen");
     let open = [("listen", "10.0.0.1:7000"), ("insecure-listen", "true")];
@@ -156,7 +178,7 @@ fn a_listener_that_is_not_loopback_needs_to_be_called_insecure() {
 }
 
 #[test]
-fn an_unspecified_listener_needs_an_address_to_tell() {
+fn unspecified_listener_needs_an_advertised_address() {
     let open = [("listen", "0.0.0.0:7000"), ("insecure-listen", "true")];
     assert_eq!(refused(&open, &[], None).key, "--advertise");
     assert_eq!(refused(&[open[0], open[1], ("advertise", "0.0.0.0:7000")], &[], None).key, "--advertise");
@@ -167,22 +189,22 @@ fn an_unspecified_listener_needs_an_address_to_tell() {
 }
 
 #[test]
-fn a_port_without_room_for_the_peers_asks_for_peer_listen() {
+fn peer_port_overflow_requires_peer_listen() {
     assert_eq!(refused(&[("listen", "127.0.0.1:65000")], &[], None).key, "--peer-listen");
 }
 
 #[test]
-fn seeds_are_split_and_taken_once() {
+fn seeds_are_split_and_deduplicated() {
     let config = Config::from_sources(&sources(&[], &[], Some(r#"seeds = ["a:1", "b:2", "a:1"]"#))).unwrap();
     assert_eq!(config.seeds, ["a:1", "b:2"]);
 }
 
 #[test]
 fn durations_have_units() {
-    for (text, ms) in [("500ms", 500), ("5s", 5_000), ("2m", 120_000), ("1h", 3_600_000)] {
+    for (text, ms) in [("500ms", 500), ("5s", 5_000), ("2m", 120_000), ("1h", 3_600_000), ("1.5 s", 1_500)] {
         assert_eq!(parse_duration_ms(text), Ok(ms));
     }
-    for bad in ["5", "s", "-1s", "1.5s", "5 s", "", "99999999999999999999s", "18446744073709551615h"] {
+    for bad in ["5", "s", "-1s", "1,5s", "1h30", "", "99999999999999999999s", "18446744073709551615h"] {
         assert!(parse_duration_ms(bad).is_err(), "{bad}");
     }
 }

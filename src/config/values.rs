@@ -1,12 +1,13 @@
-//! Where each option's text comes from: flag, environment, file or default, in this order.
+//! Resolves each option's raw value. Precedence: flag, environment variable, config file, default.
 //!
-//! A value keeps where it came from, so that an error names what the operator typed.
+//! Each value records its origin, so that an error can name what the operator typed.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use ruvector_cluster_process::arguments;
 use ruvector_cluster_process::typo::nearest;
 
 use super::environment::check_names;
@@ -22,7 +23,7 @@ pub enum Origin {
     Environment,
     /// A TOML file.
     File(PathBuf),
-    /// The table of options.
+    /// The option's default.
     Default,
 }
 
@@ -32,20 +33,20 @@ struct Value {
     origin: Origin,
 }
 
-/// What was given, before it is understood.
+/// The unparsed inputs.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
-    /// By option key.
+    /// Flag values, by option key.
     pub flags: BTreeMap<String, String>,
-    /// The whole environment, or what a test makes of it.
+    /// The whole environment, or a test's substitute.
     pub environment: BTreeMap<String, String>,
-    /// Path and text of the TOML file.
+    /// The path and contents of the TOML file.
     pub file: Option<(PathBuf, String)>,
-    /// Instead of the table's defaults, by option key.
+    /// Overrides of the table's defaults, by option key.
     pub defaults: BTreeMap<String, String>,
 }
 
-/// Each option's text and where it came from.
+/// Each option's raw value and origin.
 #[derive(Clone, Debug)]
 pub struct Values(BTreeMap<&'static str, Value>);
 
@@ -53,8 +54,8 @@ impl Values {
     /// Takes each option from the first source that has it.
     ///
     /// # Errors
-    /// [`ConfigError`] for a file that is no TOML, has an unknown key or a value of no fitting type, and for a mistyped name in the
-    /// environment.
+    /// [`ConfigError`] if the file is not TOML or has an unknown key or an unsupported value type, or if an environment
+    /// variable's name is mistyped.
     pub fn resolve(sources: &Sources) -> Result<Self, ConfigError> {
         check_names(&sources.environment)?;
         let file = match &sources.file {
@@ -84,12 +85,12 @@ impl Values {
         Ok(Self(values))
     }
 
-    /// The text of an option, trimmed; None where it is absent or empty.
+    /// Returns an option's trimmed value, or `None` if it is absent or empty.
     pub fn text(&self, key: &'static str) -> Option<&str> {
         self.0.get(key).map(|v| v.text.trim()).filter(|t| !t.is_empty())
     }
 
-    /// An error about an option, named as it was typed.
+    /// Creates an error that names the option as the operator typed it.
     pub fn refuse(&self, key: &'static str, why: impl fmt::Display) -> ConfigError {
         let flag = || format!("--{key}");
         let spec = OPTIONS.iter().find(|s| s.key == key);
@@ -101,18 +102,18 @@ impl Values {
         ConfigError { key, why: why.to_string() }
     }
 
-    /// A required option.
+    /// Returns a required option.
     ///
     /// # Errors
-    /// [`ConfigError`] when it is absent.
+    /// [`ConfigError`] if it is absent.
     pub fn required(&self, key: &'static str) -> Result<&str, ConfigError> {
         self.text(key).ok_or_else(|| self.refuse(key, "is required"))
     }
 
-    /// An integer within bounds.
+    /// Parses an integer within bounds.
     ///
     /// # Errors
-    /// [`ConfigError`] when it is absent, no integer or out of bounds.
+    /// [`ConfigError`] if it is absent, not an integer or out of bounds.
     pub fn integer(&self, key: &'static str, min: u64, max: u64) -> Result<u64, ConfigError> {
         let text = self.required(key)?;
         match text.parse::<u64>() {
@@ -121,10 +122,10 @@ impl Values {
         }
     }
 
-    /// A duration in milliseconds within bounds.
+    /// Parses a duration within bounds, in milliseconds.
     ///
     /// # Errors
-    /// [`ConfigError`] when it is absent, no duration or out of bounds.
+    /// [`ConfigError`] if it is absent, not a duration or out of bounds.
     pub fn duration_ms(&self, key: &'static str, min_ms: u64, max_ms: u64) -> Result<u64, ConfigError> {
         let text = self.required(key)?;
         let ms = parse_duration_ms(text).map_err(|why| self.refuse(key, why))?;
@@ -134,50 +135,29 @@ impl Values {
         Ok(ms)
     }
 
-    /// A socket address.
+    /// Parses an optional socket address.
     ///
     /// # Errors
-    /// [`ConfigError`] when it is none.
+    /// [`ConfigError`] if it is not a valid address.
     pub fn address(&self, key: &'static str) -> Result<Option<SocketAddr>, ConfigError> {
-        let parse = |text: &str| {
-            text.parse().map_err(|_| {
-                self.refuse(key, format!("{text:?} is not IP:PORT, such as 127.0.0.1:7000 or [::1]:7000"))
-            })
-        };
-        self.text(key).map(parse).transpose()
+        self.text(key).map(arguments::listen_address).transpose().map_err(|why| self.refuse(key, why))
     }
 
-    /// Whether a switch is on.
+    /// Parses a switch, which defaults to off.
     ///
     /// # Errors
-    /// [`ConfigError`] when it is neither true nor false.
+    /// [`ConfigError`] if it is neither true nor false.
     pub fn switch(&self, key: &'static str) -> Result<bool, ConfigError> {
-        match self.text(key) {
-            None | Some("false" | "0") => Ok(false),
-            Some("true" | "1") => Ok(true),
-            Some(other) => Err(self.refuse(key, format!("{other:?} is neither true nor false"))),
-        }
+        self.text(key).map_or(Ok(false), arguments::switch).map_err(|why| self.refuse(key, why))
     }
 }
 
-/// `5s`, `500ms`, `1m`, `2h`: an integer and its unit.
+/// Parses a duration such as `5s`, `500ms`, `1.5m` or `2h10m` into milliseconds.
 ///
 /// # Errors
-/// A sentence saying what was expected.
+/// A message that says what was expected.
 pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
-    let refuse = || format!("{text:?} is not a duration such as 500ms, 5s, 2m, 1h or 90d");
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| refuse())?;
-    let scale = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return Err(refuse()),
-    };
-    number.checked_mul(scale).ok_or_else(refuse)
+    arguments::duration_ms(text)
 }
 
 fn read_file(path: &Path, text: &str) -> Result<BTreeMap<&'static str, String>, ConfigError> {
@@ -195,9 +175,8 @@ fn read_file(path: &Path, text: &str) -> Result<BTreeMap<&'static str, String>, 
                 let meant = meant.map(|name| format!(": did you mean {name}?")).unwrap_or_default();
                 refuse(&key, format!("is not a known option{meant} (see `ruvector-cluster server --help`)"))
             })?;
-        let text = file_text(&value).ok_or_else(|| {
-            refuse(&key, "is neither text, an integer, a boolean nor a list of text".into())
-        })?;
+        let text = file_text(&value)
+            .ok_or_else(|| refuse(&key, "is neither text, a number, a boolean nor a list of text".into()))?;
         if values.insert(spec.key, text).is_some() {
             return Err(refuse(&key, "is given twice".into()));
         }
@@ -209,11 +188,12 @@ fn file_text(value: &toml::Value) -> Option<String> {
     match value {
         toml::Value::String(text) => Some(text.clone()),
         toml::Value::Integer(n) => Some(n.to_string()),
+        toml::Value::Float(n) => Some(n.to_string()),
         toml::Value::Boolean(b) => Some(b.to_string()),
         toml::Value::Array(items) => {
             let items: Option<Vec<&str>> = items.iter().map(toml::Value::as_str).collect();
             Some(items?.join(","))
         }
-        toml::Value::Float(_) | toml::Value::Datetime(_) | toml::Value::Table(_) => None,
+        toml::Value::Datetime(_) | toml::Value::Table(_) => None,
     }
 }

@@ -1,4 +1,4 @@
-//! From state, soft state and time to commands: one pure function.
+//! The pure function that maps the state, the leader view and the time to commands.
 
 use std::collections::BTreeSet;
 
@@ -13,26 +13,26 @@ use crate::metadata::{Change, Command, MAX_BATCH, Metadata, NewMigration, NodeRo
 use crate::migration::{self, Parties, Slots, Turn};
 use crate::placement::{LoadMoves, PlanOptions, Planned, Purpose, Room, planned};
 
-/// Most bytes that the changes of one command are taken to have (docs/design.md, "Commands and batches").
+/// The size limit of the changes in one command (docs/internals/design.md, "Commands and batches").
 pub(super) const MAX_BATCH_BYTES: usize = 256 * 1024;
 
-/// Bytes of a change's JSON but its node ids, at most.
+/// An upper bound on the JSON size of a change, excluding its node ids and text.
 const CHANGE_BYTES: usize = 240;
 
-/// Shards are first assigned once no node has joined for so many heartbeat intervals.
+/// The initial assignment waits until no node has joined for this many heartbeat intervals.
 const SETTLED_INTERVALS: u64 = 2;
 
-/// Shards are first assigned at the latest so long after the first node joined.
+/// The initial assignment waits at most this long after the first node joined.
 const MAX_SETTLING_MS: u64 = 10_000;
 
-/// How much is decided.
+/// Which decisions to make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Verdicts, failovers and the steps of migrations: what can't wait. Costs what is down or moving.
+    /// Verdicts, failovers and migration steps. The cost grows with what is down or migrating.
     Urgent,
-    /// All else: complete drains, copies that nobody wants, first assignments, the plan. Costs a walk over the whole state.
+    /// Background decisions: completed drains, stray copies, initial assignments and the plan. These walk the whole state.
     Patient,
-    /// Both.
+    /// Both urgent and background decisions.
     Whole,
 }
 
@@ -52,18 +52,19 @@ impl Scope {
     }
 }
 
-/// What is to be proposed, in order.
+/// The result of one decision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// Each at most [`MAX_BATCH`] changes.
+    /// The commands to propose, in order. Each has at most [`MAX_BATCH`] changes.
     pub commands: Vec<Command>,
-    /// For [`LeaderView::levelling`]; none where it was not looked at.
+    /// The new value of [`LeaderView::levelling`], or `None` if it was not evaluated.
     pub levelling: Option<bool>,
-    /// For [`LeaderView::load_watch`]; none where it was not looked at.
+    /// The new value of [`LeaderView::load_watch`], or `None` if it was not evaluated.
     pub load_watch: Option<LoadWatch>,
 }
 
-/// Decides. Pure: the same state, soft state and time give the same commands; and none, once nothing is to be done.
+/// Computes the commands to propose. The same state, leader view and time always give the same commands. Returns none if there is
+/// nothing to do.
 pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, scope: Scope) -> Decision {
     let Some(founded) = metadata.founded().filter(|_| !metadata.is_suspended()) else {
         return Decision::default();
@@ -95,7 +96,7 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, scope: Sc
                 changes.extend(assignments(metadata, &planned));
             }
             if !leader_view.has_heard_holders(metadata) {
-                // Nothing is levelled onto a node that has not said yet whether it can serve.
+                // Skip balancing until every node with copies has reported whether it can serve.
                 planned.plan.moves.truncate(planned.forced);
                 planned.for_load = 0;
             }
@@ -104,7 +105,7 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, scope: Sc
             }
         } else if leader_view.load_watch.may_level(now.boot_ms) && metadata.live_migrations().next().is_some()
         {
-            // No plan, since all slots are taken: levelling has not come to its end.
+            // All slots are taken, so nothing was planned. Load balancing is still in progress.
             load_watch = Some(leader_view.load_watch.seen(true, now.boot_ms));
         }
     }
@@ -115,7 +116,7 @@ fn plan(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Planned {
     planned(metadata, leader_view, metadata.policy(), &plan_options(metadata, leader_view, now))
 }
 
-/// What the coordinator's own plan is made by.
+/// Returns the options of the coordinator's automatic plan.
 pub(super) fn plan_options(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> PlanOptions {
     let now_ms = now.wall_ms.max(metadata.log_time_ms());
     let purpose = Purpose::Automatic {
@@ -127,7 +128,7 @@ pub(super) fn plan_options(metadata: &Metadata, leader_view: &LeaderView, now: N
     PlanOptions { purpose, load, ..PlanOptions::for_operator(now_ms, metadata.policy()) }
 }
 
-/// The watch of load after this plan. While something is on its way, levelling has not come to its end.
+/// Returns the load watch after this plan. Load balancing counts as unfinished while a migration is in flight.
 fn watched(metadata: &Metadata, leader_view: &LeaderView, planned: &Planned, now: Now) -> Option<LoadWatch> {
     let is_uneven = planned.is_load_uneven?;
     let is_under_way =
@@ -136,7 +137,7 @@ fn watched(metadata: &Metadata, leader_view: &LeaderView, planned: &Planned, now
     Some(seen.with_bytes(planned.is_levelling_bytes))
 }
 
-/// Drains that are complete and maintenances that are over.
+/// Ends the drains that are complete and the maintenance windows that have expired.
 fn intents(metadata: &Metadata, now_ms: u64) -> Vec<Change> {
     let change = |row: &NodeRow| match row.intent {
         Intent::Draining => metadata.is_emptied(row).then(|| Change::Drained { node: row.id.clone() }),
@@ -149,8 +150,10 @@ fn intents(metadata: &Metadata, now_ms: u64) -> Vec<Change> {
     metadata.nodes().filter_map(change).collect()
 }
 
-/// Copies held and not assigned, of shards that have all they want in sync. A node that has not heard of the last change may list one that
-/// it has deleted since. One of a higher epoch than its shard's is another cluster's, which this one does not know: it is left alone.
+/// Retires copies that a node holds but is not assigned, once the shard has all its wanted copies in sync.
+///
+/// Skips a node that has not installed the latest assignment, since it may list a copy that it has deleted since. Also skips a
+/// copy with a higher epoch than its shard's, since that belongs to another, unknown cluster.
 fn strays(metadata: &Metadata, leader_view: &LeaderView) -> Vec<Change> {
     let wanted = metadata.replication_factor().min(metadata.num_nodes());
     let mut changes = Vec::new();
@@ -158,7 +161,7 @@ fn strays(metadata: &Metadata, leader_view: &LeaderView) -> Vec<Change> {
         if !metadata.node(node).is_some_and(|row| row.incarnation == said.incarnation && !row.is_down()) {
             continue;
         }
-        // Both ascend, so that one walk finds what is held and not assigned.
+        // Both lists are sorted, so one pass finds the copies that are held but not assigned.
         let mut assigned = metadata.roles_of(node).map(|(shard, _)| shard).peekable();
         for (id, held) in &said.held {
             while assigned.next_if(|shard| shard < id).is_some() {}
@@ -172,7 +175,9 @@ fn strays(metadata: &Metadata, leader_view: &LeaderView) -> Vec<Change> {
             }
             let is_whole = shard.in_sync.len() >= wanted
                 && shard.full_copies().all(|copy| shard.in_sync.contains(copy) && metadata.is_alive(copy));
-            if is_whole && shard.primary.is_some() && !shard.founding && !shard.lost {
+            // A single copy whose node has just restarted may be about to be reported lost.
+            let is_checked = || wanted > 1 || leader_view.has_heard_primary(metadata, shard, u64::MAX);
+            if is_whole && is_checked() && shard.primary.is_some() && !shard.founding && !shard.lost {
                 changes.push(Change::Retire { shard: *id, node: node.clone(), if_epoch: shard.epoch });
             }
         }
@@ -180,7 +185,7 @@ fn strays(metadata: &Metadata, leader_view: &LeaderView) -> Vec<Change> {
     changes
 }
 
-/// Whether shards without copies may get theirs: no node has joined lately, or the first has waited long enough.
+/// Returns whether the initial assignment may run: no node has joined recently, or the first one has waited long enough.
 pub(super) fn is_settled(metadata: &Metadata, heartbeat_interval_ms: u64, now_ms: u64) -> bool {
     if metadata.shard_counts().unassigned == 0 {
         return false;
@@ -205,8 +210,9 @@ fn assignments(metadata: &Metadata, planned: &Planned) -> Vec<Change> {
     planned.assigned.iter().filter_map(change).collect()
 }
 
-/// The plan's moves that find free slots: of each shard the first only, none of a shard that failed a moment ago, and no levelling
-/// of one that moved a moment ago. Primaries are levelled once no copy is on its way any more, so that none is handed over twice.
+/// Returns migrations for the planned moves that get a slot, at most one per shard. Skips shards whose last migration failed
+/// recently, and balancing moves of shards that are cooling down. Primaries are balanced only once no copy is being moved, so
+/// that none is handed over twice.
 pub(super) fn migrations(
     metadata: &Metadata,
     leader_view: &LeaderView,
@@ -248,13 +254,13 @@ pub(super) fn migrations(
     changes
 }
 
-/// Whether `second` is what comes back for `first`.
+/// Returns whether `second` is the opposite half of an exchange with `first`.
 pub(super) fn comes_back(first: &Move, second: &Move) -> bool {
     second.kind == first.kind && second.from == first.to && second.to == first.from
 }
 
-/// Those of the moves for load that find free slots; both halves of an exchange or none, since one alone would leave copies or
-/// primaries uneven by number.
+/// Returns migrations for the load-balancing moves that get a slot. Starts both halves of an exchange or neither, since one half
+/// alone would unbalance the copy or primary counts.
 fn for_load_migrations<'a>(
     metadata: &'a Metadata,
     mut moves: &'a [Move],
@@ -280,7 +286,7 @@ fn for_load_migrations<'a>(
     changes
 }
 
-/// What moves that begin take.
+/// The slots and free space that remain for new migrations.
 #[derive(Clone)]
 struct Free<'a> {
     slots: Slots<'a>,
@@ -288,7 +294,7 @@ struct Free<'a> {
 }
 
 impl<'a> Free<'a> {
-    /// Takes a slot for each party and the room for the copy, if all are there.
+    /// Reserves a slot for each party and the space for the copy, if all are available.
     fn try_take(&mut self, parties: Parties<'_>, step: &'a Move, turn: Turn) -> bool {
         let to = step.to.as_ref().filter(|_| step.bytes > 0);
         let has_room = to.is_none_or(|to| self.room.has(to, step.bytes));
@@ -315,9 +321,8 @@ fn migrate<'a>(metadata: &Metadata, step: &'a Move, turn: Turn, free: &mut Free<
     })
 }
 
-/// What is still meant of a command that was decided on the state of `base`: changes of shards that are other than they were then
-/// are void, and so are moves where an operator paused them or set another policy meanwhile; all others stand. None where nothing is
-/// left.
+/// Removes the stale changes from a command that was decided at revision `base`. A change is stale if its shard has changed
+/// since. A move is also stale if an operator has paused migrations or changed the policy. Returns `None` if nothing remains.
 pub(super) fn still_meant(command: Command, base: Revision, metadata: &Metadata) -> Option<Command> {
     let Command::Coordinate { mut changes } = command else { return Some(command) };
     let may_migrate = !metadata.paused() && metadata.policy_revision() <= base;
@@ -336,7 +341,7 @@ pub(super) fn still_meant(command: Command, base: Revision, metadata: &Metadata)
     (!changes.is_empty()).then_some(Command::Coordinate { changes })
 }
 
-/// Cuts changes into commands.
+/// Splits changes into commands within the batch limits.
 fn batches(changes: Vec<Change>) -> Vec<Command> {
     let mut batches: Vec<Vec<Change>> = Vec::new();
     let mut bytes = 0;
@@ -356,7 +361,7 @@ fn batches(changes: Vec<Change>) -> Vec<Command> {
     batches.into_iter().map(|changes| Command::Coordinate { changes }).collect()
 }
 
-/// An upper bound of a change's bytes in a command.
+/// Returns an upper bound on the encoded size of a change.
 fn size_bytes(change: &Change) -> usize {
     let text = match change {
         Change::Down { node, .. }

@@ -1,18 +1,19 @@
-//! The leader-only task that runs [`decide`] and proposes what it says, and the door for what data nodes say.
+//! The leader-only task that runs [`decide`] and proposes its commands, and the entry points for data nodes' messages.
 //!
-//! It starts and stops with this control node's leadership. Each round recomputes everything from the published state and from
-//! [`LeaderView`]; nothing is retried inside a round, the next one decides anew. One proposal is awaited before the next is made, so
-//! that verdicts of one term enter the log in the order in which they were decided. What can wait is decided beside the rounds
+//! The task starts and stops with this control node's leadership. Each round recomputes everything from the published state and
+//! the [`LeaderView`]. A round never retries: the next round decides again. Proposals are made one at a time, so a term's
+//! verdicts enter the log in the order in which they were decided. Background decisions run concurrently with the rounds
 //! (`rounds.rs`).
 //!
 //! Invariants
-//! 1. A heartbeat is granted only after a round with a quorum, begun after it arrived, confirmed the very leadership whose
-//!    leases are counted here.
-//! 2. The published state is read under the same lock as the counts, so that counts are never combined with an older row.
+//! 1. A lease is granted only after a quorum round, begun after the heartbeat arrived, has confirmed the leadership under which
+//!    the leases are tracked.
+//! 2. The published state is read under the same lock as the lease timers, so that timers are never combined with an older row.
 //! 3. Every proposal is fenced by the leadership under which it was decided.
-//! 4. A leader that was out of touch with its quorum holds that time against no data node, since it could renew no lease.
+//! 4. Time in which the leader had no quorum doesn't count against any data node, since no lease could be renewed.
 
 mod aside;
+mod checkpoints;
 mod rounds;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,44 +32,45 @@ use super::decide::{Decision, Scope, decide};
 use crate::leader_view::{HeardOf, LeaderView, Now};
 use crate::liveness::{Beat, Committed, Grant};
 use crate::metadata::{Envelope, Metadata, MigrationRow, Outcome};
+use checkpoints::CheckpointQueue;
 use rounds::Driver;
 
 pub use aside::aside;
 
-/// Decides what can wait.
+/// Makes the background decisions.
 type Planner = Arc<dyn Fn(&Metadata, &LeaderView, Now) -> Decision + Send + Sync>;
 
-/// What the coordinator needs of the control cluster. Implemented by raft's node; a test has its own.
+/// The coordinator's interface to the control cluster. The Raft node implements it, and tests use a fake.
 #[async_trait]
 pub trait Control: Send + Sync + 'static {
-    /// Who leads, as this control node knows.
+    /// Subscribes to this control node's view of the leadership.
     fn leadership(&self) -> watch::Receiver<LeadershipState>;
 
-    /// Proposes, refused unless this node still leads in that very term.
+    /// Proposes a command, but only if this node still leads in the term of `leadership`.
     ///
     /// # Errors
-    /// Why there is no outcome; it may still come to be where that is unknown.
+    /// The reason why there is no outcome. If the outcome is unknown, the command may still be applied.
     async fn propose_fenced(
         &self,
         leadership: Leadership,
         envelope: &Envelope,
     ) -> Result<Outcome, ProposeError>;
 
-    /// Returns once a quorum has confirmed, after this call, that this node leads in that very term, and all that was
-    /// acknowledged before the call is published here.
+    /// Waits until a quorum confirms, after this call, that this node leads in the term of `leadership`. By then, everything that
+    /// was acknowledged before the call is published locally.
     ///
     /// # Errors
-    /// When that could not be confirmed: the leadership may be over.
+    /// If the leadership could not be confirmed. It may have ended.
     async fn confirm(&self, leadership: Leadership) -> Result<(), ReadError>;
 }
 
-/// Why a heartbeat got no answer, and extended no lease.
+/// Why a heartbeat failed. No lease was extended.
 #[derive(Debug, thiserror::Error)]
 pub enum HeartbeatError {
-    /// This control node does not lead (any more).
+    /// This control node is not the leader.
     #[error("this control node does not lead")]
     NotLeader {
-        /// Who does, when known.
+        /// The leader, if known.
         leader: Option<MemberInfo>,
     },
     /// The node is not registered.
@@ -77,7 +79,7 @@ pub enum HeartbeatError {
     /// The node has registered again since.
     #[error("another run of this data node has registered: its incarnation is {current}")]
     StaleIncarnation {
-        /// The run that counts.
+        /// The registered incarnation.
         current: Incarnation,
     },
     /// No quorum confirmed the leadership in time.
@@ -95,25 +97,27 @@ struct Shared {
     control: Arc<dyn Control>,
     published: watch::Receiver<Arc<Metadata>>,
     clock: Arc<dyn Clock>,
-    /// Set while this node leads and counts leases.
+    /// Set while this node leads and tracks leases.
     leading: Mutex<Option<Leading>>,
-    /// Something was heard that a decision may rest on.
+    /// Wakes the driver when new information may change a decision.
     heard: Notify,
-    /// Whom gossip tells of, whoever leads. Locked for a moment, and behind `leading` where both are.
+    /// The data nodes that gossip sees, tracked on followers too. Held only briefly. Lock order: `leading` first.
     heard_of: Mutex<HeardOf>,
+    checkpoints: CheckpointQueue,
 }
 
 struct Leading {
     leadership: Leadership,
-    /// Boot clock when it began.
+    /// The boot clock time at which the leadership began.
     since_ms: u64,
-    /// Boot clock when a quorum last confirmed it.
+    /// The boot clock time at which a quorum last confirmed it.
     confirmed_ms: u64,
     leader_view: LeaderView,
 }
 
 impl Leading {
-    /// Whether a quorum confirmed it within half a lease. Two heartbeats fit into a lease, so a shorter gap lets no live node expire.
+    /// Returns whether a quorum confirmed the leadership within half a lease. Two heartbeats fit into a lease, so a shorter gap
+    /// can't expire a live node.
     fn is_in_touch(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.confirmed_ms) < self.leader_view.liveness.leader_lease_ms() / 2
     }
@@ -127,7 +131,7 @@ impl Leading {
 }
 
 impl Coordinator {
-    /// A coordinator, and its task: that acts while this control node leads, and ends when `shutdown` is cancelled.
+    /// Creates a coordinator and its task. The task acts while this control node leads, and ends when `shutdown` is cancelled.
     pub fn new(
         control: Arc<dyn Control>,
         published: watch::Receiver<Arc<Metadata>>,
@@ -147,7 +151,8 @@ impl Coordinator {
         planner: Planner,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (leading, heard, heard_of) = (Mutex::new(None), Notify::new(), Mutex::default());
-        let shared = Arc::new(Shared { control, published, clock, leading, heard, heard_of });
+        let checkpoints = CheckpointQueue::default();
+        let shared = Arc::new(Shared { control, published, clock, leading, heard, heard_of, checkpoints });
         let driver = Driver { shared: shared.clone(), planner };
         let task = async move {
             shutdown.run_until_cancelled(driver.run()).await;
@@ -155,12 +160,13 @@ impl Coordinator {
         (Self { shared }, task)
     }
 
-    /// Takes in a data node's heartbeat and grants its lease, after a quorum has confirmed this leadership.
+    /// Records a data node's heartbeat and grants its lease, after a quorum has confirmed this leadership.
     ///
-    /// `lease_ms` of the answer is 0 where nothing is granted: the node is down until `alive` is committed, or is being expired.
+    /// The response has `lease_ms` 0 if nothing is granted, for example while the node is committed as down or its lease is
+    /// expiring.
     ///
     /// # Errors
-    /// [`HeartbeatError`]; no lease is extended then.
+    /// [`HeartbeatError`], in which case no lease is extended.
     pub async fn heartbeat(
         &self,
         node: &NodeId,
@@ -182,6 +188,7 @@ impl Coordinator {
         let is_news = leading.leader_view.is_news(node, request);
         let (answer, grant) =
             observe_heartbeat(&metadata, &mut leading.leader_view, node, request, received)?;
+        shared.checkpoints.observe_positions(&metadata, &leading.leader_view, node);
         let may_end = |row: &MigrationRow| row.phase == Phase::HandingOver;
         if grant == Grant::Returning || (is_news && metadata.active_migrations().any(may_end)) {
             shared.heard.notify_one();
@@ -189,11 +196,12 @@ impl Coordinator {
         Ok(answer)
     }
 
-    /// Takes in what is wrong at a data node, as its heartbeat said. A decision may rest on it, so that a change wakes the driver.
+    /// Records the problems that a data node's heartbeat reports. Wakes the driver if they changed, since they may affect a
+    /// decision.
     pub fn observe_trouble(&self, node: &NodeId, incarnation: Incarnation, mut trouble: Trouble) {
         let boot_ms = self.shared.clock.boot_ms();
         if !trouble.is_none() {
-            // What is kept is bounded by what there is.
+            // Drop unknown shards and nodes, to bound the retained data.
             let metadata = self.shared.published.borrow().clone();
             trouble.failing.retain(|copy| metadata.shard(copy.shard).is_some());
             trouble.unreachable.retain(|report| metadata.node(&report.node).is_some());
@@ -207,14 +215,24 @@ impl Coordinator {
         }
     }
 
-    /// Takes in the size of a data node's disk.
-    pub(crate) fn observe_disk(&self, node: &NodeId, incarnation: Incarnation, total_bytes: u64) {
+    /// Records whether a heartbeat has listed copies, and the size of the node's disk.
+    pub(crate) fn observe_inventory(
+        &self,
+        node: &NodeId,
+        incarnation: Incarnation,
+        lists_copies: bool,
+        disk_total_bytes: Option<u64>,
+    ) {
         if let Some(leading) = self.shared.leading().as_mut() {
-            leading.leader_view.liveness.observe_disk(node, incarnation, total_bytes);
+            let liveness = &mut leading.leader_view.liveness;
+            liveness.observe_listing(node, incarnation, lists_copies);
+            if let Some(total_bytes) = disk_total_bytes {
+                liveness.observe_disk(node, incarnation, total_bytes);
+            }
         }
     }
 
-    /// A registration was committed: the leader's count of the node's lease begins.
+    /// Records a committed registration, which starts the leader's lease timer for the node.
     pub fn observe_registration(&self, node: &NodeId, incarnation: Incarnation) {
         let boot_ms = self.shared.clock.boot_ms();
         if let Some(leading) = self.shared.leading().as_mut() {
@@ -222,11 +240,12 @@ impl Coordinator {
         }
     }
 
-    /// Reports were answered: what was accepted of them is taken in. `results` are in the order of `reports`.
+    /// Records the accepted reports in the leader view. `results` are in the order of `reports`.
     pub fn observe_reports(&self, node: &NodeId, reports: &[Report], results: &[ReportResult]) {
         let boot_ms = self.shared.clock.boot_ms();
         let metadata = self.shared.published.borrow().clone();
-        // Told again, since the control node that was told first died: by now the node has a newer copy, and has listed it.
+        // A node resends `retired` if the first control node died. By then it may have a newer copy of the shard, and have listed
+        // it.
         let is_outdated = |report: &Report| {
             report.retired && metadata.roles_of(node).any(|(shard, _)| shard == report.shard)
         };
@@ -238,7 +257,7 @@ impl Coordinator {
         }
     }
 
-    /// Gossip tells who is alive, instead of what it told before. It is taken in whoever leads, for when this node does.
+    /// Replaces the set of data nodes that gossip sees as alive. Followers record it too, for when they become leader.
     pub fn observe_gossip(&self, heard_of: HeardOf) {
         let mut leading = self.shared.leading();
         if let Some(leading) = leading.as_mut() {
@@ -249,12 +268,12 @@ impl Coordinator {
         self.shared.heard.notify_one();
     }
 
-    /// Whom gossip tells this control node of, whether or not it leads.
+    /// Returns the data nodes that gossip sees as alive. Also works on a follower.
     pub fn heard_of(&self) -> HeardOf {
         self.shared.heard_of().clone()
     }
 
-    /// What this leader knows beyond the replicated state; none elsewhere.
+    /// Returns a copy of the leader view, or `None` on a follower.
     pub fn leader_view(&self) -> Option<Arc<LeaderView>> {
         self.heard().map(|(_, leader_view)| leader_view)
     }
@@ -264,18 +283,18 @@ impl Coordinator {
         self.leader_view()
     }
 
-    /// For how long this control node has led, milliseconds; none where it does not.
+    /// Returns how long this control node has been the leader, or `None` on a follower.
     pub fn led_for_ms(&self) -> Option<u64> {
         let boot_ms = self.shared.clock.boot_ms();
         self.shared.leading().as_ref().map(|leading| boot_ms.saturating_sub(leading.since_ms))
     }
 
-    /// A short look at that in its place, without a copy of it all; none elsewhere. Heartbeats wait meanwhile.
+    /// Borrows the leader view without cloning it. Returns `None` on a follower. Heartbeats are blocked while `look` runs.
     pub fn look<T>(&self, look: impl FnOnce(&LeaderView) -> T) -> Option<T> {
         self.shared.leading().as_ref().map(|leading| look(&leading.leader_view))
     }
 
-    /// The same, where it was heard under that very leadership.
+    /// Like `look`, but returns `None` unless the view belongs to `leadership`.
     pub fn look_under<T>(&self, leadership: Leadership, look: impl FnOnce(&LeaderView) -> T) -> Option<T> {
         let leading = self.shared.leading();
         leading
@@ -284,16 +303,19 @@ impl Coordinator {
             .map(|leading| look(&leading.leader_view))
     }
 
-    /// What this leader heard, and the leadership under which it did: what is decided by it is to be proposed under no other.
+    /// Returns a copy of the leader view and the leadership it belongs to. Decisions based on it must be fenced by that
+    /// leadership.
     pub fn heard(&self) -> Option<(Leadership, Arc<LeaderView>)> {
         let leading = self.shared.leading();
         let leading = leading.as_ref()?;
         Some((leading.leadership, Arc::new(leading.leader_view.clone())))
     }
 
-    /// Whether another store may take the name of `node`: the run whose lease is over, for `Register.lease_over_of`. That run
-    /// is granted nothing for a while from then on. None while its lease may last, and where this node does not lead.
-    /// The leadership is the one that waited: the registration is to be proposed under it, and under no later one.
+    /// Checks whether another store may take over the name of `node`. Returns the incarnation whose lease has expired, for
+    /// `Register.lease_over_of`, and denies it new leases for a while. Returns `None` if the lease may still be valid, or on a
+    /// follower.
+    ///
+    /// The registration must be fenced by the returned leadership, which is the one that waited for the lease.
     pub fn lease_over(&self, node: &NodeId) -> Option<(Leadership, Incarnation)> {
         let boot_ms = self.shared.clock.boot_ms();
         let mut leading = self.shared.leading();
@@ -305,11 +327,11 @@ impl Coordinator {
     }
 }
 
-/// Takes a confirmed heartbeat in; the answer, and what was granted. Pure, and public for a model of the protocol: whoever calls
-/// it has had a quorum confirm, after the heartbeat arrived, the leadership that `leader_view` is of.
+/// Records a confirmed heartbeat, and returns the response and the grant. This is pure, and public for the protocol model. The
+/// caller must have had a quorum confirm the leadership of `leader_view` after the heartbeat arrived.
 ///
 /// # Errors
-/// [`HeartbeatError`]; no lease is extended then.
+/// [`HeartbeatError`], in which case no lease is extended.
 pub fn observe_heartbeat(
     metadata: &Metadata,
     leader_view: &mut LeaderView,
@@ -335,7 +357,7 @@ pub fn observe_heartbeat(
     let committed = Committed { down: row.is_down(), assigned_revision: row.assigned_revision };
     let grant = leader_view.liveness.observe_heartbeat(&beat, committed);
     let lease_ms = match grant {
-        // After a restore it is not known yet who may lead. The count goes on as if it were, which is on the safe side.
+        // After a restore the primaries are not chosen yet. The lease timer runs as if granted, which errs on the safe side.
         Grant::Granted(_) if metadata.is_suspended() => 0,
         Grant::Granted(_) => founded.settings.lease_ms,
         Grant::Returning | Grant::Behind(_) | Grant::Expiring => 0,
@@ -352,7 +374,7 @@ pub fn observe_heartbeat(
 
 impl Shared {
     fn leading(&self) -> MutexGuard<'_, Option<Leading>> {
-        // Nothing in here is left half done by a panic: each use is one assignment or one call of a pure function.
+        // A panic can't leave the data half updated: each use is one assignment or one call of a pure function.
         self.leading.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,21 +1,22 @@
-//! Why a shard is where it is, and why it does not move: placement's answer, and what keeps a planned move from starting.
+//! Explains why a shard is where it is, and what keeps its planned move from starting. Pure.
 //!
-//! Whether a move starts is asked of [`decide`](super::decide) itself, and only what keeps it is named here. Pure.
+//! Whether a move starts is determined by [`decide`](super::decide) itself. This module only names the obstacles.
 
 use ruvector_cluster_client::ids::{NodeId, ShardId};
 use ruvector_cluster_client::wire::{
-    Explanation, MigrationKind, Move, PendingMigration, Phase, Reason, ShardStatus,
+    CopyExplained, Explanation, MigrationKind, Move, PendingMigration, Phase, Reason, ShardStatus,
 };
 
 use super::decide::{comes_back, is_settled, migrations, plan_options};
 use crate::leader_view::{LeaderView, Now};
-use crate::metadata::view::time;
+use crate::metadata::view::{awaited, time};
 use crate::metadata::{Change, Metadata, MigrationRow, ShardRow};
 use crate::migration::{self, Lacking, Parties, Slots, Turn};
 use crate::placement::{self, Explained, Planned, Room};
+use crate::text::{bytes, bytes_needed};
 
-/// Explains `shard` by the plan that the coordinator would make now; none where there is
-/// no such shard. Without `leader_view`, which only the leader has, no sizes are known.
+/// Explains `shard` using the plan that the coordinator would make now. Returns `None` if there is no such shard. Without
+/// `leader_view`, which only the leader has, sizes are unknown.
 pub fn explain(
     metadata: &Metadata,
     leader_view: Option<&LeaderView>,
@@ -73,13 +74,22 @@ struct Case<'a> {
 }
 
 impl Case<'_> {
-    /// All that keeps the shard where it is.
+    /// Returns everything that keeps the shard from moving.
     fn waits(&self) -> Vec<Reason> {
         let mut waits = Vec::new();
         if self.metadata.is_suspended() {
             let detail = "the cluster was restored, and nothing is decided until `cluster resume`";
             waits.push(reason("suspended", detail));
         }
+        if self.metadata.paused() && self.needs_a_move() {
+            waits.push(reason(
+                "paused",
+                "automatic migrations are paused: `rebalance resume` lets them start",
+            ));
+        }
+        let reports = self.pending.map(|row| awaited::by_migration(self.metadata, row)).unwrap_or_default();
+        let reports = awaited::in_sync_set(self.metadata, self.row).into_iter().chain(reports);
+        waits.extend(reports.map(|report| reason("report_awaited", report.detail)));
         if let Some(row) = self.pending.filter(|row| row.phase == Phase::Queued) {
             let slots = Slots::taken(self.metadata, self.heard, self.now);
             let turn = Turn::to_start(row, self.heard, self.now);
@@ -97,7 +107,17 @@ impl Case<'_> {
         waits
     }
 
-    /// Whether the coordinator would queue the shard's first move now.
+    /// Returns whether a move is planned, or will be once a grace period ends or a node can take a copy.
+    fn needs_a_move(&self) -> bool {
+        let is_lost = |copy: &CopyExplained| {
+            matches!(copy.code.as_str(), "down" | "unreachable" | "heard_by_others" | "stuck")
+        };
+        let is_short =
+            self.row.primary.is_some() && self.row.copies().count() < self.metadata.replication_factor();
+        !self.explained.next.is_empty() || is_short || self.explained.copies.iter().any(is_lost)
+    }
+
+    /// Returns whether the coordinator would queue the shard's first move now.
     fn starts(&self) -> bool {
         let is_own = |change: &Change| matches!(change, Change::Migrate(new) if new.shard == self.row.id);
         let may_migrate = !self.metadata.is_suspended() && !self.metadata.paused();
@@ -112,13 +132,9 @@ impl Case<'_> {
         (!is_settled).then(|| reason("settling", detail))
     }
 
-    /// Why the planned move does not start.
+    /// Appends the reasons why the planned move doesn't start.
     fn holds(&self, first: &Move, waits: &mut Vec<Reason>) {
         let before = waits.len();
-        if self.metadata.paused() {
-            let detail = "automatic migrations are paused: `rebalance resume` lets them start";
-            waits.push(reason("paused", detail));
-        }
         let until_ms = migration::retry_waits(self.metadata).get(&self.row.id).copied();
         if let Some(until_ms) = until_ms.filter(|until_ms| self.now_ms < *until_ms) {
             let failed = |row: &&MigrationRow| row.shard == self.row.id && row.phase == Phase::Aborted;
@@ -144,14 +160,16 @@ impl Case<'_> {
             Parties { shard: self.row, kind: first.kind, from: first.from.as_ref(), to: first.to.as_ref() };
         let room = Room::of(self.metadata, self.heard, self.metadata.policy());
         if let Some(to) = first.to.as_ref().filter(|to| !room.has(to, first.bytes)) {
-            let detail =
-                format!("{to} has no room for its {} bytes before other copies have left", first.bytes);
+            let detail = format!(
+                "{to} has no room for its {} before other copies have left",
+                bytes_needed(first.bytes)
+            );
             waits.push(reason("room_first", detail));
         }
         let turn = if is_forced { Turn::QueueAhead } else { Turn::Queue };
         let slots = Slots::wanted(self.metadata, self.heard, self.now);
         waits.extend(slots.lacking(parties, turn).map(|lacks| lacking(self.metadata, lacks)));
-        if waits.len() > before {
+        if waits.len() > before || self.metadata.paused() {
             return;
         }
         if let Some(other) = self.exchanged_for(others) {
@@ -170,7 +188,7 @@ impl Case<'_> {
         }
     }
 
-    /// The shard that goes the other way, where the move at `place` is half of an exchange.
+    /// Returns the shard that moves the other way, if the move at index `place` is half of an exchange.
     fn exchanged_for(&self, place: usize) -> Option<ShardId> {
         let Planned { plan, for_load, .. } = &self.explained.planned;
         let mut moves = &plan.moves[plan.moves.len().saturating_sub(*for_load)..];
@@ -219,27 +237,36 @@ impl Case<'_> {
         let Self { metadata, row, .. } = self;
         let (shard, wanted) = (row.id, metadata.replication_factor());
         let Some(primary) = &row.primary else { return format!("Shard {shard} has no copies yet.") };
-        let follow = match row.replicas.len() {
+        let (alive, down): (Vec<_>, Vec<_>) = row.replicas.iter().partition(|node| metadata.is_alive(node));
+        let (following, behind): (Vec<_>, Vec<_>) =
+            alive.into_iter().partition(|node| row.founding || row.in_sync.contains(node));
+        let clause = |nodes: Vec<&NodeId>, one: &str, many: &str| match nodes.len() {
             0 => String::new(),
-            1 => format!(", {} follows", names(row.replicas.iter())),
-            _ => format!(", {} follow", names(row.replicas.iter())),
+            count => format!(", {} {}", names(nodes.into_iter()), if count == 1 { one } else { many }),
         };
+        let others = [
+            clause(following, "follows", "follow"),
+            clause(behind, "is out of sync", "are out of sync"),
+            clause(down, "is down", "are down"),
+        ]
+        .concat();
         match metadata.shard_status(row) {
             ShardStatus::Unassigned => {
-                format!("Shard {shard} is being opened: {primary} is to lead{follow}.")
+                format!("Shard {shard} is being opened: {primary} is to lead{others}.")
             }
-            ShardStatus::Unavailable => format!("Shard {shard} is unavailable: {primary} led{follow}."),
+            ShardStatus::Unavailable => format!("Shard {shard} is unavailable: {primary} led{others}."),
             ShardStatus::Active | ShardStatus::Degraded | ShardStatus::Migrating => {
                 let alive = row.in_sync.iter().filter(|node| metadata.is_alive(node)).count();
+                let leads = if metadata.is_alive(primary) { "leads" } else { "led and is down" };
                 format!(
-                    "Shard {shard} has {alive} of {wanted} copies in sync and alive: {primary} leads{follow}."
+                    "Shard {shard} has {alive} of {wanted} copies in sync and alive: {primary} {leads}{others}."
                 )
             }
         }
     }
 }
 
-/// The time of day that a log time stands for, to the second.
+/// Formats a log time as wall-clock time, to the second.
 fn at(metadata: &Metadata, log_ms: u64) -> String {
     time(metadata.day_ms(log_ms)).format("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
@@ -272,13 +299,13 @@ fn lacking(metadata: &Metadata, lacking: Lacking) -> Reason {
                 }
                 None => "the sizes that tell when the next may begin are waited for".to_owned(),
             };
-            let rate = format!("copies begin at {bytes_per_s} bytes a second at most (max_bytes_per_s)");
+            let rate = format!("copies begin at {}/s at most (max_bytes_per_s)", bytes(bytes_per_s));
             reason("throttled", format!("{rate}, and {which}"))
         }
     }
 }
 
-/// What a migration or a move does, without its subject.
+/// Describes a migration or move as a phrase without a subject.
 fn motion(kind: MigrationKind, from: Option<&NodeId>, to: Option<&NodeId>) -> String {
     let from = from.map_or(String::new(), |from| format!(" from {from}"));
     let to = to.map_or(String::new(), |to| format!(" to {to}"));

@@ -1,9 +1,10 @@
-//! Primaryships leave copies that can't serve ([`crate::leader_view`], "fitness") for copies that can.
+//! Moves the primary role from copies that can't serve ([`crate::leader_view`], "fitness") to copies that can.
 //!
-//! This is repair, so it waits for no plan, pause, cool-down or slot. The old primary is alive and is asked to hand over; if it does not
-//! take part, the hand-over ends once its lease for the shard is over (`src/migration.rs`). Where no copy in sync is fit, nothing moves.
+//! This is a repair, so it doesn't wait for a plan, a pause, a cool-down or a slot. The old primary is alive and is asked to hand
+//! over. If it doesn't respond, the hand-over completes once its lease for the shard expires (`src/migration.rs`). If no in-sync
+//! copy is fit, nothing moves.
 //!
-//! Caveat: a move that hands its primaryship over, and whose target turns out unfit, ends by its own rules first.
+//! Caveat: a move that is already handing over ends by its own rules first, even if its target turns out to be unfit.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,20 +16,20 @@ use crate::leader_view::{LeaderView, Now};
 use crate::metadata::{Change, Metadata, MigrationRow, NewMigration, ShardRow, Step};
 use crate::migration::Answering;
 
-/// After a hand-over that failed the shard waits for so long.
+/// How long a shard waits after a failed hand-over.
 const RETRY_MS: u64 = 2_000;
 
-/// What relieves unfit primaries.
+/// The changes that replace unfit primaries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Relief {
-    /// In order.
+    /// The changes, in proposal order.
     pub(super) changes: Vec<Change>,
-    /// Migrations that are given up for it.
+    /// The migrations that these changes abort.
     given_up: BTreeSet<MigrationId>,
 }
 
 impl Relief {
-    /// Each unfit primary that is alive hands over to a copy in sync that is alive and fit, if there is one.
+    /// Plans a hand-over from each live, unfit primary to a live, fit in-sync copy, if there is one.
     pub(super) fn due(answering: &Answering<'_>, leader_view: &LeaderView, now: Now) -> Self {
         let metadata = answering.metadata;
         let mut relief = Self::default();
@@ -80,7 +81,7 @@ impl Relief {
         }));
     }
 
-    /// Whether a step is still meant beside this.
+    /// Returns whether `change` is still valid. A step of a migration that is aborted here is not.
     pub(super) fn leaves(&self, change: &Change) -> bool {
         match change {
             Change::Step { migration, .. } => !self.given_up.contains(migration),
@@ -89,7 +90,8 @@ impl Relief {
     }
 }
 
-/// Of the fit copies in sync that are alive one whose node is to stay, with the highest reported position, then the fewest primaries.
+/// Picks the new primary among the live, fit in-sync copies. Prefers a schedulable node, then the highest reported position, then
+/// the fewest primaries.
 fn heir(
     answering: &Answering<'_>,
     leader_view: &LeaderView,
@@ -108,7 +110,7 @@ fn heir(
     fit.min_by_key(rank).cloned()
 }
 
-/// Whether the shard's migration can be given up, and does not itself hand the primaryship to a fit copy.
+/// Returns whether the shard's migration can be aborted, and is not already a hand-over to a fit copy.
 fn is_in_the_way(
     answering: &Answering<'_>,
     leader_view: &LeaderView,
@@ -125,7 +127,7 @@ fn is_in_the_way(
     }
 }
 
-/// Shards whose last hand-over failed a moment ago.
+/// Returns the shards with a recently failed hand-over.
 fn failed_lately(metadata: &Metadata, now_ms: u64) -> BTreeSet<ShardId> {
     let failed = |row: &&MigrationRow| {
         row.kind == MigrationKind::Promote

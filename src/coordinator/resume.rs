@@ -1,53 +1,53 @@
-//! Who is to lead what once a restored cluster serves again: decided by what the data nodes say that they hold.
+//! Chooses each shard's primary when a restored cluster resumes, from the copies that the data nodes report.
 //!
-//! The copy with the highest (epoch, position) has every write that was acknowledged by any node that was heard: a primary has
-//! on disk what it acknowledged, and acknowledges nothing any more once it has registered with the restored cluster; whoever
-//! came to lead after it was in sync, so had all of it too, and its own writes carry a higher epoch. What a node said counts
-//! only from the run in which it registered there.
+//! The copy with the highest (epoch, position) has every write that any reporting node acknowledged:
+//! - A primary has on disk what it acknowledged, and acknowledges nothing more once it has registered with the restored cluster.
+//! - Any later primary was in sync, so it has those writes too. Its own writes carry a higher epoch.
 //!
-//! A copy that is being filled may be any mixture and counts for nothing, unless nothing else is left and the operator accepts the loss.
+//! A node's report counts only if it comes from the incarnation that registered with the restored cluster.
+//!
+//! A copy that is being filled may be inconsistent. It is used only if no other copy is left and the operator accepts the loss.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_client::ids::{NodeId, ShardId};
+use ruvector_cluster_client::ids::{NodeId, Position, ShardId};
 use ruvector_cluster_client::wire::HeldShard;
 
 use super::decide::MAX_BATCH_BYTES;
 use crate::leader_view::LeaderView;
 use crate::metadata::{Choice, HeardNode, MAX_BATCH, Metadata, NodeRow, ShardRow};
 
-/// Bytes of a command's JSON but its lists, at most: with an actor, and a key of 256 bytes.
+/// An upper bound on a command's JSON size without its lists. It includes an actor and a key of 256 bytes.
 const COMMAND_BYTES: usize = 1_024;
 
-/// Bytes of a heard node's JSON but its name, at most.
+/// An upper bound on the JSON size of a reporting node's entry, without its name.
 const HEARD_BYTES: usize = 48;
 
-/// Bytes of a choice's JSON but its names, at most.
+/// An upper bound on a choice's JSON size, without its node names.
 const CHOICE_BYTES: usize = 128;
 
-/// Bytes that a command has for choices, however many nodes stand in it.
+/// The minimum space for choices in a command, however many nodes it lists.
 const LEAST_CHOICES_BYTES: usize = 64 * 1024;
 
-/// What would come of resuming now.
+/// The result that a resume would have now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResumePlan {
-    /// Nodes that told all that they hold in their present run.
+    /// Nodes whose current incarnation has listed all its copies.
     pub heard: Vec<HeardNode>,
-    /// Known nodes that have not told and that the operator leaves out.
+    /// Known nodes that have not reported, and that the operator excludes.
     pub without: Vec<NodeId>,
-    /// All other nodes: they may hold something, and have not told. What the backup says of them does not matter: one that was
-    /// down then and held nothing may have come back afterwards, and led.
+    /// All other nodes, which have not reported and may hold copies. Their state in the backup is irrelevant: a node that was
+    /// down and empty then may have returned later and become a primary.
     pub missing: Vec<NodeId>,
-    /// For every shard that is held, or was assigned.
+    /// One choice for every shard that has a reported copy or was assigned.
     pub choices: Vec<Choice>,
-    /// Opened shards of which nobody who was heard holds a full copy.
+    /// Initialized shards for which no node reported a full copy that has reached the backup's checkpoint.
     pub unheld: Vec<ShardId>,
 }
 
 impl ResumePlan {
-    /// The choices of each command; one command at least. With up to 1,000 nodes whose names are longest, a command has no more
-    /// than 256 KiB.
+    /// Splits the choices into at least one command. A command stays within 256 KiB for up to 1,000 nodes with the longest names.
     pub fn batches(&self) -> Vec<&[Choice]> {
         let heard = self.heard.iter().map(|heard| HEARD_BYTES + heard.node.as_str().len());
         let nodes = heard.chain(self.without.iter().map(quoted)).sum::<usize>();
@@ -79,13 +79,13 @@ fn size_bytes(choice: &Choice) -> usize {
     CHOICE_BYTES + names
 }
 
-/// A copy that was told of.
+/// A copy that a data node reported.
 struct ReportedCopy<'a> {
     node: &'a NodeId,
     held: HeldShard,
 }
 
-/// Decides. Pure, and the same for the same state and soft state. Nodes in `without` are not missed.
+/// Plans a resume. The same state and leader view always give the same plan. Nodes in `without` don't count as missing.
 pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTreeSet<NodeId>) -> ResumePlan {
     let mut plan = ResumePlan::default();
     let has_told = |row: &&NodeRow| {
@@ -113,7 +113,10 @@ pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTre
     let may_return = |node: &NodeId| !heard.contains(node) && !without.contains(node);
     for row in metadata.shards() {
         let told = copies.remove(&row.id).unwrap_or_default();
-        if row.was_opened() && told.iter().all(|told| told.held.filling) {
+        let checkpoint = metadata.backup_checkpoint(row.id);
+        let is_current =
+            |held: HeldShard| checkpoint <= Some(Position { epoch: held.epoch, n: held.position });
+        if row.was_opened() && told.iter().all(|told| told.held.filling || !is_current(told.held)) {
             plan.unheld.push(row.id);
         }
         plan.choices.extend(choice(leader_view, row, told, metadata.replication_factor(), may_return));
@@ -128,7 +131,7 @@ fn choice(
     replication_factor: usize,
     may_return: impl Fn(&NodeId) -> bool,
 ) -> Option<Choice> {
-    // Of equal copies fit ones lead, then those stay in their places that had them.
+    // Among equal copies, prefer fit ones, and then those that keep their current role.
     told.sort_by_key(|told| {
         let position = (told.held.epoch, told.held.position);
         let fitness = leader_view.fitness(told.node, row.id);
@@ -140,7 +143,7 @@ fn choice(
         let (shard, if_epoch) = (row.id, row.epoch);
         return row.primary.as_ref().map(|_| Choice::Found { shard, if_epoch });
     };
-    // Where places are left they are kept for nodes that may come back with a copy.
+    // Reserve the remaining replica slots for nodes that may return with a copy.
     let absent = row.full_copies().filter(|node| may_return(node));
     let replicas = others.iter().map(|told| told.node).chain(absent);
     let replicas = replicas.take(replication_factor.saturating_sub(1)).cloned().collect();

@@ -1,4 +1,4 @@
-//! Deciding and applying in a closed loop with data nodes that do at once what they are assigned.
+//! Runs `decide` and `apply` in a closed loop, with data nodes that carry out their assignments immediately.
 
 mod bytes;
 mod cool_down;
@@ -17,7 +17,7 @@ use ruvector_cluster_client::wire::{Intent, MigrationKind, Phase, ShardStatus};
 use crate::metadata::{Change, Command, Wish};
 use world::{TICK_MS, World, id};
 
-/// 64 shards on six nodes in three racks, at rest.
+/// Builds a stable cluster of 64 shards on six nodes in three racks.
 fn settled() -> World {
     let mut world = World::founded(64, 3);
     for (name, rack) in [("d1", "r1"), ("d2", "r2"), ("d3", "r3"), ("d4", "r1"), ("d5", "r2"), ("d6", "r3")] {
@@ -30,7 +30,7 @@ fn settled() -> World {
 }
 
 #[test]
-fn new_shards_are_assigned_by_one_plan_once_no_node_joins_any_more() {
+fn initial_assignment_waits_until_nodes_stop_joining() {
     let mut world = World::founded(64, 3);
     for (name, rack) in [("d1", "r1"), ("d2", "r2"), ("d3", "r3"), ("d4", "r1"), ("d5", "r2")] {
         world.join(name, rack);
@@ -40,7 +40,7 @@ fn new_shards_are_assigned_by_one_plan_once_no_node_joins_any_more() {
     world.settle();
     world.assert_whole();
     assert_eq!(world.decided.len(), 64, "nothing but the first assignments");
-    // The third node of three racks holds a copy of each shard.
+    // The third node is alone in its rack, so it holds a copy of each shard.
     assert_eq!(world.copies(), [32, 32, 64, 32, 32]);
     assert!(world.primaries().iter().all(|count| (12..=13).contains(count)), "{:?}", world.primaries());
 }
@@ -56,7 +56,7 @@ fn nodes_that_keep_joining_delay_the_first_assignment_by_ten_seconds_at_most() {
 }
 
 #[test]
-fn a_newcomer_gets_its_share_and_nothing_moves_between_the_others() {
+fn new_node_gets_its_share_without_other_moves() {
     let mut world = settled();
     world.join("d7", "r1");
     world.settle();
@@ -66,7 +66,7 @@ fn a_newcomer_gets_its_share_and_nothing_moves_between_the_others() {
         _ => None,
     });
     assert!(moved.clone().all(|to| to == Some(id("d7"))));
-    // Rack r1 holds one copy of each shard, now on three nodes; levelling stops within 5 % of the share.
+    // Rack r1 holds one copy of each shard, now on three nodes. Balancing stops within 5 % of the fair share.
     let copies = world.copies();
     assert!((20..=22).contains(&copies[6]) && copies.iter().sum::<u64>() == 192, "{copies:?}");
     assert!(world.ended(Phase::Aborted).is_empty());
@@ -92,9 +92,9 @@ fn a_dead_node_fails_over_by_its_lease_and_is_rebuilt_after_the_grace() {
     assert_eq!(world.copies()[3], 64, "the other node of its rack holds its copies");
 }
 
-/// Others hear it: what can't wait goes as it does for a dead node, and its copies are not rebuilt while that lasts.
+/// A node that gossip still sees is declared down and failed over like a dead one, but its copies are not rebuilt meanwhile.
 #[test]
-fn being_heard_by_others_delays_rebuilding_and_nothing_else() {
+fn gossip_delays_only_rebuilding() {
     let urgent = |world: &World| {
         let is_urgent = |change: &&Change| matches!(change, Change::Down { .. } | Change::Failover { .. });
         world.decided.iter().filter(is_urgent).cloned().collect::<Vec<Change>>()
@@ -116,7 +116,7 @@ fn being_heard_by_others_delays_rebuilding_and_nothing_else() {
     assert_eq!((migrates(&heard), heard.copies()[0]), (0, 32));
     assert!(migrates(&dead) > 0);
 
-    // Another store under its name is somebody else.
+    // Another store under the same name doesn't count as that node.
     heard.leader_view.heard_of = [(id("d1"), "store-other".to_owned())].into_iter().collect();
     heard.settle();
     heard.assert_whole();
@@ -132,7 +132,7 @@ fn a_node_that_comes_back_in_time_keeps_its_copies() {
     assert_eq!(world.metadata.shard_counts().degraded, 32);
     world.join("d2", "r2");
     world.settle();
-    // Some are handed over once more, after the cool-down.
+    // Some primaries are handed over again after the cool-down.
     world.run_ms(60_000);
     world.settle();
     world.assert_whole();
@@ -143,7 +143,7 @@ fn a_node_that_comes_back_in_time_keeps_its_copies() {
 }
 
 #[test]
-fn a_drained_node_is_emptied_and_then_said_to_be() {
+fn drain_empties_the_node_and_marks_it_drained() {
     let mut world = settled();
     world.wish("d5", Wish::Drain);
     world.settle();
@@ -154,7 +154,7 @@ fn a_drained_node_is_emptied_and_then_said_to_be() {
 }
 
 #[test]
-fn maintenance_hands_primaries_over_moves_no_copy_and_ends_by_itself() {
+fn maintenance_moves_only_primaries_and_expires() {
     let mut world = settled();
     world.wish("d3", Wish::Maintain { duration_ms: 60_000 });
     world.run_ms(20_000);
@@ -171,7 +171,7 @@ fn maintenance_hands_primaries_over_moves_no_copy_and_ends_by_itself() {
 }
 
 #[test]
-fn many_nodes_gone_at_once_fail_over_but_are_not_rebuilt_while_it_looks_like_a_partition() {
+fn mass_failure_fails_over_but_delays_rebuilding() {
     let mut world = settled();
     for name in ["d1", "d4", "d2"] {
         world.kill(name);
@@ -208,7 +208,7 @@ fn the_last_in_sync_copy_stays_named_until_it_is_back() {
 }
 
 #[test]
-fn a_new_leader_goes_on_from_committed_state() {
+fn new_leader_continues_from_committed_state() {
     let mut world = settled();
     world.join("d7", "r2");
     for _ in 0..40 {
@@ -222,7 +222,7 @@ fn a_new_leader_goes_on_from_committed_state() {
 }
 
 #[test]
-fn a_migration_without_progress_is_aborted_and_retried_after_a_wait_that_grows() {
+fn stalled_migration_is_aborted_and_retried_with_backoff() {
     let mut world = settled();
     world.join("d7", "r3");
     world.nodes.get_mut(&id("d7")).unwrap().idles = true;
@@ -236,7 +236,7 @@ fn a_migration_without_progress_is_aborted_and_retried_after_a_wait_that_grows()
 }
 
 #[test]
-fn a_hand_over_is_cut_over_when_the_old_primary_is_silent_although_alive() {
+fn hand_over_completes_without_an_unresponsive_primary() {
     let mut world = settled();
     let shard = world.metadata.shard(ShardId(0)).unwrap().clone();
     let (from, to) = (shard.primary.clone().unwrap(), shard.replicas[0].clone());
@@ -262,7 +262,7 @@ fn a_hand_over_is_cut_over_when_the_old_primary_is_silent_although_alive() {
 }
 
 #[test]
-fn what_is_held_and_not_assigned_is_retired_once_the_shard_is_whole() {
+fn stray_copy_is_retired_once_the_shard_is_in_sync() {
     let mut world = settled();
     let shard = world.metadata.shard(ShardId(7)).unwrap();
     let stranger = world.nodes.keys().find(|node| shard.role_of(node).is_none()).unwrap().clone();
@@ -273,7 +273,7 @@ fn what_is_held_and_not_assigned_is_retired_once_the_shard_is_whole() {
 }
 
 #[test]
-fn nothing_starts_by_itself_while_paused_but_failovers() {
+fn pause_stops_migrations_but_not_failovers() {
     let mut world = settled();
     world.apply(Command::SetPaused { paused: true });
     world.join("d7", "r1");
@@ -291,7 +291,7 @@ fn nothing_starts_by_itself_while_paused_but_failovers() {
     world.assert_whole();
 }
 
-/// The brake on mass failure: the same deaths, the same failovers, whether or not it holds rebuilding back.
+/// The same failures cause the same failovers, whether or not the mass-failure brake delays rebuilding.
 #[test]
 fn the_brake_on_mass_failure_delays_no_failover() {
     let failed_over_ms = |share: u64, names: &[&str]| {
@@ -307,12 +307,12 @@ fn the_brake_on_mass_failure_delays_no_failover() {
             assert!(world.now_ms < began_ms + 20_000, "primaries are not failed over");
         }
         let took_ms = world.now_ms - began_ms;
-        // Beyond the grace, within the hold.
+        // Past the grace period, but within the brake's hold.
         world.run_ms(100_000);
         let rebuilds = world.decided.iter().any(|change| matches!(change, Change::Migrate(_)));
         (took_ms, rebuilds)
     };
-    // Of one rack and another: every shard keeps a copy.
+    // The nodes are in two racks, so every shard keeps a copy in the third.
     let (braked_ms, braked) = failed_over_ms(340, &["d1", "d4", "d2"]);
     let (free_ms, free) = failed_over_ms(1_000, &["d1", "d4", "d2"]);
     assert!(!braked, "rebuilding is held back");

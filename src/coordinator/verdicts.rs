@@ -1,4 +1,4 @@
-//! Who is down, who is back, and who leads in place of those that are down. Never delayed by anything but the lease.
+//! Declares data nodes down or alive, and fails over the primaries of down nodes. Only the lease can delay these decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,7 @@ impl Verdicts {
         }
     }
 
-    /// The verdicts, then the failovers that they and earlier ones call for.
+    /// Returns the verdicts, followed by the failovers that these and earlier verdicts require.
     pub(super) fn changes(&self, metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Vec<Change> {
         let run_of = |node: &NodeId| metadata.node(node).map(|row| (row.id.clone(), row.incarnation));
         let alive = self.returning.iter().filter_map(run_of);
@@ -59,8 +59,8 @@ impl Verdicts {
     }
 }
 
-/// Of the in-sync copies that are alive a fit one leads, if there is any, with the highest reported position; of equal ones the
-/// target of a hand-over, then the one with the fewest primaries.
+/// Picks the new primary among the live in-sync copies. Prefers a fit copy, then the highest reported position, then the target
+/// of a hand-over, then the fewest primaries.
 fn failover(
     answering: &Answering<'_>,
     leader_view: &LeaderView,

@@ -1,17 +1,17 @@
 //! Findings about control nodes.
 
 use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::HealthStatus::{Degraded, Unavailable};
+use ruvector_cluster_client::wire::HealthStatus::{Degraded, Healthy, Unavailable};
 use ruvector_cluster_client::wire::operator::Finding;
 use ruvector_cluster_client::wire::{Member, MemberRole};
 
 use super::Remedy;
 use crate::text::some;
 
-/// A control node that the leader has not heard of for so long counts as gone. Many heartbeats.
+/// A control node counts as gone after this long without contact with the leader. This is many Raft heartbeats.
 const GONE_MS: u64 = 1_500;
 
-/// The control nodes that the leader does not hear.
+/// Returns the control nodes with which the leader has lost contact.
 pub(crate) fn unheard<'a>(leader: Option<&NodeId>, members: &'a [Member]) -> Vec<&'a Member> {
     let is_gone = |member: &&Member| {
         leader != Some(&member.id) && member.last_contact_ms.is_some_and(|ms| ms > GONE_MS)
@@ -19,12 +19,44 @@ pub(crate) fn unheard<'a>(leader: Option<&NodeId>, members: &'a [Member]) -> Vec
     members.iter().filter(is_gone).collect()
 }
 
-/// How many more voters may fail.
-pub(super) fn failures_tolerated(members: &[Member], gone: &[&Member]) -> u64 {
+/// Returns how many more voters may fail without losing the quorum.
+pub(crate) fn failures_tolerated(members: &[Member], gone: &[&Member]) -> u64 {
     let is_voter = |member: &&Member| member.role == MemberRole::Voter;
     let spare = members.iter().filter(is_voter).count().saturating_sub(1) / 2;
-    let lost = gone.iter().copied().filter(is_voter).count();
+    let lost = members.iter().filter(is_voter).filter(|member| gone.contains(member)).count();
     spare.saturating_sub(lost) as u64
+}
+
+/// Returns notices about the number of voters. `most_voters` is the highest number that the cluster has had.
+pub(crate) fn redundancy(members: &[Member], failures_tolerated: u64, most_voters: u64) -> Vec<Finding> {
+    let voters = members.iter().filter(|member| member.role == MemberRole::Voter).count() as u64;
+    let (most_voters, mut notices) = (most_voters.max(voters), Vec::new());
+    let add = "Start another control node with an empty directory and the usual --seeds";
+    if failures_tolerated == 0 && most_voters >= 3 {
+        let (cause, advice) = match voters {
+            3.. => (
+                format!("too few of the {voters} voters can be counted on"),
+                "Repair or replace the control nodes that the other reasons name",
+            ),
+            _ => (format!("the number of voters has fallen from {most_voters} to {voters}"), add),
+        };
+        let detail = format!("if one more control node fails, the cluster stops: {cause}");
+        notices.push(
+            Finding::new(Healthy, "no_spare_voter", detail)
+                .remedy(&format!("{advice}. Then check"), "members list"),
+        );
+    }
+    if voters > 0 && voters.is_multiple_of(2) {
+        let detail = format!(
+            "{voters} voters tolerate no more failures than {}, and need a larger majority",
+            voters - 1
+        );
+        let advice = format!(
+            "{add}, if --max-voters allows it, or take one out with `members remove`. These are the members"
+        );
+        notices.push(Finding::new(Healthy, "even_voters", detail).remedy(&advice, "members list"));
+    }
+    notices
 }
 
 fn named(members: &[&Member]) -> String {
@@ -46,7 +78,7 @@ pub(super) fn gone(gone: &[&Member]) -> Option<Finding> {
     Some(finding.remedy_for_nodes(&advice, "members remove").about(gone[1..].iter().map(|member| &member.id)))
 }
 
-/// `silent` are the members that the asked control node does not reach.
+/// Returns the finding for a cluster without a leader. `silent` are the members that this control node can't reach.
 pub(crate) fn no_leader(why: &str, silent: &[&Member]) -> Finding {
     let detail = match silent {
         [] => why.to_owned(),
@@ -78,4 +110,33 @@ pub(crate) fn disk_full(node: &NodeId) -> Finding {
             "Make room there, and delete nothing in its data directory. It goes on by itself",
             "health --wait healthy",
         )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_few_and_an_even_number_of_voters_are_notices() {
+        let codes = |voters: u64, failures_tolerated, most_voters| {
+            // The last one is a learner.
+            let member = |raft_id| Member {
+                id: format!("n{raft_id}").parse().unwrap(),
+                raft_id,
+                role: if raft_id < voters { MemberRole::Voter } else { MemberRole::Learner },
+                client_url: String::new(),
+                peer_url: String::new(),
+                matched: None,
+                last_contact_ms: None,
+            };
+            let notices =
+                redundancy(&(0..=voters).map(member).collect::<Vec<_>>(), failures_tolerated, most_voters);
+            assert!(notices.iter().all(|notice| notice.status == Healthy));
+            notices.into_iter().map(|notice| notice.code).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!([codes(1, 0, 1), codes(1, 0, 2), codes(3, 1, 5)], [""; 3]);
+        assert_eq!([codes(1, 0, 3), codes(3, 0, 0), codes(5, 0, 5)], ["no_spare_voter"; 3]);
+        assert_eq!([codes(2, 0, 2), codes(4, 1, 4)], ["even_voters"; 2]);
+        assert_eq!(codes(2, 0, 3), "no_spare_voter even_voters");
+    }
 }

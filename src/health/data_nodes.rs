@@ -1,4 +1,4 @@
-//! What is wrong with data nodes although they are alive, as far as the leader has heard.
+//! Findings about data nodes that come from the leader view, such as faults of live nodes.
 
 use std::collections::BTreeMap;
 
@@ -8,23 +8,27 @@ use ruvector_cluster_client::wire::operator::Finding;
 use ruvector_cluster_client::wire::{CopyFault, Intent};
 
 use super::Remedy;
+use super::remedy::{Blocker, RAISE_WATERMARK};
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, NodeRow};
 use crate::placement::Room;
-use crate::text::{bytes, percent, some};
+use crate::text::{percent, share, some};
 
 pub(crate) fn troubles(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
     let mut all = Vec::from_iter(unserved(state, leader_view));
+    all.extend(super::set_back::copies_set_back(state, leader_view));
     all.extend(away(state, leader_view));
-    let has_takers = takers(state, leader_view) >= state.replication_factor();
+    let takers = takers(state, leader_view);
+    let full = over_watermark(state, leader_view, takers);
+    let blocker = Blocker::of(state, takers, full.as_slice());
     let ailing = failing(state, leader_view).into_iter().chain(unreachable(state, leader_view));
-    all.extend(ailing.map(|finding| finding.drain("Mend them", has_takers)));
+    all.extend(ailing.map(|finding| finding.drain("Repair them", blocker)));
     all.extend(broken_links(leader_view));
-    all.extend(over_watermark(state, leader_view, has_takers));
+    all.extend(full);
     all
 }
 
-/// How many nodes can take copies.
+/// Returns how many nodes can take new copies.
 pub(crate) fn takers(state: &Metadata, leader_view: &LeaderView) -> usize {
     let (room, troubles) = (Room::of(state, leader_view, state.policy()), leader_view.liveness.troubles());
     let open =
@@ -34,14 +38,38 @@ pub(crate) fn takers(state: &Metadata, leader_view: &LeaderView) -> usize {
     fit.filter(|row| room.below_watermark(row) != Some(0)).count()
 }
 
-/// Nodes that have said that they stop, and are not back.
+/// Returns the nodes that announced their shutdown and have not returned.
 pub(crate) fn stopped(state: &Metadata, leader_view: &LeaderView) -> Vec<NodeId> {
     let is_last_run = |node: &NodeId, run| state.node(node).is_some_and(|row| row.incarnation == run);
     let stopped = leader_view.liveness.stopped().filter(|(node, run)| is_last_run(node, *run));
     stopped.map(|(node, _)| node.clone()).collect()
 }
 
-/// Shards that no copy in sync can serve now, although some are on nodes that are alive.
+/// Nodes that send heartbeats and still count as down, because they have not installed their assignments. `wall_ms` is the leader's time.
+pub(crate) fn behind(state: &Metadata, leader_view: &LeaderView, wall_ms: u64) -> Option<Finding> {
+    let (recent_ms, stopped) =
+        (2 * state.founded()?.settings.heartbeat_interval_ms, stopped(state, leader_view));
+    let down = state
+        .nodes()
+        .filter(|row| row.is_down() && row.intent != Intent::Drained && !stopped.contains(&row.id));
+    let nodes = down.filter_map(|row| {
+        let last = leader_view.nodes.get(&row.id).filter(|last| last.incarnation == row.incarnation)?;
+        let (installed, assigned) = (last.installed_revision, row.assigned_revision);
+        let is_heard = wall_ms.saturating_sub(last.last_heartbeat_wall_ms) <= recent_ms;
+        (is_heard && installed < assigned)
+            .then(|| (&row.id, format!("{} (revision {installed} of {assigned})", row.id)))
+    });
+    let (nodes, texts): (Vec<&NodeId>, Vec<String>) = nodes.unzip();
+    nodes.first().filter(|_| !state.is_suspended())?;
+    let detail = format!(
+        "data nodes that send heartbeats, but get no lease since they have not installed their assignments: {}",
+        some(texts)
+    );
+    let advice = "See their logs. A node has to read its assignments, and send their `revision` as `installed_revision`. Then";
+    Some(Finding::new(Degraded, "nodes_behind", detail).about(nodes).remedy(advice, "health --wait healthy"))
+}
+
+/// Reports shards that no in-sync copy can serve, although some are on live nodes.
 fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     let has_heir = |shard| leader_view.fit_heirs(shard, |node| state.is_alive(node)).next().is_some();
     let stuck: Vec<ShardId> =
@@ -56,7 +84,7 @@ fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     Some(Finding::new(Unavailable, "shards_not_served", detail).remedy(advice, &explain))
 }
 
-/// One for each cause.
+/// Reports failing copies, with one finding per cause.
 fn failing(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
     let troubles = leader_view.liveness.troubles();
     let mut by_cause: BTreeMap<CopyFault, BTreeMap<&NodeId, String>> = BTreeMap::new();
@@ -125,7 +153,7 @@ fn broken_links(leader_view: &LeaderView) -> Option<Finding> {
 
 fn away(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     let mut nodes = stopped(state, leader_view);
-    // Nobody waits for a drained node.
+    // A drained node is not expected to return.
     nodes.retain(|node| state.node(node).is_some_and(|row| row.intent != Intent::Drained));
     nodes.first()?;
     let detail = format!(
@@ -138,29 +166,29 @@ fn away(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     )
 }
 
-fn over_watermark(state: &Metadata, leader_view: &LeaderView, has_takers: bool) -> Option<Finding> {
+fn over_watermark(state: &Metadata, leader_view: &LeaderView, takers: usize) -> Option<Finding> {
     let room = Room::of(state, leader_view, state.policy());
     let alive = state.nodes().filter(|row| !row.is_down() && row.intent != Intent::Drained);
     let full: Vec<&NodeRow> = alive.filter(|row| room.below_watermark(row) == Some(0)).collect();
     full.first()?;
-    let nodes = full.iter().filter_map(|row| {
-        let (used, total) = Room::fullest(row, leader_view, state.policy())?;
-        Some(format!("{} ({}% of {})", row.id, percent(used, total), bytes(total)))
-    });
+    let nodes = full
+        .iter()
+        .filter_map(|row| Some(format!("{} ({})", row.id, Room::fullest(row, leader_view, state.policy())?)));
     let detail = format!(
-        "data nodes that take no copies, since they are over the disk watermark of {}%: {}",
-        percent(state.policy().disk_watermark.0, 1_000),
+        "data nodes that take no copies, since they are over the disk watermark of {}: {}",
+        share(state.policy().disk_watermark.0),
         some(nodes)
     );
     let finding = Finding::new(Healthy, "disk_watermark", detail).about(full.iter().map(|row| &row.id));
     let has_rest = |row: &&NodeRow| {
-        Room::fullest(row, leader_view, state.policy()).is_some_and(|(used, total)| percent(used, total) < 99)
+        Room::fullest(row, leader_view, state.policy())
+            .is_some_and(|limit| percent(limit.used, limit.total) < 99)
     };
-    Some(if has_takers || !full.iter().any(has_rest) {
-        finding.drain("Make room there", has_takers)
+    Some(if takers >= state.replication_factor() || !full.iter().any(has_rest) {
+        finding.drain("Make room there", Blocker::of(state, takers, &[]))
     } else {
         let advice =
             "Make room there, or add data nodes. If the free space suffices, let the disks fill further";
-        finding.remedy(advice, "rebalance policy set disk_watermark=0.99")
+        finding.remedy(advice, RAISE_WATERMARK)
     })
 }

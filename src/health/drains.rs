@@ -1,8 +1,8 @@
-//! How far drains are, and why one stands still.
+//! Computes the progress of drains, and diagnoses stalled ones.
 //!
 //! The progress is computed from events and migrations, so a new leader reports the same.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_client::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_client::wire::operator::{BlockedShard, DrainProgress, Finding, Moving};
@@ -11,27 +11,31 @@ use ruvector_cluster_client::wire::{HealthStatus, Intent, MigrationKind, Phase};
 use super::Remedy;
 use crate::coordinator::explain;
 use crate::leader_view::{LeaderView, Now};
+use crate::metadata::view::awaited;
 use crate::metadata::{Metadata, MigrationRow, view};
+use crate::text::{duration, some};
 
-/// A drain without progress for this long is explained. Data nodes report progress each second.
+/// A drain is diagnosed after this long without progress. Data nodes report progress every second.
 const QUIET_MS: u64 = 5_000;
-/// Shards of a node that are named.
+/// The maximum number of shards listed per node.
 const NAMED: usize = 3;
-/// The codes of `explain` that say that a move waits for its turn.
+/// The codes of `explain` which mean that a move is only waiting for its turn.
 const IN_LINE: [&str; 5] = ["no_free_slot", "giver_busy", "taker_busy", "throttled", "moves_first"];
 
-/// One drain that has not ended. Times are log time.
+const PAUSED: &str = "automatic migrations are paused: `rebalance resume` lets them start";
+
+/// An unfinished drain. Times are in log time.
 #[derive(Default)]
 pub(crate) struct Drain {
     started_ms: Option<u64>,
     copies_at_start: u64,
-    /// The start, or a later change of the policy or end of a pause: what was before says nothing of the speed.
+    /// The start of the drain, or a later policy change or end of a pause. Earlier progress says nothing about the current rate.
     steady_since_ms: u64,
-    /// The copies that have left, and when.
+    /// The copies that have moved off the node, and when.
     moved: Vec<(ShardId, u64)>,
 }
 
-/// The drains of all draining nodes.
+/// Returns the drains of all draining nodes.
 pub(crate) fn all(state: &Metadata) -> BTreeMap<&NodeId, Drain> {
     let draining = state.nodes().filter(|row| row.intent == Intent::Draining);
     let mut drains: BTreeMap<&NodeId, Drain> = draining.map(|row| (&row.id, Drain::default())).collect();
@@ -42,7 +46,7 @@ pub(crate) fn all(state: &Metadata) -> BTreeMap<&NodeId, Drain> {
     for event in state.stored_events(Revision(0)) {
         match (event.row.kind.as_str(), event.row.node.as_ref().and_then(|node| drains.get_mut(node))) {
             ("policy_changed" | "resumed", _) => steady_since_ms = event.row.at_ms,
-            // A repeated request has no changes. Nor has any under the rules of an older build.
+            // The event of a repeated request has no changes, and neither does any event under an older build's rules.
             ("node_intent", Some(drain)) if !event.changes.is_empty() || drain.copies_at_start == 0 => {
                 drain.started_ms = Some(event.row.at_ms);
                 drain.copies_at_start =
@@ -66,7 +70,7 @@ pub(crate) fn all(state: &Metadata) -> BTreeMap<&NodeId, Drain> {
 }
 
 impl Drain {
-    /// `blocked` is what [`blocked`] has found.
+    /// Computes the drain's progress. `blocked` is the result of [`blocked`].
     pub(crate) fn progress(
         &self,
         (state, leader_view): (&Metadata, &LeaderView),
@@ -97,7 +101,7 @@ impl Drain {
         progress
     }
 
-    /// Whether nothing has left the node lately, and none of its shards is being copied.
+    /// Returns whether no copy has left the node recently, and none of its shards is being copied.
     pub(crate) fn is_quiet(
         &self,
         (state, leader_view): (&Metadata, &LeaderView),
@@ -115,14 +119,15 @@ impl Drain {
     }
 }
 
-/// The migrations of the node's shards that have left the queue.
+/// Returns the started migrations of the node's shards.
 fn under_way<'a>(state: &'a Metadata, node: &'a NodeId) -> impl Iterator<Item = &'a MigrationRow> {
     state
         .active_migrations()
         .filter(|row| row.phase != Phase::Queued && state.role_of(row.shard, node).is_some())
 }
 
-/// The first shards that stand still on a node whose drain is quiet. It explains up to `plans` shards, each by a whole plan.
+/// Returns the first stalled shards of a node whose drain is quiet. Diagnoses up to `plans` shards, each at the cost of a full
+/// plan.
 pub(crate) fn blocked(
     state: &Metadata,
     leader_view: &LeaderView,
@@ -132,14 +137,22 @@ pub(crate) fn blocked(
 ) -> Vec<BlockedShard> {
     let stuck = under_way(state, node).take(NAMED).map(|row| BlockedShard {
         shard: row.shard,
-        detail: format!("migration {} makes no progress in the phase {}", row.id, row.phase.name()),
+        detail: format!(
+            "migration {} makes no progress in the phase {}: {}",
+            row.id,
+            row.phase.name(),
+            awaited::joined(&awaited::by_migration(state, row))
+        ),
     });
-    let stuck: Vec<BlockedShard> = stuck.collect();
+    let undeleted = state.retiring_of(node).filter(|_| state.copies_of(node) == 0 && state.is_alive(node));
+    let undeleted =
+        undeleted.map(|row| BlockedShard { shard: row.shard, detail: awaited::deletion(state, row).detail });
+    let stuck: Vec<BlockedShard> = stuck.chain(undeleted).take(NAMED).collect();
     if !stuck.is_empty() {
         return stuck;
     }
     if state.paused() {
-        let detail = "automatic migrations are paused: `rebalance resume` lets them start".to_owned();
+        let detail = PAUSED.to_owned();
         return Vec::from_iter(state.shards_of(node).next().map(|shard| BlockedShard { shard, detail }));
     }
     let explained = state.shards_of(node).take(plans).filter_map(|shard| {
@@ -153,12 +166,14 @@ pub(crate) fn blocked(
 
 pub(crate) fn stalled(state: &Metadata, node: &NodeId, blocked: &[BlockedShard]) -> Option<Finding> {
     let BlockedShard { shard, detail } = blocked.first()?;
+    // Resuming does not help a drain that waits for a report.
+    let is_paused = state.paused() && detail == PAUSED;
     let detail = format!(
         "the drain of {node} stands still with {} copies left; shard {shard}: {detail}",
         state.copies_of(node)
     );
     let finding = Finding::new(HealthStatus::Healthy, "drain_stalled", detail).about([node]);
-    Some(if state.paused() {
+    Some(if is_paused {
         finding.remedy("It goes on after", "rebalance resume")
     } else {
         let advice = "Mend that, or give up with `nodes undrain`. This says what stands against each node";
@@ -166,7 +181,32 @@ pub(crate) fn stalled(state: &Metadata, node: &NodeId, blocked: &[BlockedShard])
     })
 }
 
-/// What all active migrations have yet to copy, and how long that takes at their present speed.
+/// Reports the migrations that have waited for a report for [`QUIET_MS`] or longer.
+pub(crate) fn stalled_migrations(state: &Metadata, leader_view: &LeaderView, now: Now) -> Option<Finding> {
+    let stalled = state.active_migrations().filter(|row| row.has_begun()).filter_map(|row| {
+        let progress = leader_view.progress.get(&row.id).filter(|progress| progress.phase == row.phase)?;
+        let idle_ms = Some(progress.idle_ms(now.boot_ms)).filter(|idle_ms| *idle_ms >= QUIET_MS)?;
+        Some((row, idle_ms, awaited::by_migration(state, row)))
+    });
+    let stalled: Vec<_> = stalled.collect();
+    let (row, idle_ms, reports) = stalled.first()?;
+    let others = match stalled.len() - 1 {
+        0 => String::new(),
+        _ => format!("; also stalled: migration {}", some(stalled[1..].iter().map(|(row, ..)| row.id))),
+    };
+    let (id, idle, reports) = (row.id, duration(*idle_ms), awaited::joined(reports));
+    let detail =
+        format!("migration {id} of shard {} has made no progress for {idle}: {reports}{others}", row.shard);
+    let nodes: BTreeSet<&NodeId> =
+        stalled.iter().flat_map(|(.., reports)| reports).map(|one| &one.node).collect();
+    let finding = Finding::new(HealthStatus::Healthy, "migrations_stalled", detail).about(nodes);
+    Some(finding.remedy(
+        "See the logs of these nodes. This shows the first migration",
+        &format!("migrations show {id}"),
+    ))
+}
+
+/// Returns the bytes that all active migrations still have to copy, and the ETA at their current rate.
 pub(crate) fn moving(state: &Metadata, leader_view: &LeaderView) -> Moving {
     let copying = || {
         state.active_migrations().filter(|row| matches!(row.kind, MigrationKind::Move | MigrationKind::Add))
@@ -186,7 +226,7 @@ fn size_of(state: &Metadata, leader_view: &LeaderView, shard: ShardId) -> u64 {
     primary.and_then(|primary| leader_view.held(primary, shard)).map_or(0, |held| held.size_bytes)
 }
 
-/// At most the shard's size.
+/// Returns the bytes that a migration has copied, capped at the shard's size.
 fn copied_by(state: &Metadata, leader_view: &LeaderView, row: &MigrationRow) -> u64 {
     let done = leader_view.progress.get(&row.id).and_then(|progress| progress.bytes_done);
     done.unwrap_or(0).min(size_of(state, leader_view, row.shard))

@@ -1,32 +1,70 @@
-//! Adds nodes and a command to a finding.
+//! Adds the affected nodes and a remedy command to a finding.
 
 use ruvector_cluster_client::ids::NodeId;
 use ruvector_cluster_client::wire::operator::Finding;
 
+use crate::metadata::Metadata;
 use crate::text::MAX_NAMED;
 
+/// The remedy's arguments for disks that are over the watermark but still have free space.
+pub(super) const RAISE_WATERMARK: &str = "rebalance policy set disk_watermark=0.99";
+
+/// What keeps copies from moving to other nodes. It must be fixed first, since a remedy that moves copies can't work until then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Blocker {
+    Pause,
+    /// Enough nodes could take copies under a higher watermark.
+    Watermark,
+    TooFewNodes,
+}
+
+impl Blocker {
+    /// Returns the current blocker, if any. `takers` is the number of nodes that can take copies. `findings` must include the
+    /// watermark finding, if there is one.
+    pub(super) fn of(state: &Metadata, takers: usize, findings: &[Finding]) -> Option<Self> {
+        let raised =
+            findings.iter().find(|one| one.code == "disk_watermark" && one.remedy.ends_with(RAISE_WATERMARK));
+        match state.replication_factor().saturating_sub(takers) {
+            _ if state.paused() => Some(Self::Pause),
+            0 => None,
+            missing if raised.is_some_and(|full| full.nodes.len() >= missing) => Some(Self::Watermark),
+            _ => Some(Self::TooFewNodes),
+        }
+    }
+}
+
 pub(crate) trait Remedy {
-    /// Names the nodes that it is about.
+    /// Adds the affected nodes.
     fn about<'a>(self, nodes: impl IntoIterator<Item = &'a NodeId>) -> Self;
 
-    /// Sets the remedy `ruvector-cluster ARGUMENTS`, and the sentence that leads to it.
+    /// Sets the remedy `ruvector-cluster ARGUMENTS`, and the advice that introduces it.
     fn remedy(self, advice: &str, arguments: &str) -> Self;
 
-    /// The same, with the first of its nodes as further arguments.
+    /// Like `remedy`, with the finding's first nodes appended as arguments.
     fn remedy_for_nodes(self, advice: &str, arguments: &str) -> Self;
 
-    /// Sets a drain of its nodes as the remedy, unless too few nodes could take their copies. `first` is what to try before.
-    fn drain(self, first: &str, has_takers: bool) -> Self;
+    /// Sets a drain of the finding's nodes as the remedy, or else the fix for `blocker`. `first` is what to try before that.
+    fn drain(self, first: &str, blocker: Option<Blocker>) -> Self;
 }
 
 impl Remedy for Finding {
-    fn drain(self, first: &str, has_takers: bool) -> Self {
-        match has_takers {
-            true => self.remedy_for_nodes(
+    fn drain(self, first: &str, blocker: Option<Blocker>) -> Self {
+        match blocker {
+            None => self.remedy_for_nodes(
                 &format!("{first}. If that can't be done, put their copies on other nodes"),
                 "nodes drain --wait",
             ),
-            false => self.remedy(
+            Some(Blocker::Pause) => self.remedy(
+                &format!("{first}. If that can't be done, their copies have to move, and none does while rebalancing is paused"),
+                "rebalance resume",
+            ),
+            Some(Blocker::Watermark) => self.remedy(
+                &format!(
+                    "{first}, or add data nodes: the others are over the disk watermark. If their free space suffices for the copies"
+                ),
+                RAISE_WATERMARK,
+            ),
+            Some(Blocker::TooFewNodes) => self.remedy(
                 &format!("{first}, or add data nodes: too few others can take their copies. Then"),
                 "health --wait healthy",
             ),
@@ -45,7 +83,7 @@ impl Remedy for Finding {
 
     fn remedy_for_nodes(self, advice: &str, arguments: &str) -> Self {
         let names: Vec<&str> = self.nodes.iter().take(MAX_NAMED).map(NodeId::as_str).collect();
-        // A node may be named like an option.
+        // A node's name may look like an option.
         let guard = if names.iter().any(|name| name.starts_with('-')) { " --" } else { "" };
         let arguments = format!("{arguments}{guard} {}", names.join(" "));
         self.remedy(advice, &arguments)

@@ -1,17 +1,25 @@
-//! Findings that the replicated state shows, on any control node.
+//! Findings that any control node can derive from the replicated state.
+
+use std::collections::BTreeMap;
 
 use ruvector_cluster_client::ids::{NodeId, Revision};
 use ruvector_cluster_client::wire::HealthStatus::{Degraded, Healthy, Unavailable};
 use ruvector_cluster_client::wire::operator::{Finding, HealthReport};
 use ruvector_cluster_client::wire::{Intent, Member, ShardStatus};
 
+use super::remedy::{Blocker, RAISE_WATERMARK};
 use super::{Remedy, control_nodes};
 use crate::leader_view::HeardOf;
+use crate::metadata::view::awaited;
 use crate::metadata::{ChangedPlace, Metadata, NodeRow, view};
 use crate::text::{MAX_NAMED, quoted, some};
 
-/// What the state, the control nodes' last contacts and this control node's gossip say. `troubles` and `takers` are those of
-/// [`super::data_nodes`]. Causes come before the shards that they affect. `now_ms` is log time.
+/// The leader of a suspended cluster has a finding with one of these codes.
+pub(crate) const MISSING: &str = "data_nodes_missing";
+pub(crate) const BACK: &str = "data_nodes_back";
+
+/// Assesses health from the state, the control nodes' last contacts and local gossip. `troubles` and `takers` come from
+/// [`super::data_nodes`]. Causes are listed before the shards that they affect. `now_ms` is log time.
 pub(crate) fn assess(
     state: &Metadata,
     leader: Option<NodeId>,
@@ -20,24 +28,37 @@ pub(crate) fn assess(
     (troubles, takers): (Vec<Finding>, usize),
     now_ms: u64,
 ) -> HealthReport {
-    let down: Vec<&NodeRow> = state.nodes().filter(|row| row.is_down()).collect();
+    // A suspended cluster's verdicts date from its backup.
+    let down: Vec<&NodeRow> = state.nodes().filter(|row| row.is_down() && !state.is_suspended()).collect();
     let gone = control_nodes::unheard(leader.as_ref(), members);
     let mut health = HealthReport::default();
     health.total_nodes = state.num_nodes() as u64;
     health.healthy_nodes = health.total_nodes.saturating_sub(down.len() as u64);
+    if state.is_suspended() {
+        health.healthy_nodes = count_back(state, &troubles);
+    }
     health.shards = state.shard_counts();
     health.failures_tolerated = control_nodes::failures_tolerated(members, &gone);
     health.leader = leader;
     health.extend(not_serving(state));
-    let has_takers = takers >= state.replication_factor();
-    health.extend(nodes_down(state, &down, has_takers));
-    health.extend(heard_by_others(&down, heard_of, has_takers));
+    let blocker = Blocker::of(state, takers, &troubles);
+    health.extend(nodes_down(state, &down, blocker));
+    health.extend(heard_by_others(&down, heard_of, blocker));
     health.extend(troubles);
-    health.extend(shards(state, takers));
+    health.extend(shards(state, takers, blocker));
     health.extend(control_nodes::gone(&gone));
     health.extend(paused(state));
-    health.extend(state.changed_places(now_ms, MAX_NAMED).iter().map(changed_place));
+    health.extend(state.changed_places(now_ms, MAX_NAMED).iter().map(|change| changed_place(state, change)));
     health
+}
+
+/// Returns how many data nodes of a suspended cluster have returned, according to the leader's findings. Returns 0 without those
+/// findings.
+fn count_back(state: &Metadata, findings: &[Finding]) -> u64 {
+    let progress = findings.iter().find(|finding| finding.code == MISSING || finding.code == BACK);
+    let Some(progress) = progress else { return 0 };
+    let missing = progress.nodes.iter().filter(|node| state.node(node).is_some()).count();
+    state.num_nodes().saturating_sub(missing) as u64
 }
 
 fn not_serving(state: &Metadata) -> Option<Finding> {
@@ -56,10 +77,11 @@ fn not_serving(state: &Metadata) -> Option<Finding> {
     Some(Finding::new(Unavailable, "suspended", detail).remedy(advice, "cluster resume --dry-run"))
 }
 
-fn shards(state: &Metadata, takers: usize) -> impl Iterator<Item = Finding> {
+fn shards(state: &Metadata, takers: usize, blocker: Option<Blocker>) -> impl Iterator<Item = Finding> {
     let (counts, wanted) = (state.shard_counts(), state.replication_factor());
     let of = |count: u64, status, code, what: &str| {
-        (count > 0).then(|| Finding::new(status, code, format!("{count} shards have {what}")))
+        let have = if count == 1 { "shard has" } else { "shards have" };
+        (count > 0).then(|| Finding::new(status, code, format!("{count} {have} {what}")))
     };
     let unavailable =
         of(counts.unavailable, Unavailable, "shards_unavailable", "no in-sync copy on an alive node");
@@ -76,6 +98,9 @@ fn shards(state: &Metadata, takers: usize) -> impl Iterator<Item = Finding> {
     );
     let unassigned =
         of(counts.unassigned, Unavailable, "shards_unassigned", "no opened primary yet").map(|finding| {
+            if let Some(founding) = founding(state, &finding) {
+                return founding;
+            }
             finding.remedy(
                 if takers < wanted { &too_few } else { "They open within seconds" },
                 "health --wait healthy",
@@ -83,16 +108,42 @@ fn shards(state: &Metadata, takers: usize) -> impl Iterator<Item = Finding> {
         });
     let what = format!("fewer in-sync copies on alive nodes than wanted{}", last_copies(state));
     let degraded = of(counts.degraded, Degraded, "shards_degraded", &what);
-    let degraded = degraded.map(|finding| match (takers < wanted, state.paused()) {
-        (true, _) => finding.remedy(&too_few, "health --wait healthy"),
-        (false, true) => finding.remedy("No copy is rebuilt while rebalancing is paused", "rebalance resume"),
-        (false, false) => {
+    let degraded = degraded.map(|finding| match blocker {
+        Some(Blocker::TooFewNodes) => finding.remedy(&too_few, "health --wait healthy"),
+        Some(Blocker::Watermark) => {
+            let advice =
+                "No copy is rebuilt on nodes that are over the disk watermark. If their free space suffices";
+            finding.remedy(advice, RAISE_WATERMARK)
+        }
+        Some(Blocker::Pause) => {
+            finding.remedy("No copy is rebuilt while rebalancing is paused", "rebalance resume")
+        }
+        None => {
             let first = state.shard_statuses().find(|(_, status)| *status == ShardStatus::Degraded);
             let advice = "They serve. Copies catch up or are rebuilt by themselves; this says when";
             finding.remedy(advice, &format!("shards explain {}", first.map_or(0, |(shard, _)| shard.0)))
         }
     });
     [unavailable, unassigned, degraded].into_iter().flatten()
+}
+
+/// Extends `unassigned` with the primaries that have yet to initialize their shards. Returns `None` if no shard is initializing.
+fn founding(state: &Metadata, unassigned: &Finding) -> Option<Finding> {
+    let rows = state.shards().filter(|row| row.founding && !state.is_suspended());
+    let first =
+        rows.take(state.shard_counts().unassigned as usize).fold(BTreeMap::new(), |mut first, row| {
+            first.entry(&row.primary).or_insert(row);
+            first
+        });
+    let row = first.values().min_by_key(|row| row.id)?;
+    let mut finding = unassigned.clone().about(first.keys().copied().flatten());
+    finding.detail += &format!("; {}", awaited::in_sync_set(state, row)?.detail);
+    if finding.nodes.len() > 1 {
+        finding.detail += &format!("; the primaries that owe this report are {}", some(&finding.nodes));
+    }
+    let advice =
+        "They usually open within seconds. If not, see the logs of these nodes. This shows the first shard";
+    Some(finding.remedy(advice, &format!("shards explain {}", row.id)))
 }
 
 fn last_copies(state: &Metadata) -> String {
@@ -105,7 +156,7 @@ fn last_copies(state: &Metadata) -> String {
     }
 }
 
-fn nodes_down(state: &Metadata, down: &[&NodeRow], has_takers: bool) -> Option<Finding> {
+fn nodes_down(state: &Metadata, down: &[&NodeRow], blocker: Option<Blocker>) -> Option<Finding> {
     down.first()?;
     let names: Vec<&str> = down.iter().map(|row| row.id.as_str()).collect();
     let are_drained = down.iter().all(|row| row.intent == Intent::Drained);
@@ -125,11 +176,11 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], has_takers: bool) -> Option<F
     {
         finding.remedy(&format!("{start}. Then"), "health --wait healthy")
     } else {
-        finding.drain(&start, has_takers)
+        finding.drain(&start, blocker)
     })
 }
 
-fn heard_by_others(down: &[&NodeRow], heard_of: &HeardOf, has_takers: bool) -> Option<Finding> {
+fn heard_by_others(down: &[&NodeRow], heard_of: &HeardOf, blocker: Option<Blocker>) -> Option<Finding> {
     let heard: Vec<&NodeId> = down
         .iter()
         .filter(|row| row.intent != Intent::Drained && heard_of.has(row))
@@ -141,7 +192,7 @@ fn heard_by_others(down: &[&NodeRow], heard_of: &HeardOf, has_takers: bool) -> O
         some(&heard)
     );
     let advice = "After a crash this passes in seconds. Otherwise mend their link to the control nodes";
-    Some(Finding::new(Degraded, "heard_by_others", detail).about(heard).drain(advice, has_takers))
+    Some(Finding::new(Degraded, "heard_by_others", detail).about(heard).drain(advice, blocker))
 }
 
 fn paused(state: &Metadata) -> Option<Finding> {
@@ -158,12 +209,15 @@ fn paused(state: &Metadata) -> Option<Finding> {
     })
 }
 
-fn changed_place(change: &ChangedPlace<'_>) -> Finding {
+fn changed_place(state: &Metadata, change: &ChangedPlace<'_>) -> Finding {
     let finding = Finding::new(Healthy, "place_changed", change.detail()).about([change.node]);
     let back = |field| Some(format!(" --{field}={}", quoted(change.event.change(field)?.0)));
     let back: String = ["zone", "rack"].into_iter().filter_map(back).collect();
     if !change.is_unconfirmed {
-        return finding.remedy("The copies move by themselves", "migrations list --active");
+        return match state.paused() {
+            true => finding.remedy("No copy moves while rebalancing is paused", "rebalance resume"),
+            false => finding.remedy("The copies move by themselves", "migrations list --active"),
+        };
     }
     let advice = "If that is meant, confirm the new place with `nodes set`. If it is a slip, correct the node's own options, and put it back";
     finding.remedy_for_nodes(advice, &format!("nodes set{back}"))

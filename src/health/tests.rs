@@ -10,13 +10,13 @@ use ruvector_cluster_client::wire::{
 use super::data_nodes::{self, troubles};
 use super::state::assess;
 use crate::leader_view::{HeardOf, LeaderView};
-use crate::metadata::{COMMAND_VERSION, Command, Envelope, Metadata, Register, Settings, apply};
+use crate::metadata::{COMMAND_VERSION, Change, Command, Envelope, Metadata, Register, Settings, apply};
 
 fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
 }
 
-/// Three nodes, each heard.
+/// Builds a cluster of three registered nodes, and a new leader's view of it.
 fn heard() -> (Metadata, LeaderView) {
     let (mut state, mut index) = (Metadata::new(), 0);
     let mut run = |state: &mut Metadata, command: Command| {
@@ -56,7 +56,7 @@ fn heard() -> (Metadata, LeaderView) {
     (state, leader_view)
 }
 
-/// Heartbeats of all nodes for three seconds, with these troubles.
+/// Sends heartbeats from all nodes for three seconds, with these faults.
 fn beat(
     state: &Metadata,
     leader_view: &mut LeaderView,
@@ -90,7 +90,7 @@ fn one(troubles: &[Finding], code: &str) -> String {
 }
 
 #[test]
-fn each_trouble_is_named_with_its_node_its_cause_and_its_remedy() {
+fn each_fault_is_reported_with_node_cause_and_remedy() {
     let (state, mut leader_view) = heard();
     let mut full = ReportedTrouble::default();
     let copy = |shard| FailingCopy {
@@ -123,18 +123,57 @@ fn a_node_over_its_disk_watermark_is_named() {
         panic!("not one")
     };
     assert_eq!((code.as_str(), *status), ("disk_watermark", HealthStatus::Healthy));
-    assert!(detail.contains("d1 (95% of 100 B)"), "{detail}");
+    assert!(detail.contains("d1 (95% of 100 B capacity_bytes)"), "{detail}");
 }
 
 #[test]
-fn nothing_is_said_while_nothing_is_wrong() {
+fn remedy_for_a_dead_node_first_unblocks_its_rebuild() {
+    let first_remedy = |paused: bool, takers: usize, size_bytes: u64| {
+        let (mut state, mut leader_view) = heard();
+        beat(&state, &mut leader_view, &[], size_bytes);
+        let (shard, primary, replicas) = (ShardId(0), id("d1"), vec![id("d2"), id("d3")]);
+        let assign = Change::Assign { shard, if_epoch: Default::default(), primary, replicas };
+        let changes = vec![assign, Change::Down { node: id("d3"), incarnation: Incarnation(1) }];
+        for (index, command) in (10..).zip([Command::Coordinate { changes }, Command::SetPaused { paused }]) {
+            apply(&mut state, index, 0, &Envelope::new("test".to_owned(), None, command))
+                .outcome
+                .result
+                .unwrap();
+        }
+        let health =
+            assess(&state, None, &[], &HeardOf::default(), (troubles(&state, &leader_view), takers), 0);
+        health.reasons.into_iter().find(|reason| reason.code == "nodes_down").unwrap().remedy
+    };
+    assert_eq!(first_remedy(false, 3, 10), "ruvector-cluster nodes drain --wait d3");
+    assert_eq!(first_remedy(true, 3, 10), "ruvector-cluster rebalance resume");
+    assert_eq!(first_remedy(false, 2, 10), "ruvector-cluster health --wait healthy");
+    assert_eq!(first_remedy(false, 1, 95), "ruvector-cluster rebalance policy set disk_watermark=0.99");
+}
+
+#[test]
+fn a_down_node_that_sends_an_old_revision_is_named() {
+    let (mut state, mut leader_view) = heard();
+    beat(&state, &mut leader_view, &[], 10);
+    for (index, primary) in [(10, "d1"), (11, "d2")] {
+        let (shard, if_epoch) = (ShardId(0), state.shard(ShardId(0)).unwrap().epoch);
+        let assign = Change::Assign { shard, if_epoch, primary: id(primary), replicas: Vec::new() };
+        let changes = vec![assign, Change::Down { node: id("d1"), incarnation: Incarnation(1) }];
+        apply(&mut state, index, 0, &Envelope::new("test".to_owned(), None, Command::Coordinate { changes }));
+    }
+    let behind = |wall_ms| Vec::from_iter(data_nodes::behind(&state, &leader_view, wall_ms));
+    assert!(one(&behind(4_500), "nodes_behind").ends_with(": d1 (revision 4 of 11)"));
+    assert_eq!(behind(9_000), [], "a silent node is only down");
+}
+
+#[test]
+fn healthy_nodes_have_no_findings() {
     let (state, mut leader_view) = heard();
     beat(&state, &mut leader_view, &[], 10);
     assert_eq!(troubles(&state, &leader_view), []);
 }
 
 #[test]
-fn the_worst_comes_first() {
+fn findings_are_sorted_by_severity() {
     let mut health = HealthReport::default();
     let all = [
         (HealthStatus::Degraded, "nodes_down"),
@@ -148,7 +187,7 @@ fn the_worst_comes_first() {
 }
 
 #[test]
-fn a_node_that_was_stopped_is_named_until_another_run_registers() {
+fn stopped_node_is_reported_until_it_registers_again() {
     let (state, mut leader_view) = heard();
     beat(&state, &mut leader_view, &[], 10);
     let mut stopped = ReportedTrouble::default();
@@ -156,7 +195,7 @@ fn a_node_that_was_stopped_is_named_until_another_run_registers() {
     leader_view.liveness.observe_trouble(&id("d2"), Incarnation(1), stopped, 4_001);
     let reason = one(&troubles(&state, &leader_view), "nodes_stopped");
     assert!(reason.contains("d2; start them again"), "{reason}");
-    // Gossip goes on telling of it for a while.
+    // Gossip still reports it as alive for a while.
     let heard_of: HeardOf = [(id("d2"), "store-d2".to_owned())].into_iter().collect();
     let row = state.node(&id("d2")).unwrap();
     assert!(heard_of.has(row) && !heard_of.without(&data_nodes::stopped(&state, &leader_view)).has(row));
@@ -177,7 +216,7 @@ fn voter(name: &str, last_contact_ms: Option<u64>) -> Member {
 }
 
 #[test]
-fn a_voter_that_is_not_heard_leaves_fewer_failures_to_tolerate() {
+fn silent_voter_lowers_failures_tolerated() {
     let leader = || Some(NodeId::new("a").unwrap());
     let all = [voter("a", None), voter("b", Some(20)), voter("c", Some(30))];
     assert_eq!(
@@ -192,7 +231,7 @@ fn a_voter_that_is_not_heard_leaves_fewer_failures_to_tolerate() {
 }
 
 #[test]
-fn a_learner_that_is_not_heard_is_named_and_costs_no_failure() {
+fn silent_learner_is_reported_but_keeps_failures_tolerated() {
     let learner = Member { role: MemberRole::Learner, ..voter("d", Some(60_000)) };
     let members = [voter("a", None), voter("b", Some(20)), voter("c", Some(30)), learner];
     let health = assess(
@@ -208,7 +247,7 @@ fn a_learner_that_is_not_heard_is_named_and_costs_no_failure() {
 }
 
 #[test]
-fn before_it_is_founded_the_cluster_is_unavailable() {
+fn cluster_is_unavailable_before_bootstrap() {
     let health = assess(&Metadata::new(), None, &[], &HeardOf::default(), Default::default(), 0);
     assert_eq!(health.status, HealthStatus::Unavailable);
     assert_eq!(health.reasons[0].code, "not_founded");

@@ -1,12 +1,12 @@
-//! Whether a copy can serve, and why not.
+//! Determines whether a copy can serve, and why not.
 //!
-//! A node that is alive may have copies that serve nobody: their store fails, or other nodes can't reach it. Every choice of a primary
-//! asks here. A copy is
-//! - *unfit* while that is certain: it gives its primaryship up at once, where a fit copy in sync can take it;
-//! - *doubtful* while that begins or has just ended: it keeps what it has, and gets nothing;
-//! - *fit* otherwise, as far as the leader heard.
+//! A live node may have copies that can't serve, because their store fails or other nodes can't reach the node. Every choice of a
+//! primary consults this module. A copy is:
+//! - *unfit* while the fault is confirmed. It gives up the primary role immediately if a fit in-sync copy can take it.
+//! - *doubtful* while the fault is unconfirmed or has just ended. It keeps its role, but gets no new one.
+//! - *fit* otherwise, as far as the leader knows.
 //!
-//! What counts as certain is decided where reports are kept (`src/liveness/`). Lost with the leadership.
+//! `src/liveness/` stores the reports and decides when a fault is confirmed. All of this is lost with the leadership.
 
 use std::collections::BTreeSet;
 
@@ -17,12 +17,12 @@ use super::LeaderView;
 use crate::liveness::{Complaint, Failing, Unreached};
 use crate::metadata::{Metadata, NodeRow, ShardRow};
 
-/// How well a copy can serve; the better, the less.
+/// How well a copy can serve. Better values sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fitness {
     /// Nothing is wrong.
     Fit,
-    /// It is not certain yet that it can't serve, or that it can again.
+    /// A fault is not confirmed yet, or has only just ended.
     Doubtful,
     /// It can't serve.
     Unfit,
@@ -46,7 +46,7 @@ impl Ailment<'_> {
         if is_certain { Fitness::Unfit } else { Fitness::Doubtful }
     }
 
-    /// What programs branch on.
+    /// Returns the machine-readable code.
     pub(crate) fn code(self) -> &'static str {
         match self {
             Self::Unreached(_) => "unreachable",
@@ -54,7 +54,7 @@ impl Ailment<'_> {
         }
     }
 
-    /// What is wrong, to follow the node's name.
+    /// Describes the fault as a phrase that follows the node's name.
     pub(crate) fn sentence(self) -> String {
         let is_certain = self.fitness() == Fitness::Unfit;
         match self {
@@ -78,10 +78,10 @@ impl Ailment<'_> {
     }
 }
 
-/// Most reports that a sentence repeats.
+/// The maximum number of reports that a description quotes.
 const MAX_TOLD: usize = 3;
 
-/// Who says what: `d1: connection refused`.
+/// Formats reports like `d1: connection refused`.
 fn told(complaints: &[Complaint]) -> String {
     let said = |complaint: &Complaint| match complaint.detail.as_str() {
         "" => complaint.by.to_string(),
@@ -95,7 +95,7 @@ fn told(complaints: &[Complaint]) -> String {
 }
 
 impl LeaderView {
-    /// What is wrong with the node's copy of `shard`, if anything; what is certain before what is not.
+    /// Returns the fault of the node's copy of `shard`, if any. A confirmed fault takes precedence.
     pub(crate) fn ailment(&self, node: &NodeId, shard: ShardId) -> Option<Ailment<'_>> {
         let troubles = self.liveness.troubles();
         let unreached = troubles.reach().get(node).map(Ailment::Unreached);
@@ -103,12 +103,12 @@ impl LeaderView {
         unreached.into_iter().chain(failing).max_by_key(|ailment| ailment.fitness())
     }
 
-    /// How well the node's copy of `shard` can serve.
+    /// Returns how well the node's copy of `shard` can serve.
     pub(crate) fn fitness(&self, node: &NodeId, shard: ShardId) -> Fitness {
         self.ailment(node, shard).map_or(Fitness::Fit, Ailment::fitness)
     }
 
-    /// The nodes whose copies may be promoted and can serve.
+    /// Returns the promotion candidates whose copies are fit.
     pub(crate) fn fit_heirs<'a>(
         &'a self,
         shard: &'a ShardRow,
@@ -117,12 +117,12 @@ impl LeaderView {
         shard.heirs(is_alive).filter(|node| self.fitness(node, shard.id) == Fitness::Fit)
     }
 
-    /// The node, where others can't reach it, or that is in doubt.
+    /// Returns the reports about the node if it is, or may be, unreachable.
     pub(crate) fn unreached(&self, node: &NodeId) -> Option<&Unreached> {
         self.liveness.troubles().reach().get(node)
     }
 
-    /// What the node lacks so that it can't take any copy: room on its disk, or files that it may open.
+    /// Returns the resource shortage that keeps the node from taking any copy: disk space or file descriptors.
     pub(crate) fn shortage(&self, node: &NodeId) -> Option<&Failing> {
         self.liveness
             .troubles()
@@ -131,12 +131,12 @@ impl LeaderView {
             .find(|failing| failing.is_shortage())
     }
 
-    /// Whether the node takes no copies for what is wrong with it.
+    /// Returns whether a fault keeps the node from taking new copies.
     pub(crate) fn is_unfit(&self, node: &NodeId) -> bool {
         self.unreached(node).is_some() || self.shortage(node).is_some()
     }
 
-    /// Shards with a copy that is not fit. Costs what is wrong.
+    /// Returns the shards with a copy that is not fit. The cost grows with the number of faults.
     pub(crate) fn ailing(&self, metadata: &Metadata) -> BTreeSet<ShardId> {
         let troubles = self.liveness.troubles();
         let cut_off = troubles.reach().nodes().flat_map(|(node, _)| metadata.shards_of(node));
@@ -144,7 +144,7 @@ impl LeaderView {
         cut_off.chain(failing).collect()
     }
 
-    /// Opened shards whose primary is alive and unfit. Costs what is wrong.
+    /// Returns the initialized shards whose primary is alive but unfit. The cost grows with the number of faults.
     pub(crate) fn badly_led<'a>(&self, metadata: &'a Metadata) -> impl Iterator<Item = &'a ShardRow> {
         let is_badly_led = |row: &&ShardRow| {
             let is_unfit = |primary: &NodeId| {
@@ -157,7 +157,7 @@ impl LeaderView {
         rows.filter(is_badly_led).collect::<Vec<_>>().into_iter()
     }
 
-    /// Whether each node that is alive and holds copies has sent this leader a heartbeat, and so said what is wrong with them.
+    /// Returns whether every live node with copies has sent this leader a heartbeat, and so has reported its faults.
     pub(crate) fn has_heard_holders(&self, metadata: &Metadata) -> bool {
         let is_heard =
             |row: &NodeRow| self.nodes.get(&row.id).is_some_and(|said| said.incarnation == row.incarnation);

@@ -1,24 +1,25 @@
-//! Which data nodes the others can't reach, although their heartbeats arrive.
+//! Determines which data nodes the others can't reach, although their heartbeats arrive.
 //!
-//! Each data node reports those that it can't reach. A report has one of two causes: the reported node can't be reached, or the
-//! reporter reaches nobody. One faulty node explains all reports that name it or come from it, so the leader looks for the fewest
-//! faulty nodes that explain every report:
+//! Each data node reports the nodes that it can't reach. Either the reported node is unreachable, or the reporter can't reach
+//! anybody. One faulty node explains all reports about it or from it, so the leader looks for the fewest faulty nodes that
+//! explain every report:
 //!
-//! 1. A report counts while the reporter is alive, its heartbeats are on time, and the report is of its present run; while the reported
-//!    node is alive; and only if the address that was tried is the registered one.
-//! 2. The node in most reports is taken as faulty. To be reported counts twice as much as to report, since a reporter whose heartbeats
-//!    arrive does reach others. All reports of it and by it are explained by that, and the search goes on with the rest.
-//! 3. A faulty node can't be reached if one of its reporters is in fewer reports than it is. Else nobody can say which end of the link
-//!    is faulty, and nothing is decided by these reports; they are kept for people ([`Reach::disputed`]).
+//! 1. A report counts only if both nodes are alive, the reporter's heartbeats are on time, the report is from its current
+//!    incarnation, and the address that it tried is the registered one.
+//! 2. The node that is involved in the most reports is taken as faulty. Being reported weighs twice as much as reporting, since a
+//!    reporter whose heartbeats arrive can evidently reach others. Its reports are removed, and the search repeats on the rest.
+//! 3. A faulty node is unreachable if one of its reporters is involved in fewer reports than it is. Otherwise it is unclear which
+//!    end of the link is faulty. Such reports decide nothing, and are only shown to operators ([`Reach::disputed`]).
 //!
-//! So a node that is cut off and reports everybody is believed by nobody; a reporter that others report is not believed alone; of two
-//! data nodes one is believed, unless each reports the other.
+//! So the leader doesn't believe a partitioned node that reports everybody, nor a lone reporter that others report. In a cluster
+//! of two data nodes it believes a report, unless each reports the other.
 //!
-//! Hysteresis: a node counts as unreachable once heartbeats of its own and of a reporter arrive [`CONFIRMED_INTERVALS`] after the first
-//! report. A process that died sends none, and its lease decides. From the first report until [`FORGOTTEN_INTERVALS`] after the last one the
-//! node is doubtful: it gets neither copies nor primaries, and the next report needs no second confirmation.
+//! Hysteresis: a node counts as unreachable once heartbeats from both it and a reporter arrive [`CONFIRMED_INTERVALS`] after the
+//! first report. A dead process sends none, so its lease decides instead. The node is doubtful from the first report until
+//! [`FORGOTTEN_INTERVALS`] after the last. It then gets no new copies or primaries, and a new report needs no second
+//! confirmation.
 //!
-//! Nothing is kept while there are no reports.
+//! Nothing is stored while there are no reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,68 +32,68 @@ const CONFIRMED_INTERVALS: u64 = 2;
 /// Heartbeat intervals without a report after which a node is trusted again.
 pub(super) const FORGOTTEN_INTERVALS: u64 = 10;
 
-/// Most reports kept of one node, and most that are disputed: people read them.
+/// The maximum number of reports retained per node, and of disputed reports. They are only for display.
 const MAX_KEPT: usize = 16;
 
-/// A data node that says it can't reach another.
+/// One data node's report that it can't reach another.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Complaint {
-    /// Who can't be reached.
+    /// The reported node.
     pub(crate) of: NodeId,
-    /// Who says so.
+    /// The reporter.
     pub(crate) by: NodeId,
-    /// What came of the attempt.
+    /// The error of the attempt.
     pub(crate) detail: String,
 }
 
-/// A node that others can't reach, or could not a moment ago.
+/// A node that others can't reach, or recently couldn't.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Unreached {
     incarnation: Incarnation,
     since_ms: u64,
     last_ms: u64,
-    /// The node's heartbeats arrive all the same.
+    /// Whether the node's heartbeats have kept arriving despite the reports.
     is_confirmed: bool,
     /// The last reports.
     pub(crate) complaints: Vec<Complaint>,
-    /// How long ago the first report came, when the leader last looked.
+    /// The age of the first report at the last evaluation.
     pub(crate) age_ms: u64,
     /// Whether it is reported now.
     is_reported: bool,
 }
 
 impl Unreached {
-    /// Whether the node can't be reached; else that is in doubt.
+    /// Returns whether the node is confirmed unreachable, and not only doubtful.
     pub(crate) fn is_certain(&self) -> bool {
         self.is_confirmed && self.is_reported
     }
 }
 
-/// What is known of a data node's heartbeats.
+/// A data node's incarnation and last contact.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LastHeard {
     pub(super) incarnation: Incarnation,
     pub(super) heard_ms: u64,
 }
 
-/// Who can't be reached.
+/// The nodes that are or may be unreachable, and the disputed reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Reach {
     nodes: BTreeMap<NodeId, Unreached>,
     disputed: Vec<Disputed>,
 }
 
-/// A report that nothing is decided by.
+/// An inconclusive report.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Disputed {
     complaint: Complaint,
     since_ms: u64,
-    /// It was made again for long enough that people should see it.
+    /// Whether the report has persisted long enough to be shown.
     goes_on: bool,
 }
 
 impl Reach {
-    /// The nodes that can't be reached, or about which there is doubt.
+    /// Returns the nodes that are unreachable or doubtful.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = (&NodeId, &Unreached)> {
         self.nodes.iter()
     }
@@ -101,7 +102,8 @@ impl Reach {
         self.nodes.get(node)
     }
 
-    /// Reports that nothing is decided by and that go on: others reach the node, or nobody can say which end of the link is faulty.
+    /// Returns the persistent inconclusive reports. Either others can reach the node, or it is unclear which end of the link is
+    /// faulty.
     pub(crate) fn disputed(&self) -> impl Iterator<Item = &Complaint> {
         self.disputed.iter().filter(|disputed| disputed.goes_on).map(|disputed| &disputed.complaint)
     }
@@ -110,7 +112,7 @@ impl Reach {
         self.nodes.is_empty() && self.disputed.is_empty()
     }
 
-    /// Takes in the reports that count now. `heard` answers what is known of a registered node's heartbeats.
+    /// Evaluates the reports that currently count. `heard` returns a registered node's last contact.
     pub(super) fn observe(
         &mut self,
         complaints: Vec<Complaint>,
@@ -169,7 +171,7 @@ impl Reach {
     }
 }
 
-/// A node's reports.
+/// The reports that involve one node: who reports it (`by`), and whom it reports (`of`).
 #[derive(Clone, Debug, Default)]
 struct Links<'a> {
     by: BTreeSet<&'a NodeId>,
@@ -182,7 +184,7 @@ impl Links<'_> {
     }
 }
 
-/// Of reports (by whom, of whom) the nodes that can't be reached, by rules 2 and 3 of the module.
+/// Returns the unreachable nodes for the given (reporter, reported) pairs, by rules 2 and 3 of the module.
 fn unreachable<'a>(reports: impl Iterator<Item = (&'a NodeId, &'a NodeId)>) -> BTreeSet<&'a NodeId> {
     let mut links: BTreeMap<&NodeId, Links<'_>> = BTreeMap::new();
     for (by, of) in reports.filter(|(by, of)| by != of) {

@@ -33,7 +33,7 @@ fn expired_at(liveness: &mut Liveness, now_ms: u64) -> Vec<String> {
 }
 
 #[test]
-fn a_silent_node_expires_after_the_leaders_count_of_the_last_grant() {
+fn silent_node_expires_a_leader_lease_after_its_last_grant() {
     let mut liveness = leading_since(0, &["a"]);
     assert_eq!(beat(&mut liveness, 1_000, 10, ALIVE), Grant::Granted(Revision(10)));
     assert!(expired_at(&mut liveness, 1_000 + LEADER_LEASE_MS - 1).is_empty());
@@ -41,7 +41,7 @@ fn a_silent_node_expires_after_the_leaders_count_of_the_last_grant() {
 }
 
 #[test]
-fn a_new_leader_takes_every_node_as_granted_when_it_begins() {
+fn new_leader_assumes_a_grant_to_every_node() {
     let mut liveness = leading_since(50_000, &["a", "b"]);
     assert!(expired_at(&mut liveness, 50_000 + LEADER_LEASE_MS - 1).is_empty());
     assert_eq!(expired_at(&mut liveness, 50_000 + LEADER_LEASE_MS), ["a", "b"]);
@@ -56,7 +56,7 @@ fn an_expiring_node_is_granted_nothing_until_its_verdict_is_committed() {
 }
 
 #[test]
-fn a_down_node_that_is_heard_and_not_behind_returns_and_is_granted_only_once_alive() {
+fn returning_node_is_granted_a_lease_only_once_alive() {
     let mut liveness = leading_since(0, &["a"]);
     liveness.stop_granting(LEADER_LEASE_MS);
     assert_eq!(beat(&mut liveness, 9_000, 9, DOWN), Grant::Behind(Revision(10)));
@@ -70,7 +70,7 @@ fn a_down_node_that_is_heard_and_not_behind_returns_and_is_granted_only_once_ali
 }
 
 #[test]
-fn a_node_behind_for_a_lease_is_granted_nothing_more_and_expires_like_a_silent_one() {
+fn node_behind_for_a_lease_expires() {
     let mut liveness = leading_since(0, &["a"]);
     for at_ms in (1_000..5_000).step_by(500) {
         assert_eq!(beat(&mut liveness, at_ms, 9, ALIVE), Grant::Granted(Revision(10)));
@@ -82,7 +82,7 @@ fn a_node_behind_for_a_lease_is_granted_nothing_more_and_expires_like_a_silent_o
 }
 
 #[test]
-fn a_node_that_keeps_installing_is_not_behind_although_more_is_taken_from_it_each_time() {
+fn node_that_keeps_installing_assignments_does_not_expire() {
     let mut liveness = leading_since(0, &["a"]);
     for step in 1..20 {
         let committed = Committed { down: false, assigned_revision: Revision(10 + step) };
@@ -95,7 +95,7 @@ fn a_node_that_keeps_installing_is_not_behind_although_more_is_taken_from_it_eac
 }
 
 #[test]
-fn a_registration_starts_the_count_and_forgets_the_old_runs_grants() {
+fn registration_restarts_the_timer_and_forgets_old_grants() {
     let mut liveness = leading_since(0, &["a"]);
     beat(&mut liveness, 1_000, 10, ALIVE);
     assert!(!liveness.is_lease_over_below(&id("a"), Revision(20), 1_500));
@@ -110,7 +110,7 @@ fn a_registration_starts_the_count_and_forgets_the_old_runs_grants() {
 }
 
 #[test]
-fn what_was_taken_is_given_after_the_last_grant_below_that_revision_has_ended() {
+fn lease_is_over_below_a_revision_once_older_grants_expire() {
     let mut liveness = leading_since(0, &["a"]);
     let node = id("a");
     assert!(!liveness.is_lease_over_below(&node, Revision(1), 0), "assumed grants are below every revision");
@@ -130,7 +130,7 @@ fn what_was_taken_is_given_after_the_last_grant_below_that_revision_has_ended() 
 }
 
 #[test]
-fn many_assigned_revisions_within_a_lease_are_merged_on_the_safe_side() {
+fn excess_grants_are_merged_conservatively() {
     let mut liveness = leading_since(0, &["a"]);
     for step in 1..=200 {
         let committed = Committed { down: false, assigned_revision: Revision(step) };
@@ -142,7 +142,7 @@ fn many_assigned_revisions_within_a_lease_are_merged_on_the_safe_side() {
 }
 
 #[test]
-fn another_store_takes_a_name_only_after_the_lease_and_holds_the_old_one_off() {
+fn name_takeover_waits_for_the_lease_and_blocks_the_old_store() {
     let mut liveness = leading_since(0, &["a"]);
     assert_eq!(liveness.hold_if_over(&id("a"), false, 4_000), None);
     assert_eq!(liveness.hold_if_over(&id("a"), false, LEADER_LEASE_MS), Some(Incarnation(1)));
@@ -164,9 +164,9 @@ fn two_lost_heartbeats_make_a_node_suspect_and_nothing_else() {
     assert_eq!(liveness.next_expiry_ms(LEADER_LEASE_MS), Some(1_000 + LEADER_LEASE_MS));
 }
 
-/// Its shards waited for a lease that nobody used any more.
+/// Otherwise its shards would wait for a lease that nobody uses.
 #[test]
-fn a_run_that_ended_its_lease_by_itself_expires_at_once_and_for_good() {
+fn released_lease_expires_immediately_and_permanently() {
     let mut liveness = leading_since(0, &["a", "b"]);
     assert_eq!(beat(&mut liveness, 1_000, 10, ALIVE), Grant::Granted(Revision(10)));
     assert!(!liveness.is_lease_over_below(&id("a"), Revision(11), 1_001));
@@ -182,7 +182,7 @@ fn a_run_that_ended_its_lease_by_itself_expires_at_once_and_for_good() {
     assert_eq!(expired_at(&mut liveness, 1_002), ["a"]);
     assert!(liveness.is_lease_over_below(&id("a"), Revision(11), 1_002));
     assert_eq!(liveness.hold_if_over(&id("a"), false, 1_002), Some(Incarnation(1)));
-    // Heartbeats that were on their way when it stopped.
+    // These heartbeats were in flight when the node stopped.
     assert_eq!(beat(&mut liveness, 1_003, 10, ALIVE), Grant::Expiring);
     assert_eq!(beat(&mut liveness, 1_004, 10, DOWN), Grant::Expiring);
     assert_eq!(liveness.returned(1_005).count(), 0);

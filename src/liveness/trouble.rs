@@ -1,9 +1,9 @@
-//! What data nodes report of trouble: copies whose store fails, and nodes that they can't reach ([`super::reach`]).
+//! The faults that data nodes report: copies whose store fails, and nodes that they can't reach ([`super::reach`]).
 //!
-//! A copy fails from the heartbeat that lists it to the first one that does not. For [`FORGOTTEN_INTERVALS`] more it is doubtful, so that
-//! a store which fails again and again does not get its primaryship back each time in between.
+//! A copy is failing from the heartbeat that lists it until the first one that doesn't. It then stays doubtful for
+//! [`FORGOTTEN_INTERVALS`], so that a flapping store doesn't regain the primary role between failures.
 //!
-//! Nothing is kept of nodes without trouble. Lost with the leadership; heartbeats bring it back.
+//! Nothing is stored for healthy nodes. This state is lost with the leadership, and heartbeats rebuild it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,30 +15,30 @@ use serde::{Deserialize, Serialize};
 use super::reach::{Complaint, FORGOTTEN_INTERVALS, LastHeard, Reach};
 use crate::metadata::Metadata;
 
-/// A copy whose store fails, or did a moment ago.
+/// A copy whose store fails, or recently failed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Failing {
-    /// What programs branch on.
+    /// The machine-readable cause.
     pub(crate) cause: CopyFault,
-    /// What the store said.
+    /// The store's error message.
     pub(crate) detail: String,
-    /// Since when it is reported no more.
+    /// When the node stopped reporting the fault.
     ended_ms: Option<u64>,
 }
 
 impl Failing {
-    /// Whether it fails now; else that is in doubt.
+    /// Returns whether the copy is failing now, and not only doubtful.
     pub(crate) fn is_certain(&self) -> bool {
         self.ended_ms.is_none()
     }
 
-    /// Whether the node lacks something that another copy would lack, too.
+    /// Returns whether the cause is a resource shortage that would affect any copy on the node.
     pub(crate) fn is_shortage(&self) -> bool {
         matches!(self.cause, CopyFault::DiskFull | CopyFault::OpenFiles)
     }
 }
 
-/// One node's.
+/// One node's reported faults.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct NodeTrouble {
     incarnation: Incarnation,
@@ -46,7 +46,7 @@ struct NodeTrouble {
     unreachable: Vec<UnreachableNode>,
 }
 
-/// All data nodes'.
+/// All data nodes' reported faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Troubles {
     by_node: BTreeMap<NodeId, NodeTrouble>,
@@ -54,13 +54,13 @@ pub(crate) struct Troubles {
 }
 
 impl Troubles {
-    /// The copies on `node` that fail, or did a moment ago.
+    /// Returns the copies on `node` that fail or recently failed.
     pub(crate) fn failing(&self, node: &NodeId) -> impl Iterator<Item = (ShardId, &Failing)> {
         let trouble = self.by_node.get(node).into_iter();
         trouble.flat_map(|trouble| trouble.failing.iter()).map(|(shard, failing)| (*shard, failing))
     }
 
-    /// The nodes that have such copies.
+    /// Returns the nodes that have such copies.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
         self.by_node.iter().filter(|(_, trouble)| !trouble.failing.is_empty()).map(|(node, _)| node)
     }
@@ -69,12 +69,12 @@ impl Troubles {
         self.by_node.get(node)?.failing.get(&shard)
     }
 
-    /// Who can't be reached.
+    /// Returns the reachability of the data nodes.
     pub(crate) fn reach(&self) -> &Reach {
         &self.reach
     }
 
-    /// Takes in what the node's run says now; answers whether that is other than before.
+    /// Records the faults that the node's incarnation reports now. Returns whether they changed.
     pub(super) fn hear(
         &mut self,
         node: &NodeId,
@@ -98,8 +98,8 @@ impl Troubles {
         is_new
     }
 
-    /// Forgets what is over, and judges the reports of nodes that can't be reached. `heard` answers what is known of a registered
-    /// node's heartbeats, `is_late` whether they are late.
+    /// Forgets expired faults, and evaluates the reports of unreachable nodes. `heard` returns a registered node's last contact,
+    /// and `is_late` whether its heartbeats are late.
     pub(super) fn observe(
         &mut self,
         metadata: &Metadata,
@@ -140,7 +140,7 @@ impl Troubles {
     }
 }
 
-/// What fails now, and what did a moment ago.
+/// Merges the current faults with the known ones, and marks those that are no longer reported as ended.
 fn merged(
     known: &BTreeMap<ShardId, Failing>,
     now: Vec<FailingCopy>,

@@ -2,7 +2,7 @@ use super::*;
 
 const BEAT_MS: u64 = 1_000;
 
-/// A node that leads one shard, heard each second; what it tells is reads.
+/// A node that is the primary of one shard, and reports its reads every second.
 struct OneNode {
     node: NodeLoad,
     now_ms: u64,
@@ -37,11 +37,11 @@ fn a_steady_rate_is_known_from_the_second_heartbeat_on() {
 }
 
 #[test]
-fn a_rise_counts_as_the_long_window_has_it_and_a_fall_as_the_short_one_has() {
+fn rise_follows_the_long_window_and_fall_the_short_one() {
     let mut one_node = OneNode::new();
     one_node.tell(100_000, 120);
     let rate = one_node.tell(1_000_000, 10);
-    // 1 - 1/e of the rise after a window's length.
+    // After one window, the average has covered 1 - 1/e of the rise.
     assert!((640_000..680_000).contains(&rate.short), "{rate:?}");
     assert_eq!(rate.sure(), u64::from(rate.long));
     assert!((220_000..250_000).contains(&rate.long), "{rate:?}");
@@ -68,7 +68,7 @@ fn a_shard_that_was_idle_rises_as_slowly_as_any() {
 }
 
 #[test]
-fn a_node_that_was_silent_tells_of_no_more_than_a_short_window() {
+fn heartbeat_after_silence_covers_at_most_the_short_window() {
     let mut one_node = OneNode::new();
     one_node.tell(100_000, 60);
     one_node.now_ms += 10 * LONG_MS;
@@ -77,13 +77,13 @@ fn a_node_that_was_silent_tells_of_no_more_than_a_short_window() {
 }
 
 #[test]
-fn rates_beyond_all_measure_are_cut_and_overflow_nothing() {
+fn huge_rates_saturate() {
     let mut one_node = OneNode::new();
     assert_eq!(one_node.tell(u64::MAX, 3), Rate { short: u32::MAX, long: u32::MAX });
 }
 
 #[test]
-fn what_a_primary_had_goes_on_at_the_next_one() {
+fn new_primary_inherits_the_averages() {
     let mut old = OneNode::new();
     let before = old.tell(500_000, 100);
     let mut new = OneNode::new();
@@ -95,7 +95,7 @@ fn what_a_primary_had_goes_on_at_the_next_one() {
 }
 
 #[test]
-fn load_is_levelled_once_it_was_uneven_for_long_without_a_break_and_until_nothing_is_left_to_do() {
+fn balancing_needs_sustained_imbalance_and_runs_until_done() {
     let mut watch = LoadWatch::default();
     for second in 0..SUSTAINED_MS / 1_000 {
         assert!(!watch.may_level(second * 1_000), "at {second}");
@@ -107,7 +107,7 @@ fn load_is_levelled_once_it_was_uneven_for_long_without_a_break_and_until_nothin
     assert!(!watch.may_level(SUSTAINED_MS + BREAK_MS + 1), "nobody looked for so long");
     watch = watch.seen(false, SUSTAINED_MS + 1_000);
     assert!(!watch.may_level(SUSTAINED_MS + 2_000));
-    // A look after a break begins anew.
+    // An observation after a gap restarts the timer.
     watch = watch.seen(true, 1_000_000);
     watch = watch.seen(true, 1_000_000 + SUSTAINED_MS);
     assert!(!watch.may_level(1_000_000 + SUSTAINED_MS));

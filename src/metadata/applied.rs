@@ -1,35 +1,35 @@
-//! What came of an entry of the log.
+//! The result of applying a log entry.
 
 use ruvector_cluster_client::ids::{MigrationId, NodeId, Revision, ShardId};
 
 use super::outcome::Outcome;
 use super::rows::RowKey;
 
-/// What came of an entry.
+/// The result of applying a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// For the proposer.
+    /// The outcome that is returned to the proposer.
     pub outcome: Outcome,
-    /// Stored rows that were written, or went; always the head's, since log time goes on.
+    /// The stored rows that were written or deleted. Always includes the head row, which holds log time.
     pub rows: Vec<RowKey>,
-    /// For watches, ascending within each kind; empty when nothing changed.
+    /// The changes for watches, ascending within each kind. Empty if nothing changed.
     pub changes: Vec<Changed>,
 }
 
 /// What a command changed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Changed {
-    /// The cluster was founded: all shards are there, unassigned.
+    /// The cluster was bootstrapped: all shards exist and are unassigned.
     Founded,
-    /// A node's row, but for its two revisions of assignments.
+    /// A node's row, not counting `assigned_revision` and `assignments_revision`.
     Node(NodeId),
-    /// A node went.
+    /// A node was removed.
     NodeRemoved(NodeId),
     /// A shard's row.
     Shard(ShardId),
     /// A migration's row.
     Migration(MigrationId),
-    /// Something in the node's assignments.
+    /// A node's assignments.
     Assignments(NodeId),
     /// The policy, or whether it is paused.
     Policy,

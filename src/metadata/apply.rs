@@ -1,14 +1,19 @@
-//! The only way in which the state changes: one entry of the log, one command, one outcome.
+//! Applies log entries. This is the only way to change the state: each entry holds one command and has one outcome.
 //!
-//! Deterministic: what is decided here depends on the state, the entry's index, its stamp and the command alone. A command is
-//! checked before it changes anything; in a batch each change is checked and refused alone, after those before it took
-//! effect. Whatever was written is stamped with the entry's index and indexed when the command is through (`commit`), so that
-//! writing a row as it was changes nothing, and doing a command twice is harmless.
+//! Apply is deterministic: it depends only on the state and on the entry's index, timestamp and command. A command is validated
+//! before it changes anything. In a batch, each change is validated and rejected individually, after the preceding ones took
+//! effect.
+//!
+//! At the end of a command, `commit` stamps the changed rows with the entry's index and updates the indexes. Rewriting a row with
+//! the same value is not a change, so applying a command twice is harmless.
 
+mod checkpoints;
 mod commit;
 mod daytime;
+mod members;
 mod migrations;
 mod nodes;
+mod recovery;
 mod registration;
 mod remember;
 mod reports;
@@ -23,6 +28,7 @@ use ruvector_cluster_client::ids::Revision;
 use super::applied::{Applied, Changed};
 use super::check::check_applied;
 use super::command::{Change, Command, Envelope};
+use super::entry::{Entry, Extension, Operation};
 use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
 use super::rows::RowKey;
 use super::state::Metadata;
@@ -30,57 +36,68 @@ use tx::{About, Tx};
 
 pub use nodes::{DRAIN_OUTLASTS_MAINTENANCE, end_the_drain};
 
-/// Most changes, migrations or reports of one command (docs/design.md, "Commands and batches").
+/// Maximum number of changes, migrations or reports in one command (docs/internals/design.md, "Commands and batches").
 pub const MAX_BATCH: usize = 1_000;
 
 /// The highest version of an [`Envelope`] that this build applies.
 ///
-/// From 2 on no verdict alone ends a move of the primary that hands over, and a node that is being emptied is not put in
-/// maintenance. From 3 on the state has security, and what time of day log time stands for, events say of a node that changed its zone or
-/// rack from where to where, and a dead node is drained once it holds nothing but what it was to delete. From 4 on events have old and
-/// new values, and older ones are kept by kind.
-pub const COMMAND_VERSION: u32 = 4;
+/// - Version 2: a liveness verdict alone no longer ends a primary's move during its hand-over. A draining or drained node can't
+///   enter maintenance.
+/// - Version 3: the state holds security and the offset between log time and wall-clock time. Events record the old and new zone
+///   or rack of a node. A dead node counts as drained once it holds only retiring copies.
+/// - Version 4: events have old and new values, and older events are retained per kind.
+/// - Version 5: a restored cluster merges the histories of its data nodes. The state has checkpoints. A restarted primary may
+///   yield. A lost shard retires no copy. Elections and membership changes of control nodes are events.
+pub const COMMAND_VERSION: u32 = 5;
 
-/// Applies the entry at `index`, stamped `time_ms` by the leader that proposed it. Entries come once each, ascending.
-pub fn apply(state: &mut Metadata, index: u64, time_ms: u64, envelope: &Envelope) -> Applied {
+/// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
+pub fn apply_entry(state: &mut Metadata, index: u64, time_ms: u64, entry: &Entry) -> Applied {
     if !cfg!(debug_assertions) {
-        return apply_unchecked(state, index, time_ms, envelope);
+        return apply_unchecked(state, index, time_ms, entry);
     }
     let before = state.clone();
-    let applied = apply_unchecked(state, index, time_ms, envelope);
-    let violations = check_applied(&before, state, &envelope.command, &applied);
-    assert!(violations.is_empty(), "{violations:?} after {envelope:?}");
+    let applied = apply_unchecked(state, index, time_ms, entry);
+    let violations = check_applied(&before, state, &entry.operation, &applied);
+    assert!(violations.is_empty(), "{violations:?} after {entry:?}");
     applied
 }
 
-fn apply_unchecked(state: &mut Metadata, index: u64, time_ms: u64, envelope: &Envelope) -> Applied {
+/// Like [`apply_entry`], for a command of versions 1 to 4.
+pub fn apply(state: &mut Metadata, index: u64, time_ms: u64, envelope: &Envelope) -> Applied {
+    apply_entry(state, index, time_ms, &envelope.clone().into())
+}
+
+fn apply_unchecked(state: &mut Metadata, index: u64, time_ms: u64, entry: &Entry) -> Applied {
     state.head.log_time_ms = state.head.log_time_ms.max(time_ms);
-    if let Some(outcome) = envelope.key.as_ref().and_then(|key| state.earlier_outcome(key)) {
+    if let Some(outcome) = entry.key.as_ref().and_then(|key| state.earlier_outcome(key)) {
         return Applied { outcome, rows: vec![RowKey::Head], changes: Vec::new() };
     }
-    let mut tx = Tx::new(state, Revision(index), &envelope.actor);
-    tx.adopt(envelope.version);
-    let result = tx.run(envelope);
+    let mut tx = Tx::new(state, Revision(index), &entry.actor);
+    tx.adopt(entry.version);
+    let result = tx.run(&entry.operation);
     let (mut rows, changes) = tx.commit();
     let outcome =
         Outcome { revision: state.head.revision, result: result.map(|answer| as_stored(state, answer)) };
-    if let Some(key) = envelope.key.as_ref().filter(|_| is_final(&envelope.command, &outcome)) {
+    if let Some(key) = entry.key.as_ref().filter(|_| is_final(&entry.operation, &outcome)) {
         remember::remember(state, Revision(index), key, &outcome, &mut rows);
     }
     rows.push(RowKey::Head);
     Applied { outcome, rows, changes }
 }
 
-/// Whether a repeat is told the same. A resume is refused for what was not heard yet, and is to be asked again once it was;
-/// and whatever comes before the cluster is founded is refused for that alone, which passes by waiting.
-fn is_final(command: &Command, outcome: &Outcome) -> bool {
+/// Returns whether the outcome is cached for retries with the same idempotency key. Temporary rejections are not: a resume may
+/// succeed once more nodes have reported, and any command may succeed once the cluster is bootstrapped.
+fn is_final(operation: &Operation, outcome: &Outcome) -> bool {
     match &outcome.result {
         Ok(_) => true,
-        Err(rejection) => !matches!(command, Command::Resume(_)) && rejection.code != RejectionCode::Founding,
+        Err(rejection) => {
+            !matches!(operation, Operation::Command(Command::Resume(_)))
+                && rejection.code != RejectionCode::Founding
+        }
     }
 }
 
-/// An answer shows rows as they are stored, stamped.
+/// Replaces the rows in `answer` with the stored ones, which have their new revisions.
 fn as_stored(state: &Metadata, answer: Answer) -> Answer {
     match answer {
         Answer::Registered { node } => {
@@ -103,7 +120,7 @@ fn as_stored(state: &Metadata, answer: Answer) -> Answer {
 }
 
 impl Tx<'_> {
-    /// From the first command of a higher version on its rules hold.
+    /// Raises the command version. The rules of a version take effect with its first command.
     fn adopt(&mut self, version: u32) {
         if version > self.state.command_version() {
             self.state.command_version = version;
@@ -113,15 +130,34 @@ impl Tx<'_> {
         }
     }
 
-    fn run(&mut self, envelope: &Envelope) -> Result<Answer, Rejection> {
+    fn run(&mut self, operation: &Operation) -> Result<Answer, Rejection> {
         if self.state.founded.is_none()
-            && !matches!(envelope.command, Command::Found { .. } | Command::FoundSecure { .. })
+            && !matches!(operation.as_command(), Some(Command::Found { .. } | Command::FoundSecure { .. }))
         {
             return Err(reject(RejectionCode::Founding, "the cluster has not been founded yet"));
         }
-        self.check_not_suspended(&envelope.command)?;
+        match operation {
+            Operation::Command(command) => self.run_command(command),
+            Operation::Extension(extension) => self.run_extension(extension),
+        }
+    }
+
+    /// Runs an extension, even while the cluster is suspended. An extension that must not run then calls `require_serving`.
+    fn run_extension(&mut self, extension: &Extension) -> Result<Answer, Rejection> {
+        match extension {
+            Extension::RecordMembers(command) => {
+                self.record_members(command);
+                Ok(Answer::Done)
+            }
+            Extension::Recovery(command) => self.recover(command).map(|()| Answer::Done),
+            Extension::RaiseCheckpoints(raise) => self.raise_checkpoints(raise).map(|()| Answer::Done),
+        }
+    }
+
+    fn run_command(&mut self, command: &Command) -> Result<Answer, Rejection> {
+        self.check_not_suspended(command)?;
         let done = |()| Answer::Done;
-        match &envelope.command {
+        match command {
             Command::Found { cluster_id, settings } => self.found(cluster_id, settings).map(done),
             Command::Register(register) => self.register(register),
             Command::PatchNode { node, if_match, patch } => self.patch_node(node, *if_match, patch),
@@ -164,12 +200,12 @@ impl Tx<'_> {
                 }
                 Ok(Answer::Done)
             }
-            Command::Secure { change } => self.secure(change).map(done),
+            Command::Secure { change } => self.secure(change).map(|()| self.note_issued(change)).map(done),
             Command::Refuse { rejection } => Err(rejection.clone()),
         }
     }
 
-    /// One of the leader's decisions.
+    /// Applies one of the leader's decisions.
     fn change(&mut self, change: &Change) -> Result<(), Rejection> {
         match change {
             Change::Down { node, incarnation } => self.down(node, *incarnation),
@@ -199,12 +235,11 @@ fn bounded(count: usize, most: usize, what: &str) -> Result<(), Rejection> {
     ))
 }
 
-/// A refusal.
 fn reject(code: RejectionCode, detail: impl Into<String>) -> Rejection {
     Rejection { code, detail: detail.into() }
 }
 
-/// `If-Match`: the row is still at the revision that was seen.
+/// Checks `If-Match`: the row must still be at the revision that the client saw.
 fn check_match(if_match: Option<Revision>, revision: Revision) -> Result<(), Rejection> {
     match if_match {
         Some(seen) if seen != revision => {

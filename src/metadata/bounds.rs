@@ -1,10 +1,10 @@
-//! How much the state keeps of what is over.
+//! Retention limits for the history in the state.
 
-/// Ended migrations, and events.
+/// Number of ended migrations retained, and of recent events.
 pub(super) const KEPT_ENDED: usize = 10_000;
 
-/// Older events of one kind. There are some thirty kinds.
+/// Number of older events retained per kind. There are about thirty kinds.
 pub(super) const KEPT_OF_A_KIND: usize = 500;
 
-/// Answers to requests that have an `Idempotency-Key`.
+/// Number of outcomes cached for requests with an `Idempotency-Key`.
 pub(super) const KEPT_ANSWERS: usize = 100_000;

@@ -1,29 +1,31 @@
-//! What always holds, numbered; checked after each apply in debug builds, of the rows that changed, and of everything in tests.
+//! The numbered invariants of the state. Debug builds check the changed rows after each apply. Tests check everything.
 //!
-//! Of a state ([`check`]):
+//! Invariants of a state ([`check`]):
 //!
-//! 1. No node stands twice among a shard's copies. A shard has a primary from its first assignment on, and an epoch with it.
-//! 2. The in-sync set is ascending, has the primary, and has copies only.
+//! 1. No node appears twice among a shard's copies. From its first assignment on, a shard has a primary and a nonzero epoch.
+//! 2. The in-sync set is sorted, includes the primary, and contains only copies of the shard.
 //! 3. A learner copy is in sync only as the target of its shard's move in `handing_over`.
-//! 4. A founding shard has no migration and is not lost; a lost one has its primary alone in sync, and no migration.
-//! 5. A shard and its migration that has not ended name each other; the migration has the shard's epoch.
-//! 6. A migration's nodes play their parts: who gives has a copy; from `preparing` on the target is a learner copy; in
-//!    `handing_over` the target is in sync, and, unless the end comes by the word of whoever leads, alive, and the giver leads; both
-//!    sides were ready before `copying`.
-//! 7. Every node named in a shard, a left-over copy or an active migration is registered.
-//! 8. A left-over copy is none of its shard's copies, and its epoch is not above the shard's.
-//! 9. Statuses, counts and indexes say what the rows say.
-//! 10. No revision is above the state's; no log time above the head's; nothing is kept beyond its bound.
+//! 4. An initializing (`founding`) shard has no migration and is not lost. A lost shard has no migration, and only its primary is
+//!    in sync.
+//! 5. A shard and its active migration refer to each other, and have the same epoch.
+//! 6. A migration's source has a copy. From `preparing` on, the target is a learner copy. Both sides were ready before `copying`.
+//!    In `handing_over` the target is in sync; unless the hand-over waits for the primary's report, the target is also alive and
+//!    the source is the primary.
+//! 7. Every node named in a shard, a retiring copy or an active migration is registered.
+//! 8. A retiring copy is not among its shard's copies, and its epoch is not above the shard's.
+//! 9. Statuses, counts and indexes agree with the rows.
+//! 10. No revision exceeds the state's, no log time exceeds the head's, and all retention limits hold.
 //!
-//! Of a step ([`check_step`]):
+//! Invariants of a transition ([`check_step`]):
 //!
-//! 11. A shard's epoch never falls, and another primary comes with a higher one, and with a later `assigned_revision` of the
-//!     old one's node.
-//! 12. Another in-sync set comes with a higher version.
-//! 13. Whoever becomes primary was in sync, but for a forced or a founding one, or at the end of a suspension.
-//! 14. Some member of the in-sync set stays, but for a forced, a founding or a given-up shard; all of them by a verdict that a node
-//!     is down, from command version 2 on.
-//! 15. Revision, log time, command version and a node's run never fall; the revision stays unless something changed.
+//! 11. A shard's epoch never decreases. A change of primary raises the epoch, and the `assigned_revision` of the old primary's
+//!     node.
+//! 12. A change of the in-sync set raises its version.
+//! 13. A new primary was in sync, unless it was forced, the shard is initializing, the old primary yielded to it, or a resume
+//!     chose it.
+//! 14. At least one member stays in the in-sync set, unless the primary was forced, the shard is initializing, or its data was
+//!     given up. From command version 2 on, declaring a node down removes no member.
+//! 15. Revision, log time, command version and a node's incarnation never decrease. The revision rises only if something changed.
 
 mod derived;
 mod shard;
@@ -34,15 +36,15 @@ use std::fmt;
 pub use step::check_step;
 
 use super::applied::{Applied, Changed};
-use super::command::Command;
+use super::entry::Operation;
 use super::state::Metadata;
 
-/// An invariant that does not hold.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Its number above.
+    /// The invariant's number in the module documentation.
     pub number: u8,
-    /// Where, and how.
+    /// Where and how it is violated.
     pub detail: String,
 }
 
@@ -64,7 +66,7 @@ impl Findings {
     }
 }
 
-/// All that does not hold of the state. Walks everything.
+/// Returns all violated invariants of the state. Scans the whole state.
 pub fn check(state: &Metadata) -> Vec<Violation> {
     let mut findings = Findings::default();
     for row in state.shards() {
@@ -80,11 +82,11 @@ pub fn check(state: &Metadata) -> Vec<Violation> {
     findings.0
 }
 
-/// All that does not hold of what a command changed. Costs what changed.
+/// Returns the violations among the rows that a command changed. The cost is proportional to the changes.
 pub(super) fn check_applied(
     before: &Metadata,
     after: &Metadata,
-    command: &Command,
+    operation: &Operation,
     applied: &Applied,
 ) -> Vec<Violation> {
     let mut findings = Findings::default();
@@ -95,7 +97,7 @@ pub(super) fn check_applied(
                 let (Some(was), Some(now)) = (before.shard(*id), after.shard(*id)) else { continue };
                 shard::check_shard(after, now, &mut findings);
                 after.retiring_in(*id).for_each(|row| shard::check_retiring(after, row, &mut findings));
-                step::check_shard_step((before, was), (after, now), command, &mut findings);
+                step::check_shard_step((before, was), (after, now), operation, &mut findings);
             }
             Changed::Migration(id) => {
                 let row = after.migration(*id).filter(|row| !row.phase.is_ended());

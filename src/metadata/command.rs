@@ -1,8 +1,8 @@
-//! What can be asked of the replicated state, and what it answers.
+//! The commands of the replicated state machine.
 //!
-//! A command is checked and carried out by [`super::apply`] alone, the same way on each control node. Whatever depends on a
-//! clock, on soft state or on chance is decided by the proposer and stands in the command. An outcome is deterministic: a
-//! [`Rejection`] is part of the state machine's answer, not an error of it.
+//! Only [`super::apply`] validates and executes a command, identically on each control node. The proposer decides everything that
+//! depends on a clock, soft state or randomness, and puts the result into the command. Outcomes are deterministic: a
+//! [`Rejection`] is a regular response of the state machine, not a failure.
 
 use std::collections::BTreeMap;
 
@@ -17,164 +17,165 @@ use super::outcome::Rejection;
 use super::security::{FirstTokens, SecurityChange};
 use super::settings::Settings;
 
-/// The version of commands that any build understands.
+/// The command version that every build supports.
 pub const FIRST_VERSION: u32 = 1;
 
-/// One log entry's content: a command and who asks, with the key under which it takes effect once.
+/// The content of a log entry: a command, its actor and its idempotency key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Envelope {
-    /// A control node that does not know it stops rather than apply the command. From the first command of a higher version on, the
-    /// rules of that version hold for all, so one is written only once all control nodes know it (`server/upgrade.rs`).
+    /// The command version. A control node that does not support it stops instead of applying the command. The first command of a
+    /// higher version switches all later commands to its rules, so the leader proposes one only once all control nodes support it
+    /// (`server/upgrade.rs`).
     pub version: u32,
     /// `coordinator`, `node:<id>`, `token:<name>`, `control:<id>` or `client`.
     pub actor: String,
     /// Idempotency-Key of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<RequestKey>,
-    /// What is asked.
+    /// The command to apply.
     pub command: Command,
 }
 
 impl Envelope {
-    /// A command of the lowest version that has all that it says.
+    /// Wraps `command` with the lowest version that supports all of its fields.
     pub fn new(actor: impl Into<String>, key: Option<RequestKey>, command: Command) -> Self {
         Self { version: command.since(), actor: actor.into(), key, command }
     }
 }
 
-/// An Idempotency-Key and what it stands for.
+/// An Idempotency-Key and the fingerprint of its request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RequestKey {
     /// As sent by the client; 1 to 256 bytes.
     pub key: String,
-    /// XXH64 of method, path and body in hexadecimal: the same key with another fingerprint is refused.
+    /// XXH64 of method, path and body, in hexadecimal. Reusing a key with another fingerprint is rejected.
     pub fingerprint: String,
 }
 
-/// What can be asked.
+/// A command of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "type", deny_unknown_fields)]
 pub enum Command {
-    /// The cluster's first command; refused when it has one.
+    /// Bootstraps the cluster. Rejected if it is already bootstrapped with another id or other settings.
     Found {
-        /// Random, fixed.
+        /// Random and immutable.
         cluster_id: String,
-        /// What was agreed at bootstrap.
+        /// The settings agreed at bootstrap.
         settings: Settings,
     },
-    /// A data node's process starts, or registers again.
+    /// Registers a new data node, or a new incarnation of a known one.
     Register(Register),
-    /// An operator edits a node.
+    /// Edits a node.
     PatchNode {
         /// The node.
         node: NodeId,
-        /// Refused when the row is at another revision.
+        /// Rejected if the row is at another revision.
         if_match: Option<Revision>,
-        /// Absent fields stay.
+        /// Absent fields keep their values.
         #[serde(with = "logged::Patch")]
         patch: PatchNodeRequest,
     },
-    /// An operator removes a node that holds nothing.
+    /// Deletes a node that holds no copies.
     DeleteNode {
         /// The node.
         node: NodeId,
-        /// Refused when the row is at another revision.
+        /// Rejected if the row is at another revision.
         if_match: Option<Revision>,
     },
-    /// An operator wishes something of a node.
+    /// Starts or ends a node's drain or maintenance.
     SetIntent {
         /// The node.
         node: NodeId,
-        /// Refused when the row is at another revision.
+        /// Rejected if the row is at another revision.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         if_match: Option<Revision>,
-        /// What.
+        /// The requested change of intent.
         wish: Wish,
     },
-    /// What the leader decided in one tick. Each change is checked and refused alone.
+    /// The leader's decisions of one tick. Each change is validated and rejected individually.
     Coordinate {
-        /// In order.
+        /// Applied in order.
         changes: Vec<Change>,
     },
-    /// What one data node reported in one request. Each is checked and refused alone.
+    /// The reports of one request from a data node. Each is validated and rejected individually.
     Reports {
-        /// The reporter.
+        /// The reporting node.
         node: NodeId,
-        /// Its run.
+        /// Its incarnation.
         incarnation: Incarnation,
-        /// In order.
+        /// Applied in order.
         #[serde(with = "List::<logged::Report>")]
         reports: Vec<Report>,
     },
-    /// An operator (or a rebalance he asked for) starts migrations. Each is checked and refused alone.
+    /// Queues migrations that an operator requested, directly or by a rebalance. Each is validated and rejected individually.
     Migrate {
-        /// In order.
+        /// Applied in order.
         migrations: Vec<NewMigration>,
-        /// The plan that they carry out, where a repeat of the request is to be told the same. Changes nothing.
+        /// The plan that the migrations execute, so that a retry of the request can return it. Has no effect on apply.
         #[serde(default, skip_serializing_if = "Option::is_none", with = "Maybe::<logged::Plan>")]
         plan: Option<Plan>,
     },
-    /// An operator cancels a migration.
+    /// Cancels a migration.
     CancelMigration {
-        /// Which.
+        /// The migration.
         migration: MigrationId,
-        /// Refused when the row is at another revision.
+        /// Rejected if the row is at another revision.
         if_match: Option<Revision>,
     },
-    /// An operator gives up what only other copies have.
+    /// Forces a node to be primary. The operator accepts the loss of writes that only other copies have.
     ForcePrimary {
         /// The shard.
         shard: ShardId,
-        /// Becomes primary, alone in sync.
+        /// Becomes the primary and the only in-sync copy.
         node: NodeId,
     },
-    /// An operator sets the policy.
+    /// Sets the rebalance policy.
     SetPolicy {
-        /// The whole of it.
+        /// The complete new policy.
         #[serde(with = "logged::Policy")]
         policy: RebalancePolicy,
-        /// Refused when the policy is at another revision.
+        /// Rejected if the policy is at another revision.
         if_match: Option<Revision>,
     },
-    /// An operator stops or lets go the coordinator's own migrations.
+    /// Pauses or resumes the coordinator's automatic migrations.
     SetPaused {
-        /// Whether they are stopped.
+        /// Whether they are paused.
         paused: bool,
     },
-    /// After a restore an operator says that the data nodes are back: each shard is led by whoever has the most of it.
+    /// Resumes a restored cluster once its data nodes are back. Each shard's most advanced copy becomes its primary.
     Resume(Resume),
-    /// The leader's time of day differs from what log time stands for. From version 3 on.
+    /// Records the offset between log time and the leader's wall clock. Since version 3.
     SetDay(DayOffset),
-    /// The first command of a cluster that enforces security from its start. From version 3 on.
+    /// Bootstraps a cluster that enforces security from the start. Since version 3.
     FoundSecure {
-        /// Random, fixed.
+        /// Random and immutable.
         cluster_id: String,
-        /// What was agreed at bootstrap.
+        /// The settings agreed at bootstrap.
         settings: Settings,
-        /// From the founder's security directory.
+        /// The initial tokens, from the security directory of the bootstrapping node.
         first: FirstTokens,
     },
-    /// Changes tokens, keys or enforcement. From version 3 on.
+    /// Changes tokens, keys or enforcement. Since version 3.
     Secure {
-        /// What.
+        /// The change to apply.
         change: SecurityChange,
     },
-    /// The proposer, by what it alone knows, finds the request impossible: refused, so that a repeat of it is told the same.
+    /// Records a rejection that the proposer decided from its local state, so that a retry gets the same response.
     Refuse {
-        /// Why.
+        /// The rejection to return.
         rejection: Rejection,
     },
 }
 
-/// A data node's registration (docs/api.md, "What data nodes send").
+/// A data node's registration (docs/reference/api.md, "What data nodes send").
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Register {
-    /// Its name.
+    /// The node's id.
     pub node: NodeId,
-    /// Where it answers.
+    /// The address that it serves on.
     pub addr: String,
     /// Its data directory's id.
     pub store_id: String,
@@ -184,72 +185,73 @@ pub struct Register {
     pub rack: Option<String>,
     /// Free text.
     pub labels: BTreeMap<String, String>,
-    /// Absent: what the node has, else 1.
+    /// If absent, a known node keeps its capacity and a new node gets 1.
     pub capacity: Option<Thousandths>,
-    /// Bytes that it may hold.
+    /// The number of bytes that it may store.
     pub capacity_bytes: Option<u64>,
-    /// Lets last copies be lost.
+    /// Allows replacing a store that held the last in-sync copy of a shard.
     pub accept_data_loss: bool,
-    /// For another store under a taken name: the leader has waited the lease of this incarnation out. Apply refuses when the
-    /// incarnation is another by then.
+    /// For a new store under an existing node id: the incarnation whose lease the leader has waited out. Apply rejects the
+    /// command if the incarnation has changed since.
     pub lease_over_of: Option<Incarnation>,
-    /// Refused when the row is at another revision, or there is none.
+    /// Rejected if the row is at another revision or does not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_match: Option<Revision>,
 }
 
-/// A part of the end of a suspension. Large clusters need several; only the last one lets the cluster serve.
+/// One batch of a resume. A large cluster needs several, and only the last one ends the suspension.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Resume {
-    /// Who told all that it holds, since it registered with the restored cluster. Refused when one has another run.
+    /// The nodes that have reported all their copies since registering with the restored cluster. Rejected if an incarnation is
+    /// stale.
     pub heard: Vec<HeardNode>,
-    /// Nodes that need not be heard: they won't come back.
+    /// The nodes that need not report, because they won't return.
     pub without: Vec<NodeId>,
-    /// No node needs to be heard, and shards that nobody holds begin anew, empty.
+    /// If set, no node needs to report, and shards without any copy are reinitialized empty.
     pub accept_data_loss: bool,
-    /// By what the nodes said.
+    /// The leader's choices, based on the nodes' reports.
     pub choices: Vec<Choice>,
-    /// The cluster serves from here on. Refused while a shard is left that nothing was chosen for.
+    /// Whether this batch ends the suspension. Rejected while a shard has no choice.
     pub last: bool,
 }
 
-/// A data node in the run in which it was heard.
+/// A data node that has reported its copies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HeardNode {
     /// The node.
     pub node: NodeId,
-    /// Its run.
+    /// The incarnation that reported.
     pub incarnation: Incarnation,
 }
 
-/// What becomes of one shard at the end of a suspension.
+/// The decision for one shard in a resume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "choice", deny_unknown_fields)]
 pub enum Choice {
-    /// The node has the highest position: it leads, alone in sync.
+    /// The copy with the highest position becomes the primary and the only in-sync copy.
     Lead {
         /// The shard.
         shard: ShardId,
-        /// Refused at another epoch.
+        /// Rejected if the shard is at another epoch.
         if_epoch: Epoch,
-        /// Refused unless heard.
+        /// Rejected unless this node has reported.
         primary: NodeId,
-        /// The other copies; caught up by the primary.
+        /// The other copies. The primary catches them up.
         replicas: Vec<NodeId>,
     },
-    /// Nobody holds it: it begins anew, empty. Needs `accept_data_loss`, unless it was never opened.
+    /// No node has a copy, so the shard is reinitialized empty. Requires `accept_data_loss`, unless the shard was never opened.
     Found {
         /// The shard.
         shard: ShardId,
-        /// Refused at another epoch.
+        /// Rejected if the shard is at another epoch.
         if_epoch: Epoch,
     },
 }
 
 impl Choice {
-    /// The shard.
+    /// Returns the shard that the choice is for.
     pub fn shard(&self) -> ShardId {
         match self {
             Self::Lead { shard, .. } | Self::Found { shard, .. } => *shard,
@@ -257,110 +259,111 @@ impl Choice {
     }
 }
 
-/// An operator's wish of a node.
+/// An operator's request to change a node's intent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Wish {
-    /// Empty it.
+    /// Moves all copies off the node.
     Drain,
-    /// Let it take copies again, if it is being emptied or is empty; else nothing.
+    /// Makes a draining or drained node schedulable again. Otherwise a no-op.
     EndDrain,
-    /// It will be away.
+    /// Puts the node into maintenance.
     Maintain {
-        /// For so long, from log time.
+        /// The duration, counted from the current log time.
         duration_ms: u64,
     },
-    /// It is back, if it was in maintenance; else nothing.
+    /// Ends the node's maintenance, if it is in one.
     EndMaintenance,
 }
 
-/// One decision of the leader's.
+/// One decision of the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "change", deny_unknown_fields)]
 pub enum Change {
-    /// The node's lease ran out and was waited for. Its primaries with an in-sync copy alive fail over by `Failover` changes beside it.
+    /// Declares a node down after its lease has expired. Separate `Failover` changes in the same command move its primary roles
+    /// to live in-sync copies.
     Down {
         /// The node.
         node: NodeId,
-        /// The run whose lease it was; refused for another.
+        /// The incarnation that held the lease. Rejected if stale.
         incarnation: Incarnation,
     },
-    /// The node is heard again, and not behind.
+    /// Declares a node alive, after a heartbeat that is not behind on assignments.
     Alive {
         /// The node.
         node: NodeId,
-        /// Its run; refused for another.
+        /// Its incarnation. Rejected if stale.
         incarnation: Incarnation,
     },
-    /// Primaryship goes to an in-sync copy, because the primary is down.
+    /// Promotes an in-sync copy because the primary is down.
     Failover {
         /// The shard.
         shard: ShardId,
-        /// Refused at another epoch.
+        /// Rejected if the shard is at another epoch.
         if_epoch: Epoch,
-        /// Refused unless in sync and alive.
+        /// The new primary. Rejected unless it is in sync and alive.
         to: NodeId,
     },
-    /// A shard that has no copy gets its first ones (or, founding with none alive, others).
+    /// Assigns a shard's first copies, or reassigns an initializing shard that has no live node.
     Assign {
         /// The shard.
         shard: ShardId,
-        /// Refused at another epoch.
+        /// Rejected if the shard is at another epoch.
         if_epoch: Epoch,
         /// Its primary.
         primary: NodeId,
         /// Its replicas.
         replicas: Vec<NodeId>,
     },
-    /// The coordinator starts a migration, in `queued`.
+    /// Queues an automatic migration.
     Migrate(NewMigration),
-    /// A migration goes on (or back, or ends).
+    /// Advances, rolls back or ends a migration.
     Step {
-        /// Which.
+        /// The migration.
         migration: MigrationId,
-        /// Refused at another epoch of the row.
+        /// Rejected if the migration is at another epoch.
         if_epoch: Epoch,
-        /// Refused in another phase.
+        /// Rejected if the migration is in another phase.
         if_phase: Phase,
-        /// What it does.
+        /// The transition to apply.
         #[serde(with = "logged::Stepped")]
         step: Step,
     },
-    /// What a node holds and is not assigned is to be deleted. Refused where it is assigned, or not all wanted copies are in sync.
+    /// Marks a node's unassigned copy for deletion. Rejected if the copy is assigned, or if not all wanted copies are in sync.
     Retire {
         /// The shard.
         shard: ShardId,
-        /// The holder.
+        /// The node that holds the copy.
         node: NodeId,
-        /// The shard's epoch; refused at another.
+        /// Rejected if the shard is at another epoch.
         if_epoch: Epoch,
     },
-    /// A draining node holds nothing any more.
+    /// Marks an empty draining node as drained.
     Drained {
         /// The node.
         node: NodeId,
     },
-    /// A maintenance is over (by log time).
+    /// Ends a maintenance that has expired in log time.
     MaintenanceOver {
         /// The node.
         node: NodeId,
     },
 }
 
-/// A migration to start. What `to` and `from` may be is checked at apply.
+/// A request for a migration. Apply validates `from` and `to`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewMigration {
     /// The shard.
     pub shard: ShardId,
-    /// What to do; absent: by the rule of `POST /v1/migrations` (`promote` where `to` is in sync, else `move`).
+    /// If absent, the default of `POST /v1/migrations` applies: `promote` if `to` is in sync, else `move`.
     pub kind: Option<MigrationKind>,
-    /// Who gives; absent: the primary (move, promote).
+    /// The source. Defaults to the primary for a move or a promotion.
     pub from: Option<NodeId>,
-    /// Who takes.
+    /// The target.
     pub to: Option<NodeId>,
-    /// Refused at another epoch.
+    /// Rejected if the shard is at another epoch.
     pub if_epoch: Option<Epoch>,
-    /// Why, in a sentence.
+    /// A human-readable reason.
     pub reason: String,
 }

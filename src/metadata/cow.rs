@@ -1,18 +1,18 @@
-//! An ordered map that is cheap to clone: a B-tree whose nodes are shared and copied when written.
+//! An ordered map that is cheap to clone: a copy-on-write B-tree.
 //!
-//! The published state is read by many while apply changes its own; a clone is one pointer, and a change after it copies the
-//! path from the root to one leaf (three or four nodes of [`FANOUT`] entries for a million rows). Iteration is ascending, and
-//! the same on each control node.
+//! Many readers use the published state while apply modifies its own clone. Cloning copies one pointer. A later write copies the
+//! path from the root to one leaf: three or four nodes of [`FANOUT`] entries for a million rows. Iteration is in key order, so it
+//! is the same on each control node.
 //!
-//! Invariants: all leaves stand at one depth; entries ascend; an inner node's key for a child is not above the child's lowest;
-//! no node but an empty root is empty.
+//! Invariants: all leaves are at the same depth. Entries are sorted. An inner node's key for a child is at most the child's
+//! lowest key. Only the root may be empty.
 
 use std::sync::Arc;
 
-/// Most entries of a node. A write copies so many entries a level, so it is small.
+/// Maximum number of entries per node. It is small because a write copies this many entries per level.
 const FANOUT: usize = 32;
 
-/// An ordered map; cloning shares everything.
+/// An ordered map whose clones share their nodes.
 #[derive(Debug)]
 pub(super) struct CowMap<K, V> {
     root: Arc<Node<K, V>>,
@@ -49,12 +49,12 @@ impl<K, V> Node<K, V> {
     }
 }
 
-/// The child that holds `key` if any does.
+/// Returns the index of the child whose range covers `key`.
 fn child_of<K: Ord, V>(children: &[(K, Arc<Node<K, V>>)], key: &K) -> usize {
     children.partition_point(|(lowest, _)| lowest <= key).saturating_sub(1)
 }
 
-/// Splits `entries` when there are too many; after an append only the new entry leaves, so that ascending inserts fill nodes.
+/// Splits `entries` if there are too many. After an append only the new entry is split off, so ascending inserts fill the nodes.
 fn split_off<K: Clone, T>(entries: &mut Vec<(K, T)>, inserted_at: usize) -> Option<(K, Vec<(K, T)>)> {
     if entries.len() <= FANOUT {
         return None;
@@ -89,7 +89,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
         }
     }
 
-    /// The key is known to be there.
+    /// Removes `key`, which must be present.
     fn remove(this: &mut Arc<Self>, key: &K) -> Option<V> {
         match Arc::make_mut(this) {
             Self::Leaf(entries) => {
@@ -109,7 +109,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
         }
     }
 
-    /// Joins a small child with a neighbour where both fit into half a node and a half.
+    /// Merges a small child with a neighbour if both fit into three quarters of a node.
     fn merge(children: &mut Vec<(K, Arc<Self>)>, at: usize) {
         let left = if at + 1 < children.len() { at } else { at.saturating_sub(1) };
         let right = left + 1;
@@ -128,12 +128,10 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
-    /// How many entries.
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    /// The value of `key`.
     pub(super) fn get(&self, key: &K) -> Option<&V> {
         let mut node = &*self.root;
         loop {
@@ -147,12 +145,10 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         }
     }
 
-    /// Whether `key` is there.
     pub(super) fn contains(&self, key: &K) -> bool {
         self.get(key).is_some()
     }
 
-    /// The value of `key`, to be changed.
     pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         if !self.contains(key) {
             return None;
@@ -172,7 +168,7 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         }
     }
 
-    /// Sets the value of `key`; gives back what it was.
+    /// Sets the value of `key`, and returns the previous value.
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let (replaced, split) = Node::insert(&mut self.root, key, value);
         if let Some(right) = split {
@@ -190,7 +186,6 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         replaced
     }
 
-    /// Takes `key` out.
     pub(super) fn remove(&mut self, key: &K) -> Option<V> {
         if !self.contains(key) {
             return None;
@@ -207,17 +202,17 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
         }
     }
 
-    /// The entry of the lowest key.
+    /// Returns the entry with the lowest key.
     pub(super) fn first(&self) -> Option<(&K, &V)> {
         self.iter().next()
     }
 
-    /// All entries, ascending.
+    /// Iterates over all entries in key order.
     pub(super) fn iter(&self) -> Iter<'_, K, V> {
         Iter { stack: vec![(&*self.root, 0)] }
     }
 
-    /// The entries from `key` on, ascending.
+    /// Iterates in key order, starting at `key`.
     pub(super) fn from(&self, key: &K) -> Iter<'_, K, V> {
         let mut stack = Vec::new();
         let mut node = &*self.root;
@@ -238,15 +233,15 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
 }
 
 impl<K: Clone, V: Clone> CowMap<K, V> {
-    /// All entries as they are now, ascending, whatever becomes of the map meanwhile.
+    /// Iterates over a snapshot of the entries in key order. Later changes to the map are not visible.
     pub(super) fn owned(&self) -> OwnedIter<K, V> {
         OwnedIter { stack: vec![(Arc::clone(&self.root), 0)] }
     }
 }
 
-/// Ascending entries of a [`CowMap`], held by the iterator.
+/// An iterator that owns a snapshot of a [`CowMap`].
 pub(super) struct OwnedIter<K, V> {
-    /// From the root down: a node, and which of its entries comes next.
+    /// The path from the root: each node with the index of its next entry.
     stack: Vec<(Arc<Node<K, V>>, usize)>,
 }
 
@@ -273,9 +268,9 @@ impl<K: Clone, V: Clone> Iterator for OwnedIter<K, V> {
     }
 }
 
-/// Ascending entries of a [`CowMap`].
+/// An iterator over a [`CowMap`] in key order.
 pub(super) struct Iter<'a, K, V> {
-    /// From the root down: a node, and which of its entries comes next.
+    /// The path from the root: each node with the index of its next entry.
     stack: Vec<(&'a Node<K, V>, usize)>,
 }
 
@@ -318,7 +313,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behaves_as_a_btree_map_and_leaves_clones_alone(
+        fn matches_btree_map_and_isolates_clones(
             steps in prop::collection::vec((any::<bool>(), 0_u16..600, any::<u32>()), 1..3_000),
             from in 0_u16..600,
         ) {
@@ -351,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn ascending_inserts_fill_their_leaves_and_removing_all_leaves_nothing() {
+    fn ascending_inserts_then_removing_all_leaves_empty_map() {
         let mut map = CowMap::default();
         for key in 0..10_000_u16 {
             map.insert(key, u32::from(key));

@@ -1,23 +1,24 @@
-//! What time of day log time stands for.
+//! Maps log time to wall-clock time.
 //!
-//! Log time goes on evenly, since waits are counted in it, and never back. A leader's time of day may be set meanwhile, or turn out to have
-//! been wrong. So the state has by how much the two differ, from which log time on. Whatever is shown is put right by that, also what was
-//! stamped before the difference was known.
+//! Timeouts are measured in log time, so it advances steadily and never goes back. A leader's wall clock may be stepped, or turn
+//! out to have been wrong. The state therefore stores the offset between the two, and the log time from which it applies.
+//! Displayed timestamps are corrected by it, including those written before the offset was known.
 
 use serde::{Deserialize, Serialize};
 
-/// The command version from which on it has it.
+/// The first command version in which the state has wall-clock offsets.
 pub const KNOWS_DAYTIME: u32 = 3;
 
-/// How log time and the time of day differ, from some log time on.
+/// The offset between log time and wall-clock time, from a given log time on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DayOffset {
-    /// Log time from which on it holds.
+    /// The log time from which the offset applies.
     pub from_ms: u64,
-    /// By how much log time is ahead of the time of day; negative where it is behind.
+    /// How far log time is ahead of the wall clock. Negative if it is behind.
     pub ahead_ms: i64,
-    /// Log time is behind because nobody counted while the control cluster was off. It is to catch up, so that waits end when they should.
+    /// Whether log time is behind because it stood still while the control cluster was down. It must then catch up, so that
+    /// timeouts expire on time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uncounted: bool,
 }

@@ -1,6 +1,6 @@
-//! The events that the state keeps: the last [`KEPT_ENDED`], and before those the last [`KEPT_OF_A_KIND`] of each kind.
+//! The event log. It retains the last [`KEPT_ENDED`] events, and of older ones the last [`KEPT_OF_A_KIND`] per kind.
 //!
-//! So a wave of migrations, or a node that restarts all night, pushes out only its own kind.
+//! A wave of migrations or a crash-looping node therefore evicts only events of its own kind.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,27 +15,27 @@ use super::cow::CowMap;
 use super::logged;
 use super::node::NodeRow;
 
-/// The command version from which on events have changes and addresses, and are kept by kind.
+/// The first command version in which events have field changes and addresses, and are retained per kind.
 pub(crate) const KEEPS_HISTORY: u32 = 4;
 
-/// Stands in an actor between its name and its address.
+/// Separates the name from the address in an actor.
 pub(crate) const ACTOR_FROM: &str = " from ";
 
-/// Most labels that one event names, and the most bytes of their values: an event stays within a few KiB.
+/// Limits on the number of labels in one event and on the length of their values. They keep an event within a few KiB.
 const MAX_LABELS: usize = 8;
 const MAX_LABEL_BYTES: usize = 64;
 
-/// Something that happened, for the operator.
+/// An entry of the operator's event log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventRow {
-    /// Of the command.
+    /// The revision of the command that caused the event.
     pub revision: Revision,
-    /// Counts the events of one command, from 0.
+    /// The event's index within its command, from 0.
     pub seq: u32,
     /// Log time.
     pub at_ms: u64,
-    /// Stable, such as `node_down`.
+    /// A stable name, such as `node_down`.
     pub kind: String,
     /// The node that it is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,7 +46,7 @@ pub struct EventRow {
     /// The migration that it is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<MigrationId>,
-    /// A sentence.
+    /// A human-readable description.
     pub detail: String,
     /// `coordinator`, `node:<id>`, `token:<name>`, `control:<id>` or `client`, perhaps with ` from <address>`.
     pub actor: String,
@@ -67,14 +67,14 @@ pub(crate) struct StoredEvent {
 }
 
 impl StoredEvent {
-    /// The old and new value of `field`, if it changed.
+    /// Returns the old and new value of `field`, if it changed.
     pub(crate) fn change(&self, field: &str) -> Option<(&str, &str)> {
         self.changes.iter().find(|edit| edit.0 == field).map(|Edit(_, old, new)| (old.as_str(), new.as_str()))
     }
 }
 
 impl Edit {
-    /// None if the values are equal.
+    /// Returns `None` if the values are equal.
     pub(super) fn of<T: PartialEq + ToString>(field: &str, old: Option<T>, new: Option<T>) -> Option<Self> {
         let text = |value: Option<T>| value.map(|value| value.to_string()).unwrap_or_default();
         (old != new).then(|| Self(field.to_owned(), text(old), text(new)))
@@ -95,7 +95,7 @@ impl Edit {
         Self::of("intent", Some(name(old)), Some(name(new)))
     }
 
-    /// What a registration or an operator has changed of a node.
+    /// Returns the fields of a node that a registration or an operator changed.
     pub(super) fn of_node(old: &NodeRow, new: &NodeRow) -> Vec<Self> {
         let fields = [
             Self::of("addr", Some(&old.addr), Some(&new.addr)),
@@ -115,7 +115,7 @@ impl Edit {
         Self::of_place(old, new).chain(fields.into_iter().flatten()).chain(labels).collect()
     }
 
-    /// The changed fields of the policy, as the log writes them, by name.
+    /// Returns the changed fields of the policy in their log encoding, sorted by name.
     pub(super) fn of_policy(old: &RebalancePolicy, new: &RebalancePolicy) -> Vec<Self> {
         let fields =
             |policy| logged::Policy::serialize(policy, serde_json::value::Serializer).unwrap_or_default();
@@ -129,7 +129,7 @@ impl Edit {
 
 type Key = (Revision, u32);
 
-/// All kept events. Cloning costs a few pointers.
+/// All retained events. Cloning copies a few pointers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Events {
     older: CowMap<Key, Arc<StoredEvent>>,
@@ -138,12 +138,12 @@ pub(super) struct Events {
 }
 
 impl Events {
-    /// Adds one. Those since the last [`Events::trim`] may come in any order.
+    /// Adds an event. Events added since the last [`Events::trim`] may arrive in any order.
     pub(super) fn add(&mut self, event: StoredEvent) {
         self.recent.insert((event.row.revision, event.row.seq), Arc::new(event));
     }
 
-    /// Drops what is not kept under this command version, and returns its revisions.
+    /// Evicts events by the retention rules of `command_version`, and returns their revisions.
     pub(super) fn trim(&mut self, command_version: u32) -> Vec<Revision> {
         let mut dropped = Vec::new();
         while self.recent.len() > KEPT_ENDED {
@@ -157,7 +157,7 @@ impl Events {
         dropped
     }
 
-    /// Returns the event that has to make room.
+    /// Moves an event to the older ones. Returns the key of the event that it evicts, if any.
     fn keep_by_kind(&mut self, key: Key, event: Arc<StoredEvent>) -> Option<Key> {
         let kind: Arc<str> = event.row.kind.as_str().into();
         self.older.insert(key, event);
@@ -172,12 +172,12 @@ impl Events {
         Some(oldest)
     }
 
-    /// Those of `revision` and later ones, ascending.
+    /// Iterates over the events from `revision` on, in order.
     pub(super) fn from(&self, revision: Revision) -> impl Iterator<Item = &StoredEvent> {
         self.older.from(&(revision, 0)).chain(self.recent.from(&(revision, 0))).map(|(_, event)| &**event)
     }
 
-    /// All as they are now, ascending.
+    /// Iterates over a snapshot of all events, in order.
     pub(super) fn owned(&self) -> impl Iterator<Item = Arc<StoredEvent>> + use<> {
         self.older.owned().chain(self.recent.owned()).map(|(_, event)| event)
     }

@@ -1,12 +1,12 @@
-//! The log's own form of those types of the API that stand in commands, outcomes and rows.
+//! The log encoding of the API types that appear in commands, outcomes and rows.
 //!
-//! The API's types go on with the API, and many let unknown fields pass. An entry of the log is read by control nodes of other
-//! builds, which must all make the same state of it: one that ignored a field would compute another. So each such type is
-//! written and read as it stands here, field by field, and an unknown field refuses the whole. A field that the API's type gains does
-//! not compile here until somebody has decided what the log says of it, and from which command version on (`since.rs`).
+//! API types evolve with the API, and many ignore unknown fields. But control nodes of different builds read the same log entry
+//! and must compute the same state, which a node that ignored a field would not. So each such type is encoded field by field as
+//! defined here, and an unknown field fails the decoding. A field added to the API type does not compile until it has a log
+//! encoding here and a command version in `since.rs`.
 //!
-//! The API's enums of plain names (`Phase`, `MigrationKind`, `Intent`, `Strategy`) stand for themselves: their variants are fixed, and
-//! unknown ones are refused as it is.
+//! The API's fieldless enums (`Phase`, `MigrationKind`, `Intent`, `Strategy`) are used directly. Their variants are fixed, and
+//! serde already rejects unknown ones.
 
 use std::marker::PhantomData;
 
@@ -17,7 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::migration::Step;
 
-/// How copies are placed.
+/// The rebalance policy.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::RebalancePolicy", deny_unknown_fields)]
 pub(super) struct Policy {
@@ -37,7 +37,7 @@ pub(super) struct Policy {
     strategy: Strategy,
 }
 
-/// What an operator edits of a node.
+/// An operator's edit of a node.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::PatchNodeRequest", deny_unknown_fields)]
 pub(super) struct Patch {
@@ -51,7 +51,7 @@ pub(super) struct Patch {
     labels: Option<std::collections::BTreeMap<String, String>>,
 }
 
-/// What a data node says of one shard.
+/// A data node's report about one shard.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::Report", deny_unknown_fields)]
 pub(super) struct Report {
@@ -88,7 +88,7 @@ pub(super) struct InSyncSet {
     members: Vec<wire::InSyncMember>,
 }
 
-/// A member of it.
+/// A member of a proposed in-sync set.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::InSyncMember", deny_unknown_fields)]
 pub(super) struct InSyncMember {
@@ -96,7 +96,7 @@ pub(super) struct InSyncMember {
     incarnation: Incarnation,
 }
 
-/// What came of a report.
+/// The result of a report.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::ReportResult", deny_unknown_fields)]
 pub(super) struct ReportResult {
@@ -105,7 +105,7 @@ pub(super) struct ReportResult {
     code: Option<String>,
 }
 
-/// A plan that a repeat of its request is told again.
+/// A plan, stored so that a retry of its request can return it.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::Plan", deny_unknown_fields)]
 pub(super) struct Plan {
@@ -121,7 +121,7 @@ pub(super) struct Plan {
     infeasible: Vec<wire::Infeasible>,
 }
 
-/// One move of it.
+/// One move of a plan.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::Move", deny_unknown_fields)]
 pub(super) struct Move {
@@ -133,7 +133,7 @@ pub(super) struct Move {
     reason: String,
 }
 
-/// How even copies lie.
+/// How evenly copies are distributed.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::Balance", deny_unknown_fields)]
 pub(super) struct Balance {
@@ -142,7 +142,7 @@ pub(super) struct Balance {
     min_copies: u64,
 }
 
-/// What it can't place.
+/// A shard that a plan can't place.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "wire::Infeasible", deny_unknown_fields)]
 pub(super) struct Infeasible {
@@ -151,7 +151,7 @@ pub(super) struct Infeasible {
     detail: String,
 }
 
-/// How a migration goes on. Serde lets a variant without fields have any; one with no field in braces it doesn't.
+/// A migration step. The variants have empty braces because serde accepts unknown fields for a unit variant.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Step", rename_all = "snake_case", tag = "step", deny_unknown_fields)]
 pub(super) enum Stepped {
@@ -161,9 +161,9 @@ pub(super) enum Stepped {
     Abort { error: String },
 }
 
-/// The log's form of a type of the API.
+/// The log encoding of an API type.
 pub(super) trait Form {
-    /// That type.
+    /// The API type.
     type Of;
     fn write<S: Serializer>(of: &Self::Of, serializer: S) -> Result<S::Ok, S::Error>;
     fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self::Of, D::Error>;
@@ -194,7 +194,7 @@ impl Form for InSyncSet {
     }
 }
 
-/// One value, written in its form.
+/// Serializes one value in its log encoding.
 struct Written<'a, F: Form>(&'a F::Of);
 
 impl<F: Form> Serialize for Written<'_, F> {
@@ -203,7 +203,7 @@ impl<F: Form> Serialize for Written<'_, F> {
     }
 }
 
-/// One value, read in its form.
+/// Deserializes one value from its log encoding.
 struct Read<F: Form>(F::Of);
 
 impl<'de, F: Form> Deserialize<'de> for Read<F> {
@@ -212,7 +212,7 @@ impl<'de, F: Form> Deserialize<'de> for Read<F> {
     }
 }
 
-/// Several, in order.
+/// A serde adapter for a list of values in their log encoding.
 pub(super) struct List<F>(PhantomData<F>);
 
 impl<F: Form> List<F> {
@@ -226,7 +226,7 @@ impl<F: Form> List<F> {
     }
 }
 
-/// One, or null.
+/// A serde adapter for an optional value in its log encoding.
 pub(super) struct Maybe<F>(PhantomData<F>);
 
 impl<F: Form> Maybe<F> {

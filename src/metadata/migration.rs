@@ -1,4 +1,4 @@
-//! A migration's replicated row (docs/migration.md, "The phases").
+//! A migration's replicated row (docs/concepts/migration.md, "The phases").
 
 use ruvector_cluster_client::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_client::wire::{MigrationKind, Phase};
@@ -14,67 +14,69 @@ pub struct MigrationRow {
     pub id: MigrationId,
     /// The shard.
     pub shard: ShardId,
-    /// What it does.
+    /// Its kind.
     pub kind: MigrationKind,
-    /// Who gives; none for `add`.
+    /// The source. `None` for `add`.
     pub from: Option<NodeId>,
-    /// Who takes; none for `remove`.
+    /// The target. `None` for `remove`.
     pub to: Option<NodeId>,
     /// The shard's epoch that reports must name.
     pub epoch: Epoch,
-    /// How far it is.
+    /// Its current phase.
     pub phase: Phase,
-    /// `preparing`: the target made its empty copy.
+    /// Set in `preparing` once the target has created its empty copy.
     pub target_ready: bool,
-    /// `preparing`: the primary forwards.
+    /// Set in `preparing` once the primary forwards writes to the target.
     pub primary_ready: bool,
-    /// The target's run since `preparing`; a new one puts the migration back.
+    /// The target's incarnation when `preparing` began. A new incarnation resets the migration.
     pub target_incarnation: Option<Incarnation>,
-    /// The revision at which `handing_over` began to take the primaryship.
+    /// The revision at which `handing_over` began to revoke the primary role.
     pub taken_revision: Option<Revision>,
-    /// How often it was put back to `preparing`.
+    /// How often it was reset to `preparing`.
     pub attempts: u32,
     /// Why it was started.
     pub reason: String,
-    /// Whether an operator asked for it (else the coordinator).
+    /// Whether an operator requested it, as opposed to the coordinator.
     pub by_operator: bool,
-    /// Why it was aborted or last put back.
+    /// Why it was aborted or last reset.
     pub error: Option<String>,
     /// Log time.
     pub created_ms: u64,
-    /// Log time when it first began to copy; none for what copies nothing, and in rows of versions that did not note it.
+    /// Log time at which it first began to copy. `None` if it copies nothing, and in rows from versions without this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_ms: Option<u64>,
     /// Log time of the last change.
     pub updated_ms: u64,
-    /// Of the row.
+    /// The revision of the row's last change.
     pub revision: Revision,
 }
 
-/// From this command version on a move of the primary, once it hands over, ends by the word of whoever leads then: a report, or a
-/// heartbeat that the leader heard. By a verdict alone the copy of a node that answers no more could be kept, and the other one, which
-/// has everything too, be deleted.
+/// From this command version on, a primary's move in `handing_over` ends only once the current primary has confirmed it, by a
+/// report or a heartbeat. Ending it on a liveness verdict alone could keep the copy on an unresponsive node, and delete the other
+/// complete copy.
 pub(super) const ENDS_BY_WORD: u32 = 2;
 
 impl MigrationRow {
-    /// Whether data nodes see it in their assignments: it has begun, and not ended, nor is it the control nodes alone who wait for its end.
+    /// Returns whether the migration appears in data nodes' assignments. It does while it runs, except after the cut-over, when
+    /// only the control nodes wait for its end.
     pub fn is_told(&self, shard: &ShardRow) -> bool {
         self.has_begun() && !(self.phase == Phase::HandingOver && self.has_arrived(shard))
     }
 
-    /// Whether the target leads the shard.
+    /// Returns whether the target is the shard's primary.
     pub fn has_arrived(&self, shard: &ShardRow) -> bool {
         self.to.is_some() && self.to == shard.primary
     }
 
-    /// Whether no verdict ends it, by the rules of that command version.
+    /// Returns whether, under `command_version`, the migration waits for the primary's report, so that no liveness verdict ends
+    /// it.
     pub(super) fn ends_by_word(&self, command_version: u32) -> bool {
         command_version >= ENDS_BY_WORD
             && self.kind == MigrationKind::Move
             && self.phase == Phase::HandingOver
     }
 
-    /// Whether it has begun, and not ended.
+    /// Returns whether the migration has started and not ended.
     pub fn has_begun(&self) -> bool {
         match self.phase {
             Phase::Preparing | Phase::Copying | Phase::Admitting | Phase::HandingOver => true,
@@ -83,24 +85,25 @@ impl MigrationRow {
     }
 }
 
-/// How a migration goes on by the leader's decision; what data nodes report goes on by [`Command::Reports`](super::Command::Reports).
+/// A migration step that the leader decides. Data nodes advance migrations by [`Command::Reports`](super::Command::Reports).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "step")]
 pub enum Step {
-    /// `queued` goes to its first phase; the slot is taken.
+    /// Moves a queued migration to its first phase, which takes a slot.
     Start,
-    /// The old primary's lease for the shard is over (1.05 leases after its last grant below `taken_revision`), or it is down: the
-    /// target becomes primary. Refused unless the target is in sync and alive. Where it leads already, it was heard as primary: the
-    /// move is done.
+    /// Promotes the target, because the old primary is down or its lease for the shard has expired (1.05 leases after its last
+    /// grant below `taken_revision`). Rejected unless the target is in sync and alive. If the target is already primary, the
+    /// leader has observed it in that role, and the move finishes.
     CutOver,
-    /// In `handing_over`, the target is down or no longer in sync, and who leads was heard: it goes on at a raised epoch.
+    /// Rolls back a hand-over whose target is down or out of sync, once the leader has heard from the primary. The primary
+    /// continues at a new epoch.
     TakeBack {
-        /// Why.
+        /// The reason.
         error: String,
     },
-    /// Before `handing_over`: ended without effect.
+    /// Aborts a migration that has not reached `handing_over`.
     Abort {
-        /// Why.
+        /// The reason.
         error: String,
     },
 }

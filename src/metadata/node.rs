@@ -6,20 +6,20 @@ use ruvector_cluster_client::ids::{Incarnation, NodeId, Revision, Thousandths};
 use ruvector_cluster_client::wire::Intent;
 use serde::{Deserialize, Serialize};
 
-/// What is committed of a node's life; suspicion is soft and stands nowhere here.
+/// A node's committed liveness. Suspicion is soft state, and is not stored here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Verdict {
-    /// Its lease is taken to run.
+    /// Its lease is assumed to be valid.
     Alive,
-    /// Its lease ran out and was waited for.
+    /// The leader has waited for its lease to expire.
     Down {
         /// Log time of the verdict, in milliseconds since 1970.
         since_ms: u64,
     },
 }
 
-/// The command version from which on a dead node is drained once it holds nothing but what it was to delete.
+/// The first command version in which a dead node counts as drained once it holds only retiring copies.
 pub(super) const DEAD_ARE_DRAINED: u32 = 3;
 
 /// A registered data node.
@@ -28,7 +28,7 @@ pub(super) const DEAD_ARE_DRAINED: u32 = 3;
 pub struct NodeRow {
     /// Its name.
     pub id: NodeId,
-    /// `host:port` where it answers.
+    /// The `host:port` that it serves on.
     pub addr: String,
     /// The random id of its data directory.
     pub store_id: String,
@@ -36,27 +36,28 @@ pub struct NodeRow {
     pub zone: Option<String>,
     /// Failure domain above nodes.
     pub rack: Option<String>,
-    /// Free text of the operator's.
+    /// Free-form labels from the operator.
     pub labels: BTreeMap<String, String>,
-    /// Share of copies relative to other nodes; 0 takes none.
+    /// Its share of copies relative to other nodes. With 0 it receives none.
     pub capacity: Thousandths,
-    /// Bytes that it may hold.
+    /// The number of bytes that it may store.
     pub capacity_bytes: Option<u64>,
     /// Alive or down.
     pub verdict: Verdict,
-    /// The operator's wish.
+    /// The state that the operator wants it in.
     pub intent: Intent,
-    /// Log time at which a maintenance ends by itself.
+    /// Log time at which its maintenance expires.
     pub maintenance_until_ms: Option<u64>,
     /// Raised by each registration.
     pub incarnation: Incarnation,
-    /// The last revision that took, or began to take, a primaryship from this node (docs/design.md, "Leases", rule 4).
+    /// The last revision that revoked, or began to revoke, a primary role of this node (docs/internals/design.md, "Leases", rule
+    /// 4).
     pub assigned_revision: Revision,
     /// The last revision at which something in the node's assignments changed.
     pub assignments_revision: Revision,
     /// Log time of the first registration.
     pub joined_ms: u64,
-    /// Of the fields above but the two revisions.
+    /// The revision of the row's last change, not counting `assigned_revision` and `assignments_revision`.
     pub revision: Revision,
 }
 

@@ -1,4 +1,5 @@
-//! What comes of a command: an answer, or a deterministic refusal, which is part of the state machine's answer and no error of it.
+//! The outcome of a command: an answer or a deterministic rejection. A rejection is a regular response of the state machine, not
+//! a failure.
 
 use ruvector_cluster_client::ids::{MigrationId, Revision};
 use ruvector_cluster_client::wire::{Plan, ReportResult};
@@ -6,90 +7,90 @@ use serde::{Deserialize, Serialize};
 
 use super::logged::{self, List, Maybe};
 
-/// What apply answers. The revision is the entry's log index when something changed, else that of the last change.
+/// The response of apply. The revision is the entry's log index if something changed, else that of the last change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Outcome {
     /// For `X-Cluster-Revision`.
     pub revision: Revision,
-    /// What came of it.
+    /// The answer or the rejection.
     pub result: Result<Answer, Rejection>,
 }
 
-/// What a command that was carried out answers.
+/// The response to a successful command. Rows are as of the end of that command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "answer", deny_unknown_fields)]
 #[allow(clippy::large_enum_variant, reason = "one a command, and short-lived")]
 pub enum Answer {
     /// Nothing but the revision.
     Done,
-    /// A registration: the node's row as it then was.
+    /// A node registered.
     Registered {
         /// The row.
         node: super::NodeRow,
     },
-    /// An edit or a wish: the node's row as it then was.
+    /// A node was edited, or its intent was set.
     Node {
         /// The row.
         node: super::NodeRow,
     },
-    /// A forced primary: the shard's row as it then was.
+    /// A primary was forced.
     Shard {
         /// The row.
         shard: super::ShardRow,
     },
     /// The policy was set.
     Policy {
-        /// Of its row, as it then was.
+        /// The revision of the policy's row.
         revision: Revision,
     },
-    /// Migrations started, or why not, in order.
+    /// Migrations were requested.
     Migrations {
-        /// In order.
+        /// The id or rejection of each, in request order.
         started: Vec<Result<MigrationId, Rejection>>,
         /// As in the command.
         #[serde(default, skip_serializing_if = "Option::is_none", with = "Maybe::<logged::Plan>")]
         plan: Option<Plan>,
     },
-    /// The leader's changes, or why not, in order.
+    /// The leader's changes were applied.
     Coordinated {
-        /// In order.
+        /// The result of each, in command order.
         changes: Vec<Result<(), Rejection>>,
     },
-    /// Reports, in order.
+    /// A data node's reports were applied.
     Reported {
-        /// In order.
+        /// The result of each, in request order.
         #[serde(with = "List::<logged::ReportResult>")]
         results: Vec<ReportResult>,
     },
 }
 
-/// A deterministic refusal. Nothing was changed.
+/// A deterministic rejection. The state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(deny_unknown_fields)]
 #[error("{detail}")]
 pub struct Rejection {
-    /// What programs branch on.
+    /// The machine-readable code.
     pub code: RejectionCode,
     /// What was wrong, and what to do.
     pub detail: String,
 }
 
-/// The codes of refusals; api/error.rs alone knows their HTTP statuses.
+/// Rejection codes. Only api/error.rs maps them to HTTP statuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RejectionCode {
-    /// The cluster has not been founded yet, or was already.
+    /// The cluster is not bootstrapped yet, or a bootstrap found it already bootstrapped.
     Founding,
     /// No such node, shard or migration.
     NotFound,
     /// The row is at another revision.
     PreconditionFailed,
-    /// Well formed, not possible.
+    /// The request is well-formed but can't be executed.
     Invalid,
     /// The same Idempotency-Key with another body.
     KeyReused,
-    /// The old store's lease may still run.
+    /// The old store's lease may still be valid.
     NodeAlive,
     /// The last in-sync copy would be lost.
     LastCopy,
@@ -97,26 +98,26 @@ pub enum RejectionCode {
     HoldsShards,
     /// The shard has a migration already.
     AlreadyMigrating,
-    /// The shard's epoch is another.
+    /// The shard is at another epoch.
     StaleEpoch,
-    /// The migration's phase is another.
+    /// The migration is in another phase.
     StalePhase,
-    /// The node's run is another.
+    /// The node has another incarnation.
     StaleIncarnation,
-    /// The in-sync set's version is another.
+    /// The in-sync set has another version.
     StaleVersion,
     /// The migration can no longer be cancelled.
     TooLate,
-    /// It contradicts the state otherwise.
+    /// The request conflicts with the state in some other way.
     Conflict,
     /// The cluster was restored from a backup and waits to be resumed.
     Suspended,
-    /// Data nodes have not been heard since the restore.
+    /// Some data nodes have not reported since the restore.
     NodesMissing,
 }
 
 impl RejectionCode {
-    /// As it stands in problems and report results.
+    /// Returns the code as it appears in problem responses and report results.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Founding => "founding",

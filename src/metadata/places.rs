@@ -1,8 +1,8 @@
-//! Nodes that changed their zone or rack, and what that moves.
+//! Tracks nodes that changed their zone or rack, and the copies that must move as a result.
 //!
-//! Copies of a shard stand in different zones, then racks, as far as these suffice. So a node that registers with another rack, mistyped
-//! perhaps, makes copies move: an event says from where to where, and health names it until they have moved, and until an operator has
-//! confirmed it.
+//! A shard's copies are spread over zones, then racks, as far as there are enough. A node that registers with another rack,
+//! perhaps by a typo, therefore causes moves. An event records the old and new location. Health reports the change until the
+//! copies have moved and an operator has confirmed it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,13 +14,13 @@ use super::node::NodeRow;
 use super::shard::ShardRow;
 use super::state::Metadata;
 
-/// The command version from which on events say that a node changed its place.
+/// The first command version with events for a node's change of zone or rack.
 pub(super) const TELLS_OF_PLACES: u32 = 3;
 
 /// The kind of those events.
 pub(super) const PLACE_CHANGED: &str = "place_changed";
 
-/// Copies that are crowded a day later are so for other reasons.
+/// How long a change of location is reported. Copies that still share a failure domain after a day do so for other reasons.
 const MATTERS_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// A zone, and a rack in it.
@@ -36,7 +36,7 @@ fn described((zone, rack): Place<'_>) -> String {
     format!("{}, {}", named("zone", zone), named("rack", rack))
 }
 
-/// What an event says of a node that is in another place than before; none where it is not.
+/// Returns the event text for a node's change of location, or `None` if the location is unchanged.
 pub(super) fn told_of_change(state: &Metadata, before: &NodeRow, now: &NodeRow) -> Option<String> {
     let (from, to) = (place(before), place(now));
     let text = || {
@@ -54,7 +54,7 @@ pub(super) fn told_of_change(state: &Metadata, before: &NodeRow, now: &NodeRow) 
 }
 
 impl Metadata {
-    /// How many copies on the node share a zone or a rack with another copy of their shard, while there is one without any.
+    /// Counts the node's copies that share a zone or rack with another copy of their shard, although an unused one exists.
     pub fn crowded_copies(&self, node: &NodeId) -> usize {
         let Some(row) = self.node(node) else { return 0 };
         let racks: BTreeSet<Place<'_>> = self.nodes().filter(|row| !row.is_down()).map(place).collect();
@@ -71,7 +71,7 @@ impl Metadata {
         self.shards_of(node).filter_map(|id| self.shard(id)).filter(is_crowded).count()
     }
 
-    /// A sentence for each node whose change of zone or rack still moves copies: from where to where, and how many are left.
+    /// Describes each change of zone or rack that still moves copies: the old and new location, and the number of copies left.
     pub fn places_that_move_copies(&self) -> Vec<String> {
         let changes = self.changed_places(self.log_time_ms(), usize::MAX).into_iter();
         let sentence = |ChangedPlace { event, crowded, .. }| {
@@ -80,8 +80,8 @@ impl Metadata {
         changes.filter(|change| change.crowded > 0).map(sentence).collect()
     }
 
-    /// The last change of each node that still moves copies, or is unconfirmed. Only `most` nodes are looked at, since each takes a walk
-    /// over its shards: the unconfirmed first, and then the latest.
+    /// Returns each node's latest change of location, if it still moves copies or is unconfirmed. Examines at most `most` nodes,
+    /// because each needs a scan of its shards. Unconfirmed changes come first, then the newest.
     pub(crate) fn changed_places(&self, now_ms: u64, most: usize) -> Vec<ChangedPlace<'_>> {
         let mut changes: BTreeMap<&NodeId, ChangedPlace<'_>> = BTreeMap::new();
         for event in self.stored_events(Revision(0)) {
@@ -98,7 +98,7 @@ impl Metadata {
                         && !changes.get(node).is_some_and(undoes);
                     changes.insert(node, ChangedPlace { node, event, is_unconfirmed, crowded: 0 });
                 }
-                // An edit of other fields confirms nothing. One of the place is followed by an event of its own.
+                // Editing other fields confirms nothing. Editing the location adds its own event.
                 "node_patched" | "node_deleted" if event.changes.is_empty() => {
                     changes.entry(node).and_modify(|change| change.is_unconfirmed = false);
                 }
@@ -115,11 +115,11 @@ impl Metadata {
     }
 }
 
-/// A node that is in another zone or rack than before.
+/// A node's change of zone or rack.
 pub(crate) struct ChangedPlace<'a> {
     pub(crate) node: &'a NodeId,
     pub(crate) event: &'a StoredEvent,
-    /// The node itself came back with it, and no operator has set its place since.
+    /// The node registered with the new location, and no operator has set its location since.
     pub(crate) is_unconfirmed: bool,
     /// Copies that have yet to move.
     crowded: usize,
@@ -128,7 +128,7 @@ pub(crate) struct ChangedPlace<'a> {
 impl ChangedPlace<'_> {
     pub(crate) fn detail(&self) -> String {
         let detail = &self.event.row.detail;
-        // The event goes on with the counts of its time.
+        // Cut off the event's copy counts, which are outdated.
         let places = detail.rsplit_once(": of its ").map_or(detail.as_str(), |(places, _)| places);
         format!("{places}; copies still to move: {}", self.crowded)
     }

@@ -1,21 +1,26 @@
-//! Who may be promoted: the one rule, for all who ask.
+//! The rule for which copies may be promoted, shared by all callers.
 //!
-//! A copy may take a shard's primaryship if it is in sync, its node is alive, and it does not lead. `apply` holds each command to that.
-//! The leader chooses by it, and prefers copies that can serve ([`LeaderView::fit_heirs`](crate::leader_view::LeaderView::fit_heirs)).
-//! Two things go beyond it: a copy that is lost passes its primaryship on to a copy in sync whose node is down, if no other is left; and
-//! an operator may force a primary, and give up what only other copies have.
+//! A copy may become primary if it is in sync, its node is alive, and it is not already primary. `apply` enforces this for each
+//! command. The leader chooses by the same rule, and prefers copies that can serve
+//! ([`LeaderView::fit_heirs`](crate::leader_view::LeaderView::fit_heirs)).
+//!
+//! There are three exceptions:
+//!
+//! - If a primary's copy is lost and no other candidate is left, an in-sync copy on a down node is promoted.
+//! - A restarted primary may yield to a replica with a longer log (`apply/checkpoints.rs`).
+//! - An operator may force a primary, and accept the loss of writes that only other copies have.
 
 use ruvector_cluster_client::ids::NodeId;
 
 use super::ShardRow;
 
 impl ShardRow {
-    /// Whether the shard's copy on `node` may be promoted, where `is_alive` says which nodes are alive.
+    /// Returns whether the copy on `node` may be promoted. `is_alive` reports which nodes are alive.
     pub fn may_promote(&self, node: &NodeId, is_alive: impl Fn(&NodeId) -> bool) -> bool {
         self.primary.as_ref() != Some(node) && self.in_sync.contains(node) && is_alive(node)
     }
 
-    /// The nodes whose copies may be promoted.
+    /// Returns the promotion candidates.
     pub fn heirs<'a>(
         &'a self,
         is_alive: impl Fn(&NodeId) -> bool + 'a,
@@ -31,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_other_copies_in_sync_on_living_nodes_may_be_promoted() {
+    fn only_live_in_sync_replicas_may_be_promoted() {
         let name = |text: &str| NodeId::new(text).unwrap();
         let names = |text: &str| text.split(' ').map(name).collect::<Vec<_>>();
         let shard = ShardRow {

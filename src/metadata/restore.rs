@@ -1,90 +1,162 @@
-//! From a backup's state to that of the cluster that is restored from it.
+//! Derives the state of a restored cluster from the state in a backup.
 //!
-//! The new cluster must never be mistaken for the old one as it went on after the backup. So its generation is one higher, and
-//! all that was counted up meanwhile, in at most [`RESTORE_STEP`] steps, begins above: revisions, epochs, runs of data nodes,
-//! ids of migrations. Data nodes therefore refuse whatever the old cluster still says, and register again, which ends what they
-//! answered under its leases.
+//! The new cluster must never be confused with the old one, which continued after the backup, or with an earlier restore, which
+//! the backup has no record of. Revisions, epochs, incarnations and migration ids therefore start at the time of the restore, in
+//! microseconds since 1970. No cluster increments them faster than that clock. The generation is one above the backup's. Data
+//! nodes raise it further, and also raise the epochs if a clock was wrong (`recovery.rs`).
 //!
-//! Where copies are is no longer known, only where they were. So every opened shard is `lost` until the data nodes have told
-//! what they hold (`apply/resume.rs`), migrations are aborted, and left-over copies are no longer to be deleted: one of
-//! them may be all that is left of its shard. Remembered requests are forgotten, since what they did may be undone.
+//! The backup's copy locations may be outdated. So every opened shard is `lost` until the data nodes have reported their copies
+//! (`apply/resume.rs`), and migrations are aborted. Retiring copies are no longer deleted, because one may be the last copy of
+//! its shard. The idempotency cache is cleared, because the restore may have undone the effects of its requests.
 
 use std::sync::Arc;
 
 use ruvector_cluster_client::ids::{Epoch, Incarnation, MigrationId, Revision};
-use ruvector_cluster_client::wire::{Phase, ShardStatus};
+use ruvector_cluster_client::wire::{Lineage, Phase, ShardStatus};
 
 use super::bounds::KEPT_ENDED;
 use super::events::{EventRow, StoredEvent};
 use super::migration::MigrationRow;
 use super::node::NodeRow;
+use super::recovery::{KNOWS_RECOVERY, Recovery};
 use super::rows::RowsError;
 use super::shard::ShardRow;
 use super::state::{Founded, Head, Metadata, PolicyRow, Restored, ShardEntry};
 
-/// By how much a restored cluster counts on from its backup.
+/// An upper bound for how far a cluster's counters advance after its backup.
 pub const RESTORE_STEP: u64 = 1 << 32;
 
-fn later(revision: Revision) -> Revision {
-    // Revision 0 says "never" and stays.
-    if revision.0 == 0 { revision } else { Revision(raised(revision.0)) }
+/// How the backup's counters are raised.
+#[derive(Clone, Copy)]
+struct Raise {
+    /// Where epochs, incarnations and migration ids begin. `None` for an id without a lineage: each rises by [`RESTORE_STEP`].
+    start: Option<u64>,
+    /// Revisions keep their order, and all rise by this much.
+    revisions_by: u64,
+    /// The revision of the restore.
+    now: Revision,
 }
 
-fn raised(number: u64) -> u64 {
-    number.saturating_add(RESTORE_STEP)
+impl Raise {
+    fn new(backup: &Metadata, cluster_id: &str) -> Self {
+        let start = Some(Lineage::of(cluster_id).start).filter(|start| *start > backup.highest_counter());
+        let revision = backup.head.revision.0;
+        let revisions_by = start.map_or(RESTORE_STEP, |start| start - revision);
+        Self { start, revisions_by, now: Revision(revision.saturating_add(revisions_by).saturating_add(1)) }
+    }
+
+    fn revision(self, revision: Revision) -> Revision {
+        // Revision 0 means "never", and is preserved.
+        if revision.0 == 0 { revision } else { Revision(revision.0.saturating_add(self.revisions_by)) }
+    }
+
+    fn counter(self, number: u64) -> u64 {
+        self.start.unwrap_or(number.saturating_add(RESTORE_STEP))
+    }
 }
 
 impl Metadata {
-    /// The state, as a backup has it, of a new cluster that is suspended until an operator resumes it. None before the cluster
-    /// was founded.
+    /// Returns the state of a new cluster restored from this one. It is suspended until an operator resumes it. Returns `None`
+    /// before bootstrap.
+    ///
+    /// `cluster_id` should come from [`Metadata::restored_id`]. With any other id, the backup can be restored only once.
     ///
     /// # Errors
-    /// [`RowsError`] where the rows that are made do not fit: a bug.
+    /// [`RowsError`] if the generated rows are inconsistent, which is a bug.
     pub fn restored_as(&self, cluster_id: &str) -> Result<Option<Self>, RowsError> {
         let Some(founded) = self.founded() else { return Ok(None) };
-        let now = Revision(raised(self.head.revision.0).saturating_add(1));
+        let raise = Raise::new(self, cluster_id);
+        let now = raise.now;
         let mut state = Self::new();
         state.head = Head {
             revision: now,
             log_time_ms: self.head.log_time_ms,
-            last_migration: MigrationId(raised(self.head.last_migration.0)),
-            incarnation_floor: Incarnation(raised(self.head.incarnation_floor.0)),
-            events_compacted_below: later(self.head.events_compacted_below),
+            last_migration: MigrationId(raise.counter(self.head.last_migration.0)),
+            incarnation_floor: Incarnation(raise.counter(self.head.incarnation_floor.0)),
+            events_compacted_below: raise.revision(self.head.events_compacted_below),
         };
         state.founded = Some(Arc::new(Founded {
             cluster_id: cluster_id.to_owned(),
             generation: founded.generation.saturating_add(1),
             settings: founded.settings.clone(),
-            revision: later(founded.revision),
+            revision: raise.revision(founded.revision),
         }));
         state.restored = Some(Arc::new(Restored {
             suspended: true,
-            epoch_floor: Epoch(raised(self.epoch_floor().0)),
+            epoch_floor: Epoch(raise.counter(self.epoch_floor().0)),
             backup_cluster_id: founded.cluster_id.clone(),
             backup_revision: self.head.revision,
         }));
         state.command_version = self.command_version;
+        if raise.start.is_some() {
+            // The restored cluster's only member runs this build.
+            state.command_version = self.command_version.max(KNOWS_RECOVERY);
+            state.recovery = Arc::new(self.recovery_as(cluster_id));
+        }
         state.security = self.security.restored(now);
         state.day = self.day.clone();
-        state.policy =
-            Arc::new(PolicyRow { revision: later(self.policy.revision), ..self.policy.as_ref().clone() });
+        state.checkpoints.shards = self.checkpoints.shards.clone();
+        state.policy = Arc::new(PolicyRow {
+            revision: raise.revision(self.policy.revision),
+            members: self.members().map(|row| Arc::new(row.restored())),
+            ..self.policy.as_ref().clone()
+        });
         for row in self.nodes() {
-            state.nodes.insert(row.id.clone(), Arc::new(restored_node(row, now)));
+            state.nodes.insert(row.id.clone(), Arc::new(restored_node(row, raise)));
         }
         for row in self.shards() {
-            let row = Arc::new(restored_shard(row, now));
+            let row = Arc::new(restored_shard(row, raise));
             state.shards.insert(row.id, ShardEntry { row, status: ShardStatus::Unavailable });
         }
-        state.take_migrations(self, now);
-        state.take_events(self, founded, now);
-        // Everything that is derived is computed anew.
+        state.take_migrations(self, raise);
+        state.take_events(self, founded, raise);
+        // Reloading from rows recomputes all derived state.
         Self::from_rows(state.to_rows()).map(Some)
     }
 
-    fn take_migrations(&mut self, backup: &Self, now: Revision) {
+    /// Returns the recovery state that the restored cluster `cluster_id` inherits from earlier restores.
+    fn recovery_as(&self, cluster_id: &str) -> Recovery {
+        let lagging =
+            self.shards().flat_map(|row| row.replicas.iter().filter(|node| !row.in_sync.contains(node)));
+        let (lagging, predecessors) = (lagging.cloned().collect(), self.recovery.predecessors.clone());
+        let mut recovery = Recovery { predecessors, lagging, ..Recovery::default() };
+        let Some(restored) = self.restored() else { return recovery };
+        if !Lineage::of(cluster_id).follows(Lineage::of(&restored.backup_cluster_id)) {
+            recovery.predecessors.insert(restored.backup_cluster_id.clone());
+        }
+        if restored.suspended {
+            recovery.known_until = self.recovery.known_until.or(Some(restored.backup_revision));
+            recovery.awaited.clone_from(&self.recovery.awaited);
+            recovery.joined.clone_from(&self.recovery.joined);
+            recovery.kept_stores.clone_from(&self.recovery.kept_stores);
+            recovery.lagging.clone_from(&self.recovery.lagging);
+            recovery.displaced.clone_from(&self.recovery.displaced);
+        }
+        recovery
+    }
+
+    fn highest_counter(&self) -> u64 {
+        let Head { revision, last_migration, incarnation_floor, .. } = self.head;
+        let epochs = self.shards().map(|row| row.epoch.0);
+        let incarnations = self.nodes().map(|row| row.incarnation.0);
+        let floors = [revision.0, last_migration.0, incarnation_floor.0, self.epoch_floor().0];
+        epochs.chain(incarnations).chain(floors).max().unwrap_or(0)
+    }
+
+    /// Returns the cluster id for a restore of this state at `now_us`, in microseconds since 1970. Returns `None` before
+    /// bootstrap.
+    pub fn restored_id(&self, now_us: u64, random: u32) -> Option<String> {
+        let (lineage, highest) = (Lineage::of(&self.founded()?.cluster_id), self.highest_counter());
+        // The counters of a restored cluster trail the clock, unless a clock is wrong.
+        let trails_clock = lineage.start > 0 && now_us > highest;
+        let start = if trails_clock { now_us } else { now_us.max(highest.saturating_add(RESTORE_STEP)) };
+        Some(lineage.restored_id(start, random))
+    }
+
+    fn take_migrations(&mut self, backup: &Self, raise: Raise) {
         let mut rows: Vec<MigrationRow> =
-            backup.migrations().map(|row| restored_migration(row, backup, now)).collect();
-        // The newest are kept, as ever.
+            backup.migrations().map(|row| restored_migration(row, backup, raise)).collect();
+        // The usual retention limit applies: keep the newest.
         rows.sort_by_key(|row| (row.revision, row.id));
         let surplus = rows.len().saturating_sub(KEPT_ENDED);
         for row in rows.into_iter().skip(surplus) {
@@ -92,9 +164,9 @@ impl Metadata {
         }
     }
 
-    fn take_events(&mut self, backup: &Self, founded: &Founded, now: Revision) {
+    fn take_events(&mut self, backup: &Self, founded: &Founded, raise: Raise) {
         for mut event in backup.stored_events(Revision(0)).cloned() {
-            event.row.revision = later(event.row.revision);
+            event.row.revision = raise.revision(event.row.revision);
             self.events.add(event);
         }
         let detail = format!(
@@ -102,7 +174,7 @@ impl Metadata {
             founded.cluster_id, backup.head.revision, founded.generation
         );
         let row = EventRow {
-            revision: now,
+            revision: raise.now,
             seq: 0,
             at_ms: backup.head.log_time_ms,
             kind: "restored".to_owned(),
@@ -117,43 +189,43 @@ impl Metadata {
     }
 }
 
-fn restored_node(row: &NodeRow, now: Revision) -> NodeRow {
+fn restored_node(row: &NodeRow, raise: Raise) -> NodeRow {
     NodeRow {
-        incarnation: Incarnation(raised(row.incarnation.0)),
-        assigned_revision: later(row.assigned_revision),
-        assignments_revision: now,
-        revision: now,
+        incarnation: Incarnation(raise.counter(row.incarnation.0)),
+        assigned_revision: raise.revision(row.assigned_revision),
+        assignments_revision: raise.now,
+        revision: raise.now,
         ..row.clone()
     }
 }
 
-fn restored_shard(row: &ShardRow, now: Revision) -> ShardRow {
+fn restored_shard(row: &ShardRow, raise: Raise) -> ShardRow {
     let Some(primary) = &row.primary else {
-        return ShardRow { revision: later(row.revision), ..row.clone() };
+        return ShardRow { revision: raise.revision(row.revision), ..row.clone() };
     };
-    // The target of a hand-over that had become in sync is a copy like any other.
+    // A hand-over's target that is already in sync becomes a regular replica.
     let arrived = row.learners.iter().filter(|learner| row.in_sync.contains(learner));
     let replicas = row.replicas.iter().chain(arrived).cloned().collect();
     let in_sync = if row.founding { row.in_sync.clone() } else { vec![primary.clone()] };
     ShardRow {
-        epoch: Epoch(raised(row.epoch.0)),
+        epoch: Epoch(raise.counter(row.epoch.0)),
         replicas,
         learners: Vec::new(),
         in_sync,
         in_sync_version: row.in_sync_version.saturating_add(1),
         lost: !row.founding,
         migration: None,
-        revision: now,
+        revision: raise.now,
         ..row.clone()
     }
 }
 
-fn restored_migration(row: &MigrationRow, backup: &Metadata, now: Revision) -> MigrationRow {
+fn restored_migration(row: &MigrationRow, backup: &Metadata, raise: Raise) -> MigrationRow {
     let ended = MigrationRow {
-        epoch: Epoch(raised(row.epoch.0)),
-        target_incarnation: row.target_incarnation.map(|run| Incarnation(raised(run.0))),
-        taken_revision: row.taken_revision.map(later),
-        revision: later(row.revision),
+        epoch: Epoch(raise.counter(row.epoch.0)),
+        target_incarnation: row.target_incarnation.map(|run| Incarnation(raise.counter(run.0))),
+        taken_revision: row.taken_revision.map(|revision| raise.revision(revision)),
+        revision: raise.revision(row.revision),
         ..row.clone()
     };
     if row.phase.is_ended() {
@@ -163,7 +235,7 @@ fn restored_migration(row: &MigrationRow, backup: &Metadata, now: Revision) -> M
         phase: Phase::Aborted,
         error: Some("the cluster was restored from a backup".to_owned()),
         updated_ms: backup.head.log_time_ms,
-        revision: now,
+        revision: raise.now,
         ..ended
     }
 }

@@ -1,14 +1,14 @@
-//! The state as rows: a key of a prefix and an id, a value of a format tag and JSON.
+//! Encodes the state as rows. A key is a prefix and an id. A value is a format tag and JSON.
 //!
 //! | key | value |
 //! |---|---|
 //! | `head`, `founded`, `policy` | one each |
-//! | `restored` | that it began from a backup, if it did |
+//! | `restored` | that it began from a backup, if it did; from command version 5 on with what it has learned since |
 //! | `command_version` | from 2 on: by which rules commands are applied; from 3 on with a format tag of its own |
 //! | `day` | from command version 3 on: where log time differs from the time of day |
 //! | `security`, `t/` name, `p/` id | from command version 3 on: trust id and enforcement, a token, the hash of a node's public key |
-//! | `n/` id | a node |
-//! | `s/` number (4 bytes) | a shard; those never assigned have none |
+//! | `n/` id | a node; from command version 5 on `[node, [store id, stored incarnation]]` if it has that checkpoint |
+//! | `s/` number (4 bytes) | a shard, or `[shard, checkpoint]`; those never assigned have none |
 //! | `r/` number, id | a copy to be deleted |
 //! | `m/` number (8 bytes) | a migration |
 //! | `E/` number (8) | stored: the events of 64 revisions |
@@ -16,9 +16,9 @@
 //! | `e/` revision (8), number (4) | in snapshots and backups: an event |
 //! | `k/` log index (8), part (4) | in snapshots and backups: a remembered request, in parts |
 //!
-//! Numbers are big-endian, so that keys ascend with them. Snapshots and backups are read by control nodes of other builds, so
-//! their form stays; values there stay below 64 KiB, which was the most that the store kept well. What a node stores for its own
-//! next start is written all the time: there events, of which each command has some, share rows. Both forms are read.
+//! Numbers are big-endian, so that keys sort by them. Control nodes of other builds read snapshots and backups, so that format is
+//! fixed, and its values stay below 64 KiB. A node's local rows are written constantly, and each command adds events, so the
+//! local format groups several events in one row. Loading accepts both formats.
 
 mod key;
 mod load;
@@ -31,20 +31,21 @@ pub use load::RowsError;
 
 use super::command::FIRST_VERSION;
 use super::events::StoredEvent;
+use super::recovery::RestoredRow;
 use super::shard::ShardRow;
 use super::state::{Metadata, Remembered};
 
-/// First byte of each value: JSON, as this build writes it.
+/// The format tag for this build's JSON, stored as the first byte of each value.
 const FORMAT: u8 = 1;
 
-/// First byte of the command version's value from [`GUARDED_SINCE`] on. Builds that know version 2 at most take any number under
-/// [`FORMAT`], and would go on by rules that no longer hold; this they refuse.
+/// The format tag of the command version's row from [`GUARDED_SINCE`] on. Builds that support at most version 2 accept any number
+/// under [`FORMAT`], and would continue with outdated rules. They reject this tag.
 const GUARDED: u8 = 2;
 
-/// The first command version that is stored so.
+/// The first command version that is stored with the `GUARDED` tag.
 const GUARDED_SINCE: u32 = 3;
 
-/// Bytes of a remembered outcome's part.
+/// The size of one part of a cached outcome.
 const PART_BYTES: usize = 32 * 1024;
 
 /// Key and value.
@@ -54,6 +55,10 @@ fn value(row: &impl Serialize) -> Vec<u8> {
     let mut value = vec![FORMAT];
     serde_json::to_writer(&mut value, row).expect("rows are plain data with string keys");
     value
+}
+
+fn checkpointed(row: &impl Serialize, checkpoint: Option<&impl Serialize>) -> Vec<u8> {
+    checkpoint.map_or_else(|| value(row), |checkpoint| value(&(row, checkpoint)))
 }
 
 fn version_value(version: u32) -> Vec<u8> {
@@ -81,7 +86,7 @@ fn request_in_parts(index: Revision, row: &Remembered) -> Vec<Row> {
 }
 
 impl Metadata {
-    /// All rows as they are now, whatever is applied meanwhile: what a snapshot or a backup holds.
+    /// Iterates over all rows in the format of snapshots and backups. Entries applied later are not visible.
     pub fn to_rows(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + Send + use<> {
         let remembers = !mutants::is_on(mutants::Mutant::SnapshotWithoutRequests);
         let requests = self.remembered.owned().filter(move |_| remembers);
@@ -90,7 +95,7 @@ impl Metadata {
             .chain(requests.flat_map(|(index, row)| request_in_parts(index, &row)))
     }
 
-    /// All rows as they are now, whatever is applied meanwhile: what is stored for the next start.
+    /// Iterates over all rows in the format of local storage. Entries applied later are not visible.
     pub fn to_stored_rows(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + Send + use<> {
         let mut events = self.events.owned().peekable();
         let shared = std::iter::from_fn(move || {
@@ -107,12 +112,13 @@ impl Metadata {
         self.common_rows().chain(shared).chain(requests)
     }
 
-    /// What [`Metadata::to_stored_rows`] has under `key`; none where it has nothing, or the key is of the other form.
+    /// Returns the value that [`Metadata::to_stored_rows`] has for `key`. Returns `None` if there is none, or if the key belongs
+    /// to the snapshot format.
     pub fn stored_row(&self, key: &[u8]) -> Option<Vec<u8>> {
         match RowKey::parse(key)? {
             RowKey::Head => Some(value(&self.head)),
             RowKey::Founded => self.founded().map(value),
-            RowKey::Restored => self.restored().map(value),
+            RowKey::Restored => RestoredRow::of(self).as_ref().map(value),
             RowKey::CommandVersion => {
                 (self.command_version() > FIRST_VERSION).then(|| version_value(self.command_version))
             }
@@ -121,8 +127,11 @@ impl Metadata {
             RowKey::Security => self.security.row.as_ref().map(value),
             RowKey::Token(name) => self.security.tokens.get(&name).map(value),
             RowKey::NodeKey(id) => self.security.key_of(&id).map(|key| value(&(&id, key))),
-            RowKey::Node(id) => self.node(&id).map(value),
-            RowKey::Shard(id) => self.shard(id).filter(|row| self.was_assigned(row)).map(value),
+            RowKey::Node(id) => self.node(&id).map(|row| checkpointed(row, self.checkpoints.stores.get(&id))),
+            RowKey::Shard(id) => {
+                let row = self.shard(id).filter(|row| self.was_assigned(row))?;
+                Some(checkpointed(row, self.checkpoints.shards.get(&id)))
+            }
             RowKey::Retiring(shard, node) => self.retiring_row(shard, &node).map(value),
             RowKey::Migration(id) => self.migration(id).map(value),
             RowKey::Events(number) => {
@@ -135,12 +144,12 @@ impl Metadata {
         }
     }
 
-    /// Whether the shard's row says more than that the cluster was founded.
+    /// Returns whether the shard's row has changed since bootstrap.
     fn was_assigned(&self, row: &ShardRow) -> bool {
         self.founded().is_none_or(|founded| row.revision != founded.revision)
     }
 
-    /// The rows that have the same form everywhere.
+    /// Iterates over the rows that are the same in both formats.
     fn common_rows(&self) -> impl Iterator<Item = Row> + Send + use<> {
         let once = [
             RowKey::Head,
@@ -156,13 +165,21 @@ impl Metadata {
         let once: Vec<Row> = once.collect();
         let never_assigned = self.founded().map(|founded| founded.revision);
         let shards = self.shards.owned().filter(move |(_, entry)| Some(entry.row.revision) != never_assigned);
+        let (stores, positions) = (self.checkpoints.stores.clone(), self.checkpoints.shards.clone());
+        let nodes = self.nodes.owned().map(move |(id, row)| {
+            let value = checkpointed(&*row, stores.get(&id));
+            (RowKey::Node(id).bytes(), value)
+        });
+        let shards = shards.map(move |(id, entry)| {
+            (RowKey::Shard(id).bytes(), checkpointed(&*entry.row, positions.get(&id)))
+        });
         once.into_iter()
             .chain(self.security.tokens.owned().map(|(name, row)| (RowKey::Token(name).bytes(), value(&row))))
             .chain(
                 self.security.keys.owned().map(|row| (RowKey::NodeKey(row.0.clone()).bytes(), value(&row))),
             )
-            .chain(self.nodes.owned().map(|(id, row)| (RowKey::Node(id).bytes(), value(&*row))))
-            .chain(shards.map(|(id, entry)| (RowKey::Shard(id).bytes(), value(&*entry.row))))
+            .chain(nodes)
+            .chain(shards)
             .chain(
                 self.retiring
                     .owned()

@@ -1,4 +1,4 @@
-//! Who may use the cluster: the hashes of tokens and of data nodes' keys, and whether roles are enforced. No secret is here.
+//! Replicated access control: the hashes of tokens and of data nodes' keys, and whether roles are enforced. Holds no secrets.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cow::CowMap;
 
-/// The command version from which on the state has it.
+/// The first command version in which the state holds security.
 pub const KNOWS_SECURITY: u32 = 3;
 
 /// A change of security.
@@ -16,15 +16,15 @@ pub const KNOWS_SECURITY: u32 = 3;
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[non_exhaustive]
 pub enum SecurityChange {
-    /// Takes in a security directory, once. Tokens and keys under another trust id are dropped, unless they are enforced.
+    /// Imports a security directory, once. Drops the tokens and keys of another trust id, or is rejected if those are enforced.
     Begin(FirstTokens),
     /// Adds a token.
     CreateToken(TokenRow),
     /// Removes the token with this name.
     RevokeToken(String),
-    /// Records the hash of a data node's key. Refused while another one is recorded.
+    /// Records the hash of a data node's key. Rejected while another one is recorded.
     RecordKey(NodeId, Digest),
-    /// Clears that record.
+    /// Clears a data node's recorded key.
     ClearKey(NodeId),
     /// Sets whether roles are enforced.
     Enforce(bool),
@@ -32,7 +32,7 @@ pub enum SecurityChange {
     RetireBefore(u32),
 }
 
-/// What the state takes from a security directory.
+/// The data that the state imports from a security directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FirstTokens {
@@ -42,7 +42,15 @@ pub struct FirstTokens {
     pub tokens: Vec<TokenRow>,
 }
 
-/// A token, as the log and the rows have it.
+impl FirstTokens {
+    /// Removes the admin and operator tokens, which a restore revokes.
+    pub(crate) fn without_commanding(mut self) -> Self {
+        self.tokens.retain(|token| !token.is_commanding());
+        self
+    }
+}
+
+/// A token, as stored in the log and the rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRow {
@@ -52,8 +60,14 @@ pub struct TokenRow {
     pub role: Role,
     /// The hash of the secret.
     pub sha256: Digest,
-    /// Its end by the time of day, in milliseconds since 1970. `apply` never compares it.
+    /// Its expiry in wall-clock milliseconds since 1970. `apply` never checks it.
     pub expires_ms: Option<u64>,
+}
+
+impl TokenRow {
+    fn is_commanding(&self) -> bool {
+        matches!(self.role, Role::Admin | Role::Operator)
+    }
 }
 
 impl From<TokenRecord> for TokenRow {
@@ -72,7 +86,7 @@ impl From<TokenRow> for TokenRecord {
 #[serde(deny_unknown_fields)]
 pub(super) struct SecurityRow {
     pub(super) trust: Trust,
-    /// The trust ids before it. Their first tokens may have been revoked, and are not taken in again.
+    /// Earlier trust ids. Their initial tokens may have been revoked, and are not imported again.
     pub(super) former: Vec<Trust>,
     pub(super) oldest_ca: u32,
     pub(super) enforced: bool,
@@ -88,7 +102,7 @@ pub struct SecurityState {
 }
 
 impl SecurityState {
-    /// The trust id of the security directory that was taken in.
+    /// Returns the trust id of the imported security directory.
     pub fn trust(&self) -> Option<&Trust> {
         self.row.as_ref().map(|row| &row.trust)
     }
@@ -103,7 +117,7 @@ impl SecurityState {
         self.row.as_ref().map_or(1, |row| row.oldest_ca)
     }
 
-    /// The revision of the last change of any of this.
+    /// Returns the revision of the last security change.
     pub fn revision(&self) -> Revision {
         self.row.as_ref().map_or(Revision(0), |row| row.revision)
     }
@@ -123,11 +137,12 @@ impl SecurityState {
         self.keys.get(node)
     }
 
-    /// As a restored cluster has it. Any token may have been revoked after the backup, so those that command the cluster are void.
+    /// Returns the security state of a restored cluster. Admin and operator tokens are removed, because any token may have been
+    /// revoked after the backup.
     pub(super) fn restored(&self, revision: Revision) -> Self {
         let mut restored = self.clone();
         restored.row.iter_mut().for_each(|row| Arc::make_mut(row).revision = revision);
-        for token in self.tokens().filter(|token| matches!(token.role, Role::Admin | Role::Operator)) {
+        for token in self.tokens().filter(|token| token.is_commanding()) {
             restored.tokens.remove(&token.name);
         }
         restored

@@ -1,8 +1,8 @@
-//! What is fixed when a cluster is founded.
+//! The settings that are fixed at bootstrap.
 
 use serde::{Deserialize, Serialize};
 
-/// Agreed by all founding control nodes; never changed afterwards.
+/// Immutable settings that all bootstrapping control nodes agree on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
@@ -10,7 +10,7 @@ pub struct Settings {
     pub num_shards: u32,
     /// Copies wanted of each shard, 1 to 7.
     pub replication_factor: u32,
-    /// A data node unheard for so long is down.
+    /// A data node is declared down after this long without contact.
     pub failure_timeout_ms: u64,
     /// Length of a data node's lease: 0.8 of `failure_timeout_ms` unless set.
     pub lease_ms: u64,
@@ -19,10 +19,10 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Whether a cluster can be founded with these.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// A sentence that names the setting, and its range.
+    /// A message that names the invalid setting and its range.
     pub fn check(&self) -> Result<(), String> {
         let within = |name: &str, value: u64, low: u64, high: u64| {
             if (low..=high).contains(&value) {

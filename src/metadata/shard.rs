@@ -1,10 +1,10 @@
-//! A shard's replicated row, and the left-over copies that are to be deleted.
+//! The replicated rows of shards and of retiring copies.
 
 use ruvector_cluster_client::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_client::wire::Role;
 use serde::{Deserialize, Serialize};
 
-/// A shard. Its copies are the primary, the replicas and the learner copies; no node stands twice among them.
+/// A shard. Its copies are the primary, the replicas and the learner copies. No node appears twice among them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ShardRow {
@@ -12,30 +12,30 @@ pub struct ShardRow {
     pub id: ShardId,
     /// 0 until it is first assigned.
     pub epoch: Epoch,
-    /// Who takes its writes. Stays named when all in-sync copies are down.
+    /// The node that accepts its writes. Stays set when all in-sync copies are down.
     pub primary: Option<NodeId>,
-    /// Full copies other than the primary, in order (in sync, or dropped and to be caught up).
+    /// The full copies other than the primary, in order. Each is either in sync or has to catch up.
     pub replicas: Vec<NodeId>,
     /// Copies being filled. A migration's target stays here, even in sync, until the migration ends.
     pub learners: Vec<NodeId>,
-    /// The primary and whoever has every acknowledged write.
+    /// The copies that have every acknowledged write, including the primary.
     pub in_sync: Vec<NodeId>,
     /// Raised with every change of `in_sync`.
     pub in_sync_version: u64,
-    /// From the first assignment until the primary's first accepted in-sync set.
+    /// Whether the shard is initializing: from its first assignment until the primary's first accepted in-sync set.
     pub founding: bool,
-    /// The primary's copy, the last in sync, is gone: the shard is unavailable until `force-primary`, or until the same store
-    /// registers again and does not report the loss again.
+    /// Whether the primary's copy, the last one in sync, is gone. The shard is unavailable until `force-primary`, or until the
+    /// same store registers again without reporting the loss.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
-    /// The migration that is not ended, if any.
+    /// The active migration, if any.
     pub migration: Option<MigrationId>,
-    /// Of the row.
+    /// The revision of the row's last change.
     pub revision: Revision,
 }
 
 impl ShardRow {
-    /// The shard as it is before its first assignment.
+    /// Creates the row of a shard before its first assignment.
     pub fn unassigned(id: ShardId) -> Self {
         Self {
             id,
@@ -57,7 +57,7 @@ impl ShardRow {
         self.primary.iter().chain(&self.replicas).chain(&self.learners)
     }
 
-    /// What `node` is for the shard; none when it has no copy, or only one to be deleted.
+    /// Returns the node's role, or `None` if it has no copy or only a retiring one.
     pub fn role_of(&self, node: &NodeId) -> Option<Role> {
         if self.primary.as_ref() == Some(node) {
             Some(Role::Primary)
@@ -82,10 +82,10 @@ impl ShardRow {
 pub struct RetiringRow {
     /// The shard.
     pub shard: ShardId,
-    /// The holder.
+    /// The node that holds the copy.
     pub node: NodeId,
     /// The copy may be deleted by a node that knows no higher epoch.
     pub epoch: Epoch,
-    /// Of the row.
+    /// The revision of the row's last change.
     pub revision: Revision,
 }

@@ -1,24 +1,50 @@
-//! From which version on each command, and each part of one, can be written: the one table of that.
+//! The table of the command version that introduced each command and field.
 //!
-//! A command of version N is written only once all control nodes know version N (`proposer.rs`, `server/upgrade.rs`), and its entry says N, by
-//! which an older build stops before it applies it. Nothing here has a wildcard: a new variant or field does not compile until it
-//! has its version. A new field is best a new variant, since other programs build the old one.
+//! The leader proposes a command of version N only once all control nodes support N (`proposer.rs`, `server/upgrade.rs`). The
+//! entry carries N, so an older build stops before applying it. The matches here have no wildcards: a new variant or field does
+//! not compile until it has a version. Prefer a new variant to a new field, because other programs construct the existing
+//! variants.
 
+use super::checkpoints::KEEPS_CHECKPOINTS;
 use super::command::{
     Change, Choice, Command, Envelope, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
 };
 use super::daytime::{DayOffset, KNOWS_DAYTIME};
+use super::entry::{Extension, Operation};
+use super::members::RECORDS_MEMBERS;
+use super::recovery::KNOWS_RECOVERY;
 use super::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
 
 impl Envelope {
-    /// Whether it says a version that has all of it. An entry that does not is no build's of ours.
+    /// Returns whether the declared version supports the whole command. No build writes an entry for which this is false.
     pub fn is_of_its_version(&self) -> bool {
         self.version >= self.command.since()
     }
 }
 
+impl Operation {
+    /// Returns the first version that supports the whole operation.
+    pub fn since(&self) -> u32 {
+        match self {
+            Self::Command(command) => command.since(),
+            Self::Extension(extension) => extension.since(),
+        }
+    }
+}
+
+impl Extension {
+    /// Returns the first version that supports the whole extension.
+    pub fn since(&self) -> u32 {
+        match self {
+            Self::RecordMembers(_) => RECORDS_MEMBERS,
+            Self::Recovery(_) => KNOWS_RECOVERY,
+            Self::RaiseCheckpoints(_) => KEEPS_CHECKPOINTS,
+        }
+    }
+}
+
 impl Command {
-    /// The first version that has all of it.
+    /// Returns the first version that supports the whole command.
     pub fn since(&self) -> u32 {
         match self {
             Self::Found { cluster_id: _, settings: _ }
@@ -43,7 +69,7 @@ impl Command {
 }
 
 impl Change {
-    /// The first version that has all of it.
+    /// Returns the first version that supports the whole change.
     pub fn since(&self) -> u32 {
         match self {
             Self::Down { node: _, incarnation: _ }

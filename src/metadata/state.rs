@@ -1,4 +1,4 @@
-//! The state itself: what is replicated, and the indexes that are derived from it.
+//! The replicated state and its derived indexes.
 
 use std::sync::Arc;
 
@@ -6,27 +6,32 @@ use ruvector_cluster_client::ids::{Epoch, Incarnation, MigrationId, NodeId, Revi
 use ruvector_cluster_client::wire::{RebalancePolicy, Role, ShardCounts, ShardStatus};
 use serde::{Deserialize, Serialize};
 
+use super::checkpoints::Checkpoints;
 use super::cow::CowMap;
 use super::daytime::DayOffset;
 use super::events::Events;
 use super::logged;
+use super::members::MembersRow;
 use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::outcome::Outcome;
+use super::recovery::Recovery;
 use super::security::SecurityState;
 use super::settings::Settings;
 use super::shard::{RetiringRow, ShardRow};
 
-/// The replicated state. Cloning costs a few pointers; readers hold clones while apply goes on.
+/// The replicated state. Cloning copies a few pointers, so readers hold clones while apply continues.
 #[derive(Clone, Debug, Default)]
 pub struct Metadata {
     pub(super) founded: Option<Arc<Founded>>,
     pub(super) head: Head,
-    /// The highest version of any command applied, from the second on: its rules hold from there.
+    /// The highest command version applied, recorded from version 2 on. Its rules are in effect.
     pub(super) command_version: u32,
     pub(super) restored: Option<Arc<Restored>>,
+    /// Stored in the row of `restored`.
+    pub(super) recovery: Arc<Recovery>,
     pub(super) policy: Arc<PolicyRow>,
-    /// Ascending; empty where log time always was the time of day.
+    /// Wall-clock offsets, sorted by log time. Empty if log time has always matched the wall clock.
     pub(super) day: Arc<Vec<DayOffset>>,
     pub(super) security: SecurityState,
     pub(super) nodes: CowMap<NodeId, Arc<NodeRow>>,
@@ -35,8 +40,9 @@ pub struct Metadata {
     pub(super) migrations: CowMap<MigrationId, Arc<MigrationRow>>,
     pub(super) remembered: CowMap<Revision, Arc<Remembered>>,
     pub(super) events: Events,
+    pub(super) checkpoints: Checkpoints,
     // Derived from the above.
-    /// The last revision that changed what decisions of the leader may rest on, or a later one.
+    /// An upper bound for the last revision that can affect the leader's decisions.
     pub(super) decisive_revision: Revision,
     pub(super) counts: ShardCounts,
     pub(super) active: CowMap<MigrationId, ()>,
@@ -45,46 +51,46 @@ pub struct Metadata {
     pub(super) holdings: CowMap<NodeId, Arc<Holdings>>,
 }
 
-/// What the cluster was founded with.
+/// The bootstrap record of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Founded {
-    /// Random, fixed.
+    /// Random and immutable.
     pub cluster_id: String,
     /// From 1; raised by a restore from a backup.
     pub generation: u64,
     /// Agreed at bootstrap.
     pub settings: Settings,
-    /// Of the founding command; the revision of shards that were never assigned.
+    /// The revision of the bootstrap command, and of all shards that were never assigned.
     pub revision: Revision,
 }
 
-/// That the cluster began from a backup. A row of its own, so that a version that knows nothing of it refuses the state instead
-/// of serving from it.
+/// The restore record of a cluster that began from a backup. It has its own row, so that a build without restore support rejects
+/// the state instead of serving from it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Restored {
     /// Nothing is granted, assigned or decided until an operator resumes.
     pub suspended: bool,
-    /// No shard is assigned at this epoch or below: what was given before the restore is not above it.
+    /// Shards are assigned only above this epoch. No epoch from before the restore exceeds it.
     pub epoch_floor: Epoch,
-    /// Of the cluster that the backup was made of.
+    /// The id of the cluster that was backed up.
     pub backup_cluster_id: String,
-    /// Of the backup.
+    /// The revision of the backup.
     pub backup_revision: Revision,
 }
 
-/// Counters, and how far the log came.
+/// Counters, the revision and log time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Head {
     /// Log index of the last change.
     pub(super) revision: Revision,
-    /// The largest leader's stamp applied, in milliseconds since 1970.
+    /// The highest leader timestamp applied, in milliseconds since 1970.
     pub(super) log_time_ms: u64,
-    /// Of the migration made last.
+    /// The id of the newest migration.
     pub(super) last_migration: MigrationId,
-    /// The highest run of any deleted node: names that come back go on counting from here.
+    /// The highest incarnation of any deleted node. A node id that is registered again continues from here.
     pub(super) incarnation_floor: Incarnation,
     /// Events of this revision and below may be gone.
     pub(super) events_compacted_below: Revision,
@@ -97,17 +103,20 @@ pub(super) struct PolicyRow {
     #[serde(with = "logged::Policy")]
     pub(super) policy: RebalancePolicy,
     pub(super) paused: bool,
+    /// From command version 5 on. It is no part of the policy, and shares its row because `RowKey` can't grow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) members: Option<Arc<MembersRow>>,
     pub(super) revision: Revision,
 }
 
-/// A shard's row with what is derived from it and its nodes' verdicts.
+/// A shard's row, and the status derived from it and its nodes' liveness.
 #[derive(Clone, Debug)]
 pub(super) struct ShardEntry {
     pub(super) row: Arc<ShardRow>,
     pub(super) status: ShardStatus,
 }
 
-/// A request that took effect (or was refused) under an Idempotency-Key, kept under its log index.
+/// The cached outcome of a request with an Idempotency-Key, stored under its log index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Remembered {
@@ -117,32 +126,34 @@ pub(super) struct Remembered {
     pub(super) outcome: Outcome,
 }
 
-/// What one node holds, and when its assignment of each shard last changed. Not replicated as such: a control node that
-/// starts from rows knows no change before `known_since`, and answers a delta from before it in full.
+/// A node's roles, and when its assignment of each shard last changed.
+///
+/// This index is derived, not replicated. A control node that loads from rows has no history before `known_since`, so a delta
+/// from an earlier revision needs the full assignments instead.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holdings {
-    /// By shard; those that went stay as `role: None` for deltas, up to a bound.
+    /// The role per shard. A bounded number of removed shards remain as tombstones (`role: None`) for deltas.
     pub(super) held: CowMap<ShardId, Held>,
-    /// The same by the revision of the last change.
+    /// The same shards, indexed by the revision of their last change.
     pub(super) changed: CowMap<(Revision, ShardId), ()>,
-    /// Primaries among them.
+    /// The number of primaries.
     pub(super) primaries: u64,
-    /// Primary, replica and learner copies among them.
+    /// The number of primary, replica and learner copies.
     pub(super) copies: u64,
-    /// Those that went.
+    /// The number of tombstones.
     pub(super) gone: u64,
     /// Deltas from this revision on are complete.
     pub(super) known_since: Revision,
 }
 
-/// A node's part in a shard.
+/// A node's role in a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Held {
     pub(super) role: Option<Role>,
     pub(super) changed: Revision,
 }
 
-/// The count of shards of that status.
+/// Returns the counter for `status`.
 pub(super) fn counts_of(counts: &mut ShardCounts, status: ShardStatus) -> &mut u64 {
     match status {
         ShardStatus::Unassigned => &mut counts.unassigned,

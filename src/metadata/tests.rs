@@ -1,10 +1,11 @@
-//! The state machine as a whole: any sequence of commands, and golden scripts.
+//! Tests of the whole state machine: random command sequences and golden scripts.
 
 mod bounds;
 mod daytime;
 mod frozen;
 mod golden;
 mod properties;
+mod recovery;
 mod restored;
 mod script;
 mod security;

@@ -1,6 +1,7 @@
-//! The state as clients see it: rows to the wire's types. Pure; whatever is soft is passed in, or null.
+//! Converts rows to the wire types that clients see. Pure: soft state is passed in, or left null.
 
 mod assignments;
+pub(crate) mod awaited;
 mod map;
 mod noted;
 
@@ -21,7 +22,7 @@ use super::events::{ACTOR_FROM, Edit, StoredEvent};
 use super::state::Holdings;
 use super::{EventRow, Metadata, MigrationRow, NodeRow, ShardRow};
 
-/// What only the leader knows of a node.
+/// The leader's soft state about a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeSoft {
@@ -29,13 +30,13 @@ pub struct NodeSoft {
     pub suspect: bool,
     /// Bytes of all copies that it reported.
     pub size_bytes: Option<u64>,
-    /// When the leader last heard of it, in log time.
+    /// The leader's last contact with it, in log time.
     pub last_heartbeat_ms: Option<u64>,
-    /// Whether gossip tells that it is alive.
+    /// Whether gossip reports it as alive.
     pub heard_by_gossip: Option<bool>,
 }
 
-/// What only the leader knows of a shard, from its primary.
+/// The leader's soft state about a shard, as reported by its primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ShardSoft {
@@ -45,7 +46,7 @@ pub struct ShardSoft {
     pub vectors: Option<u64>,
 }
 
-/// What only the leader knows of a migration.
+/// The leader's soft state about a migration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MigrationSoft {
     /// Bytes copied.
@@ -56,12 +57,12 @@ pub struct MigrationSoft {
     pub eta_ms: Option<u64>,
 }
 
-/// Milliseconds since 1970 as the wire's time; what lies beyond its range, as 1970.
+/// Converts milliseconds since 1970 to the wire's time. An out-of-range value becomes the Unix epoch.
 pub fn time(ms: u64) -> Time {
     i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or(DateTime::UNIX_EPOCH)
 }
 
-/// A node.
+/// Converts a node's row.
 pub fn node(state: &Metadata, row: &NodeRow, leader_view: NodeSoft) -> Node {
     let last_heartbeat_ms = leader_view.last_heartbeat_ms.map(|ms| state.day_ms(ms));
     let leader_view = NodeSoft { last_heartbeat_ms, ..leader_view };
@@ -94,7 +95,7 @@ fn node_holding(row: &NodeRow, holdings: Option<&Holdings>, leader_view: NodeSof
     }
 }
 
-/// A shard.
+/// Converts a shard's row.
 pub fn shard(state: &Metadata, row: &ShardRow, leader_view: ShardSoft) -> Shard {
     shard_in(row, state.shard_status(row), leader_view)
 }
@@ -115,7 +116,7 @@ fn shard_in(row: &ShardRow, status: ShardStatus, leader_view: ShardSoft) -> Shar
     }
 }
 
-/// A migration.
+/// Converts a migration's row.
 pub fn migration(row: &MigrationRow, leader_view: MigrationSoft) -> Migration {
     Migration {
         id: row.id,
@@ -136,18 +137,18 @@ pub fn migration(row: &MigrationRow, leader_view: MigrationSoft) -> Migration {
     }
 }
 
-/// A migration, with its times as the state has the time of day.
+/// Converts a migration's row, with its timestamps corrected to wall-clock time.
 pub fn migration_in(state: &Metadata, row: &MigrationRow, leader_view: MigrationSoft) -> Migration {
     let [created_at, updated_at] = [row.created_ms, row.updated_ms].map(|ms| time(state.day_ms(ms)));
     Migration { created_at, updated_at, ..migration(row, leader_view) }
 }
 
-/// An event, with its time as the state has the time of day.
+/// Converts an event's row, with its timestamp corrected to wall-clock time.
 pub fn event_in(state: &Metadata, row: &EventRow) -> Event {
     Event { at: time(state.day_ms(row.at_ms)), ..event(row) }
 }
 
-/// The same with its address and changes. The changes stand in `detail` too, unless that has them already.
+/// Like `event_in`, with the actor's address and the field changes. Appends the changes to `detail` unless it already has them.
 pub(crate) fn event_details(state: &Metadata, StoredEvent { row, changes }: &StoredEvent) -> EventDetails {
     let mut details = EventDetails::from(event_in(state, row));
     details.address = row.actor.split_once(ACTOR_FROM).map(|(_, address)| address.to_owned());
@@ -162,7 +163,7 @@ pub(crate) fn event_details(state: &Metadata, StoredEvent { row, changes }: &Sto
     details
 }
 
-/// An event.
+/// Converts an event's row.
 pub fn event(row: &EventRow) -> Event {
     Event {
         revision: row.revision,
@@ -177,7 +178,7 @@ pub fn event(row: &EventRow) -> Event {
     }
 }
 
-/// Where a key goes; none before the cluster is founded.
+/// Returns the shard and nodes for a key, or `None` before bootstrap.
 pub fn route(state: &Metadata, key: &str) -> Option<Route> {
     let founded = state.founded()?;
     let row = state.shard(shard_of_key(key, founded.settings.num_shards))?;

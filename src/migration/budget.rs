@@ -1,12 +1,14 @@
-//! `max_bytes_per_s`: how fast the cluster begins to copy.
+//! Enforces `max_bytes_per_s` by limiting how fast the cluster starts transfers.
 //!
-//! A copy that has started occupies the budget for as long as its bytes take at that rate; the next one starts once the earlier
-//! ones' time is over, or nearly. So the average rate is kept, while a single copy runs as fast as disks and network let it, and
-//! one that is larger than whatever was saved up starts like any other once it is its turn. Forced copies wait like all others.
+//! A started transfer occupies the budget for as long as its bytes would take at that rate. The next one starts when that time is
+//! nearly over. This limits the average rate, while a single transfer runs as fast as disks and network allow. A very large
+//! transfer starts in its turn like any other. Forced moves wait like all others.
 //!
-//! Counted from rows, sizes that heartbeats told, and the time; nothing is remembered, so that a new leader counts the same as
-//! soon as it knows the sizes. Caveats: sizes are those of now. A copy that was aborted occupied the budget until it was. What
-//! had ended when the policy was last set is not counted, so that a lower rate does not charge for the past.
+//! The budget is computed from rows, reported sizes and the time. It has no state, so a new leader computes the same budget once
+//! it knows the sizes.
+//!
+//! Caveats: the computation uses current sizes. An aborted transfer occupies the budget only until its abort. Transfers that
+//! ended before the last policy change don't count, so that a lower rate does not apply retroactively.
 
 use ruvector_cluster_client::wire::Phase;
 
@@ -14,27 +16,28 @@ use super::{Lacking, Turn};
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::{Metadata, MigrationRow, ShardRow};
 
-/// Copies start so much ahead of their turn: all is looked at once a second, and what is small would else be one copy a second.
+/// Transfers may start this much early. The leader checks once a second, which would otherwise limit small transfers to one per
+/// second.
 const AHEAD_MS: u64 = 1_000;
 
-/// A leader that lacks sizes waits so long for them: all nodes list their copies with the second heartbeat that it hears.
+/// How long a leader waits for missing sizes. Each node lists its copies in the second heartbeat that the leader receives.
 const SIZES_WAIT_MS: u64 = 10_000;
 
-/// When the next copy may start. Absent where the rate is unlimited.
+/// Determines when the next transfer may start. Exists only if the rate is limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Budget {
     bytes_per_s: u64,
     now_ms: u64,
-    /// Until when those that have started occupy it, milliseconds since 1970.
+    /// Until when the started transfers occupy the budget, in milliseconds since 1970.
     taken_until_ms: u64,
-    /// The size of something that occupies it is not known yet.
+    /// The size of a transfer that occupies the budget is still unknown.
     in_doubt: bool,
-    /// One of the coordinator's own waits to start.
+    /// An automatic migration is waiting to start.
     has_queued: bool,
 }
 
 impl Budget {
-    /// What the copies of `metadata` that have started leave.
+    /// Computes the budget that the started transfers leave. Returns `None` if the rate is unlimited.
     pub(super) fn left(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Option<Self> {
         let bytes_per_s = metadata.policy().max_bytes_per_s;
         if bytes_per_s == 0 {
@@ -70,7 +73,7 @@ impl Budget {
         u64::try_from(ms).unwrap_or(u64::MAX)
     }
 
-    /// Why a copy of `shard` may not start, or be queued, yet; none where it may.
+    /// Returns why a transfer of `shard` may not start or be queued yet, or `None` if it may.
     pub(super) fn refusal(
         &self,
         metadata: &Metadata,
@@ -83,7 +86,7 @@ impl Budget {
         let is_free = from_ms <= self.now_ms;
         let is_admitted = match turn {
             Turn::Start { known_ms } => is_free && (!is_doubtful || known_ms >= SIZES_WAIT_MS),
-            // What is in doubt is settled while it is queued.
+            // Unknown sizes are resolved while the migration is queued.
             Turn::Queue if is_doubtful => !self.has_queued,
             Turn::Queue => is_free,
             Turn::QueueToo => true,
@@ -93,7 +96,7 @@ impl Budget {
         (!is_admitted).then_some(Lacking::Rate { bytes_per_s: self.bytes_per_s, from_ms })
     }
 
-    /// A copy of `shard` starts now, or is the coordinator's own and waits to start.
+    /// Charges a transfer of `shard` that starts now, or that the coordinator has queued.
     pub(super) fn take(
         &mut self,
         metadata: &Metadata,
@@ -107,7 +110,7 @@ impl Budget {
     }
 }
 
-/// Bytes of a copy of the shard; none while a primary that answers has yet to say. What nobody will say counts as nothing.
+/// Returns the size of a copy of the shard, or `None` while a live primary has yet to report it. Returns 0 if no node will.
 fn size_bytes(metadata: &Metadata, leader_view: &LeaderView, shard: &ShardRow) -> Option<u64> {
     let told = shard.full_copies().find_map(|copy| leader_view.held(copy, shard.id));
     let primary = shard.primary.as_ref().filter(|primary| metadata.is_alive(primary));

@@ -1,22 +1,22 @@
-//! The fewest copyings that any plan needs, so that what a plan costs can be told as a share of it.
+//! A lower bound on the transfers that any plan needs, to which a plan's cost can be compared.
 //!
-//! Let a plan end with `F` copies of the shards that it may touch, of which `K` stood there before: it copies `F - K` times.
-//! `K` is bounded from three sides.
+//! Suppose a plan ends with `F` copies of the shards that it may change, `K` of which were already in place. It then makes
+//! `F - K` transfers. Three constraints bound `K`:
 //!
 //! 1. A node ends with at most its high mark, and keeps no more than it has: `K <= sum over nodes of min(has, high)`.
-//! 2. A node ends with at least its low mark, and what it lacks must come: `F - K >= sum over nodes of (low - has)`.
-//! 3. A shard keeps no copy on a node that is emptied or dead, and in a zone or rack no more than the caps allow:
+//! 2. A node ends with at least its low mark, and must receive what it lacks: `F - K >= sum over nodes of (low - has)`.
+//! 3. A shard keeps no copy on a draining or dead node, and no more per zone or rack than the caps allow:
 //!    `K <= sum over shards of what it can keep`.
 //!
-//! Hand-overs and removals copy nothing and are not counted; nor are the first copies of a shard. Marks are those that levelling
-//! has to reach; where it may not begin, or can't reach them, only the third side holds.
+//! Hand-overs, removals and the first copies of a shard transfer nothing, and don't count. The marks are the targets of
+//! balancing. If balancing does not start or can't reach them, only the third constraint applies.
 
 use smallvec::SmallVec;
 
 use super::layout::Layout;
 use super::problem::Copy;
 
-/// What a node has to hold in the end.
+/// The range for a node's final number of copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Marks {
     /// At least.
@@ -25,11 +25,11 @@ pub(crate) struct Marks {
     pub(crate) high: u64,
 }
 
-/// The fewest copyings that lead from `has` (by node) to as many copies of each shard as `layout` has, with `marks` kept (by
-/// node) if given.
+/// Returns the minimum number of transfers from the per-node counts `has` to as many copies per shard as `layout` has. Respects
+/// the per-node `marks`, if given.
 pub(crate) fn lower_bound(layout: &Layout<'_>, has: &[u64], marks: Option<&[Marks]>) -> u64 {
     let touched = || layout.touched().iter().copied().filter(|shard| !layout.is_new(*shard));
-    // A shard that was not touched ends with what it had.
+    // An untouched shard keeps its copies.
     let came = |shard: usize| layout.copies[shard].len().saturating_sub(kept(layout, shard)) as u64;
     let by_shards = touched().map(came).sum();
     let Some(marks) = marks else { return by_shards };
@@ -40,17 +40,17 @@ pub(crate) fn lower_bound(layout: &Layout<'_>, has: &[u64], marks: Option<&[Mark
     });
     let by_high = in_the_end.saturating_sub(nodes().map(|(has, marks)| marks.high.min(*has)).sum());
     let by_low: u64 = nodes().map(|(has, marks)| marks.low.saturating_sub(*has)).sum();
-    // What a node lacks may also come from first copies, which cost nothing.
+    // A node's deficit can also be filled with first copies, which need no transfer.
     let has_new = layout.touched().iter().any(|shard| layout.is_new(*shard));
     by_shards.max(by_high).max(if has_new { 0 } else { by_low })
 }
 
-/// How many of its copies a shard can keep: those on nodes that keep theirs, in a zone and rack no more than the caps allow;
-/// and what could not be placed elsewhere.
+/// Returns how many copies a shard can keep: those on nodes that may keep copies, up to the zone and rack caps, plus those that
+/// could not be placed elsewhere.
 fn kept(layout: &Layout<'_>, shard: usize) -> usize {
     let problem = layout.problem;
     let is_still_there = |copy: &Copy| layout.copies[shard].iter().any(|now| now.node == copy.node);
-    // By zone and rack: copies that may stay, and those that do.
+    // Per rack: (zone, rack, copies that may stay, copies that do stay).
     let mut places: SmallVec<[(usize, usize, usize, usize); 4]> = SmallVec::new();
     let mut stuck = 0;
     for copy in &problem.shards[shard].copies {

@@ -1,4 +1,4 @@
-//! The problem that a state poses.
+//! Builds the abstract problem from the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use super::room::Room;
 use crate::leader_view::{Fitness, LastHeartbeat, LeaderView, Unreached};
 use crate::metadata::{Metadata, NodeRow, ShardRow, Verdict};
 
-/// Nodes gone at once from which on it may look like a partition; one node alone never does.
+/// Minimum number of simultaneous node failures that can indicate a partition. A single failure never does.
 const MASS_FAILURE_NODES: u64 = 2;
 
-/// A problem, and what its numbers stand for.
+/// A problem, and the ids behind its indexes.
 #[derive(Debug)]
 pub(crate) struct Built {
     pub(crate) problem: Problem,
@@ -21,7 +21,7 @@ pub(crate) struct Built {
     pub(crate) nodes: Vec<NodeId>,
     /// By shard index.
     pub(crate) shards: Vec<ShardId>,
-    /// Whether the primary of every shard that has one is up and has told its size.
+    /// Whether each assigned shard's primary is up and has reported its size.
     pub(crate) are_sizes_known: bool,
 }
 
@@ -33,12 +33,16 @@ pub(crate) struct Source<'a> {
     pub(crate) policy: &'a RebalancePolicy,
     /// Compared with log time.
     pub(crate) now_ms: u64,
-    /// Taken as draining.
+    /// A node to treat as draining.
     pub(crate) assume_draining: Option<&'a NodeId>,
 }
 
-/// Whether so many nodes went out of others' reach within `mass_failure_hold_ms` that it looks like a partition.
-fn is_mass_cut_off(metadata: &Metadata, leader_view: &LeaderView, policy: &RebalancePolicy) -> bool {
+/// Returns whether so many nodes became unreachable within `mass_failure_hold_ms` that a partition is likely.
+pub(super) fn is_mass_cut_off(
+    metadata: &Metadata,
+    leader_view: &LeaderView,
+    policy: &RebalancePolicy,
+) -> bool {
     let cut_off = metadata.nodes().filter(|node| {
         leader_view
             .unreached(&node.id)
@@ -52,7 +56,7 @@ fn is_share(gone: u64, all: u64, policy: &RebalancePolicy) -> bool {
         && gone.saturating_mul(1_000) >= policy.mass_failure_share.0.saturating_mul(all)
 }
 
-/// Whether so many nodes went down within `mass_failure_hold_ms` that it looks like a partition: rebuilding waits.
+/// Returns whether so many nodes went down within `mass_failure_hold_ms` that a partition is likely. Rebuilding then waits.
 pub fn is_mass_failure(metadata: &Metadata, policy: &RebalancePolicy, now_ms: u64) -> bool {
     let (mut all, mut gone) = (0_u64, 0_u64);
     for node in metadata.nodes() {
@@ -74,8 +78,8 @@ impl Built {
         Self::with(source, nodes, shards, |_| true)
     }
 
-    /// The same with one shard alone. Only of `measured` it is asked what it holds, where that is given; the others count as having
-    /// room. So it takes a short look at each node, and none at what else they hold.
+    /// Builds the problem for a single shard. If `measured` is given, only that node's disk usage is computed, and all others
+    /// count as having free space. This avoids scanning the other nodes' copies.
     pub(crate) fn of_one(source: Source<'_>, shard: &ShardRow, measured: Option<&NodeId>) -> Self {
         let nodes: Vec<NodeId> = source.metadata.nodes().map(|node| node.id.clone()).collect();
         let mut spec = source.shard_spec(shard, &nodes);
@@ -126,29 +130,29 @@ fn index(nodes: &[NodeId], node: &NodeId) -> Option<NodeIndex> {
     nodes.binary_search(node).ok()
 }
 
-/// The place of a shard among all. They are numbered from 0, nearly always without a gap.
+/// Returns the index of a shard in `ids`. Ids start at 0 and rarely have gaps, so the id is usually the index.
 pub(crate) fn place_of(ids: &[ShardId], id: ShardId) -> Option<usize> {
     let has_gaps = ids.last().is_some_and(|last| last.0 as usize >= ids.len());
     let place = id.0 as usize;
     if has_gaps { ids.binary_search(&id).ok() } else { Some(place).filter(|place| *place < ids.len()) }
 }
 
-/// What each node is assigned, and what it says of that, told by shard.
+/// The nodes' assignments and reported sizes, regrouped by shard.
 ///
-/// A node's shards lie far apart, so each shard has one small piece of memory for all that is asked of every one; and what a
-/// heartbeat said of a copy is looked at only where it is wanted.
+/// A node's shards are scattered in memory, so each shard gets one compact row with the data that every shard needs. Heartbeat
+/// data about a copy is read only where needed.
 struct Gathered {
     wanted: usize,
-    /// For each shard: how many copies it has, and whether it has a primary ([`HAS_PRIMARY`]); then `wanted` nodes, the
-    /// primary's first. One more than wanted where there are too many, or one is being filled.
+    /// For each shard: the number of copies combined with [`HAS_PRIMARY`], then `wanted` nodes with the primary first. The number
+    /// is `wanted + 1` if the shard has too many copies or a learner copy.
     rows: Vec<u32>,
     /// Bytes of the primary's copy.
     bytes: Vec<u64>,
-    /// Whether all of these were told.
+    /// Whether all of these sizes were reported.
     are_known: bool,
 }
 
-/// Added to the number of copies where one is the primary.
+/// A flag in the number of copies, set if one of them is the primary.
 const HAS_PRIMARY: u32 = 1 << 31;
 
 impl Gathered {
@@ -159,7 +163,7 @@ impl Gathered {
         for (node, number) in nodes.iter().zip(0_u32..) {
             let said = source.leader_view.nodes.get(node);
             let is_heard = said.is_some_and(|said| source.is_heard(node, said));
-            // Both ascend, so one walk finds what was said of each copy.
+            // Both lists are sorted by shard, so one pass finds the report for each copy.
             let mut said = said.into_iter().flat_map(|leader_view| &leader_view.held).peekable();
             for (shard, role) in source.metadata.roles_of(node) {
                 while said.next_if(|(held, _)| **held < shard).is_some() {}
@@ -198,7 +202,8 @@ impl Gathered {
         *count += 1;
     }
 
-    /// The copies of a shard that has a primary and as many as are wanted, in sync, as its status says.
+    /// Returns the shard's copies if it has a primary and exactly the wanted number. The caller knows from the status that they
+    /// are in sync.
     fn whole(&self, place: usize) -> Option<Copies> {
         let (count, slots) = self.rows[place * (self.wanted + 1)..][..=self.wanted].split_first()?;
         let is_whole = (count ^ HAS_PRIMARY) as usize == self.wanted;
@@ -258,22 +263,22 @@ impl Source<'_> {
         NodeSpec { weight: node.capacity.0, rack, usage, free_bytes: room.and_then(|room| room.left(node)) }
     }
 
-    /// Whether the node's present run listed all that it holds, and is up.
+    /// Returns whether the node is up, and its current incarnation has listed all its copies.
     fn is_heard(&self, node: &NodeId, said: &LastHeartbeat) -> bool {
         let is_this_run = |row: &NodeRow| row.incarnation == said.incarnation && !row.is_down();
         said.complete && self.metadata.node(node).is_some_and(is_this_run)
     }
 
-    /// Each shard's spec, by number, and whether all sizes are known.
+    /// Returns the shards' ids and specs by index, and whether all sizes are known.
     ///
-    /// Most shards have all that they want, in sync, on nodes that are alive: their copies are gathered from what each node holds,
-    /// so that neither a name is looked up for them nor their row.
+    /// Most shards have all wanted copies in sync on live nodes. Their copies come from the per-node index, which avoids looking
+    /// up their rows and node ids.
     fn shard_specs(&self, nodes: &[NodeId]) -> (Vec<ShardId>, Vec<ShardSpec>, bool) {
         let (ids, status): (Vec<ShardId>, Vec<ShardStatus>) = self.metadata.shard_statuses().unzip();
         let gathered = Gathered::of(self, nodes, &ids);
         let ailing = self.leader_view.ailing(self.metadata);
         let spec = |(place, (id, status)): (usize, (&ShardId, &ShardStatus))| {
-            // An active shard has as many copies in sync on alive nodes as are wanted: they are all that it has.
+            // An active shard has the wanted number of in-sync copies on live nodes, so each gathered copy is in sync.
             let is_whole = *status == ShardStatus::Active && !ailing.contains(id);
             let whole = gathered.whole(place).filter(|_| is_whole);
             let unassigned = || ShardSpec::of(ShardUse::Unassigned, Copies::new());
@@ -325,7 +330,7 @@ impl Source<'_> {
             alive(node) && !self.leader_view.unreached(node).is_some_and(Unreached::is_certain)
         };
         if shard.founding {
-            // None of its nodes answers, and none ever took a write: it is assigned anew.
+            // If none of its nodes is alive, reassign it: it has never accepted a write.
             return if shard.copies().any(alive) { ShardUse::Pinned } else { ShardUse::Unassigned };
         }
         if shard.lost || !shard.in_sync.iter().any(is_reached) {
@@ -333,14 +338,14 @@ impl Source<'_> {
         }
         let is_unfit = self.leader_view.fitness(primary, shard.id) == Fitness::Unfit;
         let has_heir = || self.leader_view.fit_heirs(shard, alive).next().is_some();
-        // While another copy is to lead, that comes first.
+        // A pending promotion of another copy comes first.
         let is_relieved = !is_reached(primary) || (is_unfit && has_heir());
         let waits = shard.migration.is_some() || is_relieved || self.is_surplus_unready(shard);
         if waits { ShardUse::Pinned } else { ShardUse::Open }
     }
 
-    /// Whether the shard has a copy too many, and one of them still catches up. Which of them may go is known once that is in sync: it may be
-    /// the only one outside a rack.
+    /// Returns whether the shard has a surplus copy while one of its copies is still catching up. The choice of which to remove
+    /// waits until that copy is in sync, because it may be the only one outside a rack.
     fn is_surplus_unready(&self, shard: &ShardRow) -> bool {
         let catches_up = |node: &NodeId| {
             let keeps = self
@@ -354,13 +359,13 @@ impl Source<'_> {
     }
 }
 
-/// The copies as they will be when the migration has ended.
+/// Updates `copies` to what they will be after the migration.
 fn apply_result(copies: &mut Copies, kind: MigrationKind, from: Option<NodeIndex>, to: Option<NodeIndex>) {
     let place =
         |node: Option<NodeIndex>, copies: &[Copy]| copies.iter().position(|copy| Some(copy.node) == node);
     let arrived = to.map(|node| Copy { node, in_sync: true });
     match (kind, place(from, copies), arrived) {
-        // It has arrived, and the giver goes once that was heard.
+        // The target is already a full copy. The source leaves once the new primary has reported.
         (MigrationKind::Move, given, Some(_)) if place(to, copies).is_some() => {
             given.map(|given| copies.remove(given));
         }

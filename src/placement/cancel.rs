@@ -1,24 +1,24 @@
-//! Takes back copyings that turned out not to be needed.
+//! Cancels transfers that turn out to be unnecessary.
 //!
-//! Levelling finds one move or chain after the other, each the cheapest at its time, and counts a copy that returns to where it
-//! stood as costing nothing rather than as one copying less. So more may be copied in the end than had to be. Here such a copy is
-//! taken back on trial; if moves that cost nothing make the nodes as even again as they were, it stays there, else all is as before.
+//! Balancing picks one move or chain at a time, each the cheapest at that point. It prices a copy that returns to its original
+//! node at zero, rather than as one transfer saved, so the plan may contain more transfers than needed. This pass tentatively
+//! returns such a copy. If zero-cost moves then restore the balance, the change is kept. Otherwise it is rolled back.
 //!
-//! In words of flows: cycles of negative cost are cancelled one by one (Klein 1967; Ahuja, Magnanti, Orlin: Network Flows, section
-//! 9.6). Caveat: only those are looked for in which nothing is copied that was not copied before. Each saves one copying, so it ends.
+//! In flow terms, this cancels negative-cost cycles one by one (Klein 1967; Ahuja, Magnanti, Orlin: Network Flows, section 9.6).
+//! Each cycle saves one transfer, so the pass terminates. Caveat: it only searches for cycles that add no new transfer.
 
 use super::chain;
 use super::layout::{Counting, Layout};
 use super::level::{Level, Targets};
 use super::problem::NodeIndex;
 
-/// Most trials of one plan: each may look at every shard that the plan changes.
+/// Maximum number of trials per plan. Each may scan every shard that the plan changes.
 const MAX_TRIALS: usize = 2_000;
 
-/// After so many in vain, one after the other, what is above the bound is taken for needed.
+/// After this many consecutive failed trials, the transfers above the lower bound are assumed to be necessary.
 const MAX_VAIN: usize = 64;
 
-/// Copyings of shards that had copies before.
+/// Counts the layout's transfers. First copies of a shard don't count.
 pub(crate) fn copyings(layout: &Layout<'_>) -> u64 {
     let of_shard = |shard: usize| {
         layout.copies[shard].iter().filter(|copy| layout.is_fresh(shard, copy.node)).count() as u64
@@ -27,7 +27,7 @@ pub(crate) fn copyings(layout: &Layout<'_>) -> u64 {
     touched.map(of_shard).sum()
 }
 
-/// Takes back up to `most` copyings, with every node as even as it is.
+/// Cancels up to `most` transfers without worsening the balance.
 pub(crate) fn take_back(layout: &mut Layout<'_>, targets: &Targets<'_>, most: u64) {
     let mut level = Level::of(layout, targets);
     let (mut left, mut trials, mut vain) = (most, 0, 0);
@@ -52,7 +52,7 @@ pub(crate) fn take_back(layout: &mut Layout<'_>, targets: &Targets<'_>, most: u6
     }
 }
 
-/// From where to where copies of the shard may return.
+/// Returns the `(from, to)` moves that would return a copy of the shard to one of its original nodes.
 fn returns(layout: &Layout<'_>, shard: usize) -> Vec<(NodeIndex, NodeIndex)> {
     if layout.is_new(shard) || !layout.is_movable(shard) {
         return Vec::new();

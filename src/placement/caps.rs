@@ -1,24 +1,24 @@
-//! How many copies of one shard a zone and a rack may hold, so that copies stand in different zones, then racks, as far as
-//! these suffice.
+//! Computes how many copies of one shard a zone and a rack may hold. These caps spread copies over zones, then racks, as far as
+//! there are enough.
 //!
-//! The caps are the lowest under which some choice of nodes still holds all copies. Racks lie inside zones, so whatever part of a
-//! choice keeps the caps can be completed to a whole one: a greedy choice never paints itself into a corner.
+//! The caps are the lowest under which some set of nodes can still hold all copies. Racks are nested in zones, so any partial
+//! placement that respects the caps can be completed. A greedy choice therefore never reaches a dead end.
 
 use super::problem::{NodeSpec, Problem};
 
-/// The rule for one shard's copies.
+/// The limits on one shard's copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Caps {
     /// Copies of a shard in one zone.
     pub(crate) zone: usize,
     /// Copies of a shard in one rack.
     pub(crate) rack: usize,
-    /// Copies that a shard can have: fewer than wanted where nodes are too few.
+    /// Copies that a shard can have. Below the replication factor if there are too few nodes.
     pub(crate) copies: usize,
 }
 
 impl Caps {
-    /// The caps that the usable nodes allow.
+    /// Computes the caps for the usable nodes.
     pub(crate) fn of(problem: &Problem) -> Self {
         let mut in_rack = vec![0_usize; problem.zone_of_rack.len()];
         for node in problem.nodes.iter().filter(|node| is_usable(node)) {
@@ -39,7 +39,7 @@ impl Caps {
     }
 }
 
-/// Whether a node counts for what zones and racks suffice for.
+/// Returns whether a node counts when the caps are computed.
 pub(crate) fn is_usable(node: &NodeSpec) -> bool {
     node.usage.keeps() && node.weight > 0
 }
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_stand_in_different_zones_then_racks_as_far_as_these_suffice() {
+    fn caps_spread_copies_over_zones_then_racks() {
         assert_eq!(caps(3, &[&[5]]), Caps { zone: 3, rack: 3, copies: 3 });
         assert_eq!(caps(3, &[&[2, 2, 1]]), Caps { zone: 3, rack: 1, copies: 3 });
         assert_eq!(caps(3, &[&[2, 2]]), Caps { zone: 3, rack: 2, copies: 3 });

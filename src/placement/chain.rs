@@ -1,12 +1,13 @@
-//! Levelling where nothing fits directly: the cheapest chain of moves, found by a search over the nodes.
+//! Balances by chains of moves where no direct move fits. A shortest-path search over the nodes finds the cheapest chain.
 //!
-//! From a node each of its copies leads to the nodes that may take it. That costs one where the copy had stood there before the
-//! plan and comes to where none stood; else nothing. Nodes with slack are joined by a hub: one of them takes a copy more, another gives
-//! one. Among the cheapest chains the shortest is taken.
+//! Each copy is an edge from its node to every node that may take it. The edge costs one if the copy was in place before the plan
+//! and goes to a node that had no copy of the shard. Otherwise it is free. A virtual hub connects the nodes with slack: one takes
+//! an extra copy, and another gives one up. Among the cheapest chains, the shortest wins.
 //!
-//! A search costs at most one look at every copy and rack; it ends at the first node that it is looking for. Caveat: it looks at
-//! links one by one, so that two moves of one shard in a chain may not fit together. Then it is made anew without one of them, and
-//! not more often than [`MAX_RETRIES`]: a chain that is there may be missed.
+//! A search visits each pair of copy and rack at most once, and stops at the first target node.
+//!
+//! Caveat: the search checks each link in isolation, so two moves of the same shard in one chain may conflict. It is then
+//! repeated without one of them, at most [`MAX_RETRIES`] times, so it may miss an existing chain.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -15,10 +16,10 @@ use super::layout::Counting;
 use super::level::Level;
 use super::problem::NodeIndex;
 
-/// Most searches of one levelling that are made anew since a chain did not fit together. Each may look at every copy.
+/// Maximum number of searches per balancing pass that are repeated after a conflict. Each may scan every copy.
 const MAX_RETRIES: u32 = 64;
 
-/// Copies that a chain costs, and its moves.
+/// A chain's number of transfers, then its number of moves.
 type Cost = (u32, u32);
 
 /// How a node was reached.
@@ -26,9 +27,9 @@ type Cost = (u32, u32);
 enum Via {
     /// The search began here.
     Start,
-    /// By a copy from another node.
+    /// By moving a copy from another node.
     Move { shard: usize, from: NodeIndex },
-    /// It gives one, since another node took one.
+    /// Through the hub: it gives up a copy because another node took one.
     Hub,
 }
 
@@ -42,14 +43,14 @@ struct Link {
 
 /// What a search found.
 enum Found {
-    /// Its moves, from the start.
+    /// The chain's moves, from the start.
     Chain(Vec<Link>),
-    /// No chain leads anywhere from these.
+    /// No chain leads from these nodes to a target.
     Nothing(Vec<NodeIndex>),
 }
 
-/// Takes copies from whoever has too many, then gives copies to whoever has too few, by chains that cost at most `most` copies.
-/// What costs nothing only sends elsewhere what the plan changes anyway.
+/// Relieves nodes with too many copies, then fills nodes with too few, by chains of at most `most` transfers. A zero-cost chain
+/// only redirects changes that the plan already makes.
 pub(crate) fn level_by_chains(level: &mut Level<'_, '_, '_>, most: u32) {
     let mut chains = Chains { closed: vec![false; level.layout.count.len()], most, retries: MAX_RETRIES };
     for start in level.too_full() {
@@ -58,20 +59,19 @@ pub(crate) fn level_by_chains(level: &mut Level<'_, '_, '_>, most: u32) {
     while level.too_few > 0 && chains.follow(level, None) {}
 }
 
-/// What the searches of one levelling have in common.
+/// State shared by the searches of one balancing pass.
 struct Chains {
-    /// No chain leads on from these.
+    /// Nodes from which no chain leads to a target.
     closed: Vec<bool>,
     most: u32,
-    /// Searches that may still be made anew.
+    /// Remaining retries after conflicts.
     retries: u32,
 }
 
 impl Chains {
-    /// One chain, from `start`, or from wherever a copy can be spared. Answers whether it was found.
+    /// Finds and applies one chain, from `start` or from any node that can spare a copy. Returns whether it found one.
     ///
-    /// A search looks at each link by itself. Where a chain moves a shard twice, the two may not fit together: then nothing is
-    /// moved, and another chain is looked for without the link that did not fit.
+    /// If two moves of the same shard conflict, nothing is moved, and the search is repeated without the conflicting link.
     fn follow(&mut self, level: &mut Level<'_, '_, '_>, start: Option<NodeIndex>) -> bool {
         let mut barred = Vec::new();
         loop {
@@ -88,7 +88,7 @@ impl Chains {
                     }
                 },
                 Found::Nothing(reached) => {
-                    // What was not reached can't be reached later either; unless the search was cut short.
+                    // Later searches can't reach a target from these nodes either, unless this search was restricted.
                     let is_whole = (self.most == 0 || self.most == u32::MAX) && barred.is_empty();
                     let reached = reached.into_iter().filter(|node| is_whole || Some(*node) == start);
                     reached.for_each(|node| self.closed[node] = true);
@@ -99,14 +99,14 @@ impl Chains {
     }
 }
 
-/// Moves along the chain; or nothing, and answers the link that does not fit.
+/// Applies the chain's moves. If a link does not fit, rolls back and returns that link.
 fn shift_along(level: &mut Level<'_, '_, '_>, links: &[Link]) -> Result<(), Link> {
     let fits = |level: &Level<'_, '_, '_>, link: &Link| {
         (level.layout.may_take(link.shard, link.to) || level.layout.may_keep(link.shard, link.to))
             && level.layout.may_inherit(link.shard, link.from, link.to)
             && level.layout.is_spread(link.shard, link.to, Some(link.from), Counting::All)
     };
-    // From the end, so that each finds its place free.
+    // Apply from the end, so that each move finds space on its target.
     for (place, link) in links.iter().enumerate().rev() {
         if !fits(level, link) {
             let moved = &links[place + 1..];
@@ -125,15 +125,15 @@ struct Search<'c, 'v, 'l, 'a, 's> {
     barred: &'c [Link],
     most: u32,
     label: Vec<Option<(Cost, Via)>>,
-    /// The cheapest node at which a chain may end, of those that were reached.
+    /// The cheapest node reached so far at which a chain may end.
     found: Option<(Cost, NodeIndex)>,
-    /// Who took the copy that the hub passes on.
+    /// The node that took the extra copy on entering the hub.
     hub: Option<NodeIndex>,
     is_hub_reached: bool,
     queue: BinaryHeap<Reverse<(Cost, NodeIndex)>>,
-    /// Takers by rack that were not reached at no more cost than the node from which one looks.
+    /// Candidate targets per rack that no zero-cost edge has reached yet.
     free: Vec<Vec<NodeIndex>>,
-    /// Takers by rack that were not reached at all.
+    /// Candidate targets per rack that no edge with a transfer has reached yet.
     fresh: Vec<Vec<NodeIndex>>,
 }
 
@@ -172,7 +172,7 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
                 return Found::Chain(self.chain(end));
             }
             if self.level.has_slack(node) && !self.is_hub_reached {
-                // Where those that have too few can take all that others have too many of, slack is the second choice.
+                // If the nodes with too few copies can absorb the whole surplus, nodes with slack are only a fallback.
                 if start.is_some() && self.level.too_many > self.level.too_few {
                     return Found::Chain(self.chain(node));
                 }
@@ -190,7 +190,7 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
         Found::Nothing(reached.collect())
     }
 
-    /// The node can be reached at that cost.
+    /// Relaxes the node's label with `cost`.
     fn reach(&mut self, node: NodeIndex, cost: Cost, via: Via) {
         if cost.0 <= self.most && self.label[node].is_none_or(|(best, _)| cost < best) {
             self.label[node] = Some((cost, via));
@@ -211,14 +211,14 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
         }
     }
 
-    /// Follows every copy of `node` to wherever it may go.
+    /// Relaxes the edges of each copy on `node`.
     fn expand(&mut self, node: NodeIndex, (cost, moves): Cost) {
         let level = self.level;
         let layout = &*level.layout;
         if !layout.problem.nodes[node].usage.gives() {
             return;
         }
-        // What costs more than what was found is no news.
+        // Skip paths that can't be cheaper than the chain already found.
         let most = self.found.map_or(self.most, |(found, _)| self.most.min(found.0.saturating_sub(1)));
         let held = if cost < most { &level.held } else { &level.changed };
         for shard in held[node].iter().copied().filter(|shard| layout.stands_on(*shard, node)) {
@@ -242,7 +242,7 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
                     self.reach(to, (price, moves + 1), Via::Move { shard, from: node });
                 }
             }
-            // Back to where a copy stood before: kept after all, whichever other copy of the shard goes.
+            // Returning to a node that had a copy before is free, whichever copy of the shard leaves instead.
             for to in spec.copies.iter().map(|copy| copy.node).filter(|_| !is_free) {
                 if layout.may_keep(shard, to)
                     && layout.may_inherit(shard, node, to)
@@ -256,7 +256,7 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
         }
     }
 
-    /// The moves that lead to `end`, from the start.
+    /// Reconstructs the moves from the start to `end`.
     fn chain(&self, end: NodeIndex) -> Vec<Link> {
         let mut links = Vec::new();
         let mut node = end;

@@ -1,13 +1,14 @@
-//! Why a shard's copies are where they are, and for every node why it may or may not take one.
+//! Explains why a shard's copies are where they are, and why each node may or may not take one.
 //!
-//! All of it is read from one plan, made as the coordinator makes its own, and from the problem that this plan solves, by the
-//! rules that it was made under ([`super::standing`], the shares): so it can't contradict what the coordinator does. What keeps a
-//! planned move from starting is not placement's and is added by the coordinator.
+//! The explanation comes from a plan made like the coordinator's, its problem, and the planner's own rules ([`super::standing`],
+//! the shares). So it can't contradict what the coordinator does. The coordinator adds the reasons that keep a planned move from
+//! starting.
 //!
-//! Costs one plan, and a look at every node.
+//! It costs one plan (two while a copy is in its grace period) and a scan of the nodes.
 
 mod copies;
 mod on_load;
+mod rebuild;
 
 use ruvector_cluster_client::ids::{NodeId, ShardId};
 use ruvector_cluster_client::wire::{
@@ -19,14 +20,15 @@ use super::plan::{Drawn, LoadMoves, PlanOptions, Planned};
 use super::problem::{Action, NodeIndex, Step};
 use super::shares::Shares;
 use super::standing::{Places, Standing, standing};
-use super::words::{Finding, HEARD_BY_OTHERS, Words, at, counted, held_until_ms};
+use super::words::{Finding, HEARD_BY_OTHERS, Words, counted};
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, ShardRow};
+use rebuild::Stranded;
 
-/// What placement says of a shard.
+/// The planner's explanation for a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explained {
-    /// The plan that it is read from.
+    /// The plan that the explanation is based on.
     pub planned: Planned,
     /// Every copy, and why it is there.
     pub copies: Vec<CopyExplained>,
@@ -36,11 +38,11 @@ pub struct Explained {
     pub next: Vec<Move>,
     /// Where the plan puts a shard that has no copies, the primary first.
     pub assigned: Vec<NodeId>,
-    /// Why no move, or none more, is planned.
+    /// Why no further move is planned.
     pub waits: Vec<Reason>,
 }
 
-/// Explains `shard` by the plan that `options` ask for; none where there is no such shard.
+/// Explains `shard` under the plan that `options` specify. Returns `None` for an unknown shard.
 pub fn explain(
     metadata: &Metadata,
     leader_view: &LeaderView,
@@ -52,7 +54,8 @@ pub fn explain(
     let drawn = Drawn::of(metadata, leader_view, policy, options);
     let place = drawn.built.shards.binary_search(&shard).ok()?;
     let planned = drawn.told(metadata, leader_view, policy, options);
-    let case = Case::of(metadata, leader_view, policy, options, &drawn, (place, row));
+    let mut case = Case::of(metadata, leader_view, policy, options, &drawn, (place, row));
+    case.stranded = case.forecast(options);
     let assigned = planned.assigned.iter().find(|(of, _)| *of == shard).map(|(_, copies)| copies.clone());
     let unplaced = drawn.solution.unplaced.iter().find(|(of, _)| *of == place);
     let infeasible =
@@ -72,16 +75,17 @@ pub fn explain(
 struct Case<'a> {
     words: Words<'a>,
     drawn: &'a Drawn,
-    /// Copies as they stand, or will once the migrations under way have ended.
+    /// The copies as they will be once the migrations in flight have ended.
     layout: Layout<'a>,
     shard: usize,
     row: &'a ShardRow,
     /// The plan's steps of this shard.
     steps: Vec<Step>,
-    /// Shares of copies; none where the strategy has none.
+    /// The nodes' shares of copies. `None` for the hashed strategies.
     shares: Option<Shares>,
     /// What the plan does about load.
     load: LoadMoves,
+    stranded: Stranded,
 }
 
 impl<'a> Case<'a> {
@@ -95,7 +99,7 @@ impl<'a> Case<'a> {
     ) -> Self {
         let Drawn { built, solution, .. } = drawn;
         let layout = Layout::with_room(&built.problem, &solution.left_bytes);
-        // Where nothing is levelled the shares decide nothing, and tell how uneven nodes are.
+        // Without balancing, the shares decide nothing but still show the imbalance.
         let unused = || Shares::of_copies(&built.problem, &layout.caps, &layout.count);
         let measured = solution.measure.as_ref().map(|measure| measure.copies.clone());
         let shares = (options.strategy == Strategy::Balanced).then(|| measured.unwrap_or_else(unused));
@@ -108,10 +112,11 @@ impl<'a> Case<'a> {
             steps: solution.steps.iter().filter(|step| step.shard == shard).copied().collect(),
             shares,
             load: options.load,
+            stranded: Stranded::default(),
         }
     }
 
-    /// Copies on the node, and its share of them.
+    /// Describes the node's number of copies and its share.
     fn share(&self, node: NodeIndex) -> String {
         let held = counted(self.layout.count[node], "copy", "copies");
         let Some(shares) = &self.shares else { return format!("it holds {held}") };
@@ -160,7 +165,7 @@ impl<'a> Case<'a> {
         told(false, Places::default(), said)
     }
 
-    /// Whose copy the plan moves here, if it does, in words.
+    /// Returns the source and a description of the copy that the plan brings to `node`, if any.
     fn coming(&self, node: NodeIndex) -> Option<(Option<NodeIndex>, String)> {
         self.steps.iter().find_map(|step| {
             let reason = step.why.sentence();
@@ -202,7 +207,7 @@ impl<'a> Case<'a> {
         (code, format!("the rules let it take {whose}; {}{wants}", self.share(node)))
     }
 
-    /// A node that has a copy already.
+    /// Explains a node that already has a copy.
     fn holds(&self, node: NodeIndex) -> Finding {
         let name = self.words.name(node);
         let pending = self.row.migration.and_then(|id| self.words.metadata.migration(id));
@@ -225,35 +230,25 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Why no move of this shard is planned, or none more.
+    /// Returns why no further move of this shard is planned.
     fn waits(&self, copies: &[CopyExplained], infeasible: Option<&Infeasible>) -> Vec<Reason> {
         let stuck = copies.iter().find(|copy| copy.code == "stuck").map(|copy| &copy.detail);
         let stuck = infeasible.map(|why| (&why.code, stuck.unwrap_or(&why.detail)));
         let others = copies.iter().filter(|copy| keeps_still(&copy.code));
         let mut waits: Vec<Reason> = Vec::new();
         for (code, detail) in stuck.into_iter().chain(others.map(|copy| (&copy.code, &copy.detail))) {
-            // What holds for all copies alike is told once.
+            // Report a reason that applies to several copies only once.
             if waits.iter().all(|told| told.detail != *detail) {
                 waits.push(Reason { code: code.clone(), detail: detail.clone() });
             }
         }
-        let words = &self.words;
-        let until_ms = held_until_ms(words.metadata, words.policy, words.now_ms);
-        let is_held = waits.iter().any(|told| told.code == "down");
-        waits.extend(until_ms.filter(|_| is_held).map(|until_ms| Reason {
-            code: "mass_failure".to_owned(),
-            detail: format!(
-                "so many nodes went down at once that it looks like a partition: rebuilding waits until {} \
-                 (mass_failure_hold_ms)",
-                at(words.metadata.day_ms(until_ms))
-            ),
-        }));
+        waits.extend(self.rebuild_waits());
         waits.extend(self.on_load());
         waits
     }
 }
 
-/// Whether a copy's code says why it does not move although something is amiss.
+/// Returns whether a copy's code explains why it stays despite a problem.
 fn keeps_still(code: &str) -> bool {
     matches!(
         code,

@@ -1,29 +1,29 @@
-//! Changes that restore a rule: what is surplus goes, what stands on nodes that are emptied or dead is replaced, what is missing
-//! is added, what shares a rack without need is spread.
+//! Forced changes, which restore the hard rules: removes surplus copies, replaces copies on draining or dead nodes, adds missing
+//! copies, and spreads copies that needlessly share a rack.
 //!
-//! Costs what is to be restored: a shard at which nothing is wrong is looked at once.
+//! The cost is proportional to the repairs. A healthy shard is checked once.
 
 use super::layout::{Counting, Crowd, Layout};
 use super::problem::{Blocked, Copy, NodeIndex, NodeUse, ShardUse};
 use super::takers::{Takers, load, primary_load};
 
-/// What could not be restored.
+/// The shards that could not be repaired, each with the reason.
 pub(crate) type Unplaced = Vec<(usize, Blocked)>;
 
-/// Copies in sync that answer: the fewer, the more a shard is in danger.
+/// Counts the shard's in-sync copies on reachable nodes. The fewer, the more the shard is at risk.
 pub(crate) fn safety(layout: &Layout<'_>, shard: usize) -> usize {
     let spec = &layout.problem.shards[shard];
     let answers = |copy: &&Copy| copy.in_sync && layout.problem.nodes[copy.node].usage.is_up();
     spec.copies.iter().filter(answers).count()
 }
 
-/// Restores the rules, shards with the fewest in-sync copies that answer first.
+/// Restores the rules, starting with the shards that have the fewest reachable in-sync copies.
 pub(crate) fn force(layout: &mut Layout<'_>) -> Unplaced {
     let wrong = (0..layout.problem.shards.len()).filter(|shard| is_wrong(layout, *shard)).collect();
     force_these(layout, wrong)
 }
 
-/// The same for these shards alone.
+/// Like `force`, for the given shards only.
 pub(crate) fn force_these(layout: &mut Layout<'_>, mut shards: Vec<usize>) -> Unplaced {
     let mut unplaced = Vec::new();
     if shards.is_empty() {
@@ -45,7 +45,7 @@ pub(crate) fn force_these(layout: &mut Layout<'_>, mut shards: Vec<usize>) -> Un
                 force.remove_surplus();
                 let blocked = force.settle();
                 if force.has_surplus() {
-                    // All were needed where they stood.
+                    // Each copy was needed for spreading. Try again now that the copies have moved.
                     force.remove_surplus();
                     let blocked = force.settle();
                     blocked.or_else(|| force.has_surplus().then(|| force.why_not(None)))
@@ -59,7 +59,7 @@ pub(crate) fn force_these(layout: &mut Layout<'_>, mut shards: Vec<usize>) -> Un
     unplaced
 }
 
-/// Whether there is anything to restore.
+/// Returns whether the shard violates a rule.
 fn is_wrong(layout: &Layout<'_>, shard: usize) -> bool {
     let spec = &layout.problem.shards[shard];
     match spec.usage {
@@ -75,14 +75,14 @@ fn is_wrong(layout: &Layout<'_>, shard: usize) -> bool {
     spec.copies.iter().any(is_bad) || (layout.may_be_crowded(shard) && is_crowded())
 }
 
-/// Whether the zone or rack of this copy holds more than it may.
+/// Returns whether this copy's zone or rack exceeds its cap.
 fn is_crowded(layout: &Layout<'_>, shard: usize, node: NodeIndex) -> bool {
     let usage = layout.problem.nodes[node].usage;
     usage.gives() && layout.crowding(shard, node) > 0
 }
 
-/// Idle copies go once the shard has all that it wants, or where they can't be filled. Once all copies have their place, since
-/// levelling may send elsewhere what was to fill one.
+/// Removes idle copies if the shard has all wanted copies, or if they can't be refilled. Runs after all copies are placed,
+/// because balancing may redirect a copy that was going to refill an idle one.
 pub(crate) fn remove_idle(layout: &mut Layout<'_>) {
     let problem = layout.problem;
     for (shard, spec) in problem.shards.iter().enumerate() {
@@ -123,13 +123,13 @@ impl Force<'_, '_> {
         self.takers.tell(self.layout, to);
     }
 
-    /// Where a copy may go: by all copies that are there if possible, else by those that stay.
+    /// Chooses a target. Respects the caps counting all copies if possible, else counting only those that stay.
     fn taker(&self, leaving: Option<NodeIndex>) -> Option<NodeIndex> {
         let clean = self.takers.taker(self.layout, self.shard, leaving, Counting::All);
         clean.or_else(|| self.takers.taker(self.layout, self.shard, leaving, Counting::Staying))
     }
 
-    /// Why no node takes a copy.
+    /// Returns why no node can take a copy.
     fn why_not(&self, leaving: Option<NodeIndex>) -> Blocked {
         let (layout, shard) = (&*self.layout, self.shard);
         let is_free = |node: &NodeIndex| {
@@ -148,7 +148,7 @@ impl Force<'_, '_> {
         Blocked::TooFewNodes
     }
 
-    /// Places the copies as the rules want them.
+    /// Replaces, adds and spreads copies as the rules require.
     fn settle(&mut self) -> Option<Blocked> {
         let replaced = self.replace_bad();
         let added = self.add_missing();
@@ -160,13 +160,13 @@ impl Force<'_, '_> {
         self.layout.copies[self.shard].len() > self.layout.problem.replication_factor.max(1)
     }
 
-    /// Down to as many copies as are wanted, or to those that are needed in different racks until others stand there.
+    /// Removes copies down to the replication factor. Keeps a surplus copy while it is needed to spread over racks or zones.
     fn remove_surplus(&mut self) {
         while self.has_surplus() {
             let worth = |copy: &Copy| {
                 let usage = self.usage(copy.node);
                 let rack = self.layout.problem.nodes[copy.node].rack;
-                // With a copy too many each of them crowds its zone, where there is only one.
+                // In a single-zone cluster with a surplus, every copy exceeds the zone cap, so rank by rack first.
                 let apart = match self.layout.crowd_in(self.shard, rack, Some(copy.node), Counting::Staying) {
                     Some(Crowd::Rack) => 0,
                     Some(Crowd::Zone) => 1,
@@ -192,7 +192,7 @@ impl Force<'_, '_> {
         }
     }
 
-    /// Who could lead at once, where the primary's copy has to go.
+    /// Returns a copy that can be promoted immediately, if the primary's copy has to leave.
     fn heir(&self) -> Option<NodeIndex> {
         let (primary, others) = self.layout.copies[self.shard].split_first()?;
         let heirs = others.iter().filter(|copy| self.layout.may_lead(copy)).map(|copy| copy.node);
@@ -200,7 +200,8 @@ impl Force<'_, '_> {
         least.filter(|_| !self.usage(primary.node).keeps())
     }
 
-    /// Copies that find a rack of their own go first, since each may leave one to another copy.
+    /// Replaces the copies on nodes that can't keep them. Those that find an unused rack go first, since each may free a rack for
+    /// another copy.
     fn replace_bad(&mut self) -> Option<Blocked> {
         let mut bad: Vec<NodeIndex> = self.copies().filter(|node| !self.usage(*node).keeps()).collect();
         let next = |this: &Self, bad: &[NodeIndex]| {
@@ -240,8 +241,7 @@ impl Force<'_, '_> {
             if crowd.is_empty() {
                 return None;
             }
-            // A copy that is too many in its rack and its zone relieves both. Replicas cost no hand-over; of them the one on
-            // the fullest node.
+            // Prefer a copy that exceeds both the rack and the zone cap, then a replica (no hand-over), then the fullest node.
             let rank = |node: &NodeIndex| {
                 let leads = self.layout.leads(self.shard, *node);
                 (self.layout.crowding(self.shard, *node), !leads, load(self.layout, *node), *node)
@@ -259,7 +259,7 @@ impl Force<'_, '_> {
         None
     }
 
-    /// Of the first copies of a shard that one leads whose node leads the least.
+    /// Chooses a new shard's primary: the copy whose node has the fewest primaries for its weight.
     fn lead(&mut self) {
         let leads = |node: &NodeIndex| self.usage(*node).leads();
         let least = self.copies().filter(leads).min_by_key(|node| (primary_load(self.layout, *node), *node));
@@ -269,7 +269,7 @@ impl Force<'_, '_> {
     }
 }
 
-/// Primaryship leaves a node that will be away, where an in-sync copy elsewhere can lead.
+/// Moves primary roles off nodes in maintenance, where another in-sync copy can be promoted.
 pub(crate) fn leave_maintenance(layout: &mut Layout<'_>) {
     let is_away = |node: NodeIndex| layout.problem.nodes[node].usage == NodeUse::Maintenance;
     if !(0..layout.count.len()).any(is_away) {

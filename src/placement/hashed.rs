@@ -1,13 +1,14 @@
-//! Placement by hashing, as baselines: each shard has an order of nodes, and its copies stand on the first that the hard rules
-//! allow. Nothing is levelled: what hashing leaves uneven stays so.
+//! Baseline strategies that place by hashing. Each shard has a preference order of nodes, and its copies go to the first ones
+//! that the hard rules allow. Nothing is balanced afterwards.
 //!
-//! `ketama` is libketama's ring with the capacities as weights. `jump` draws buckets by jump consistent hash (Lamping and Veach,
-//! 2014), draw after draw for copy after copy. Its buckets are all registered nodes, the oldest first: a newcomer is the last
-//! bucket, to which alone the hash moves shards; and who is being emptied, or dead, keeps its bucket and is passed over, so that
-//! only what stood there moves. Removing its row gives the buckets after it new numbers, and moves what they hold: jump hash
-//! can't lose a bucket in the middle. A node of half the capacity of the largest turns down half of its draws.
+//! `ketama` is libketama's ring, with the capacities as weights.
 //!
-//! Orders are told as far as they are asked for: nearly always some nodes more than there are copies.
+//! `jump` draws one bucket per copy by jump consistent hash (Lamping and Veach, 2014). The buckets are all registered nodes,
+//! oldest first. A new node is the last bucket, and the hash moves shards only to it. A draining or dead node keeps its bucket
+//! and is skipped, so that only its own copies move. Deleting its row renumbers the later buckets and moves their copies, because
+//! jump hash can't remove a bucket in the middle. A node with half the largest capacity declines half of its draws.
+//!
+//! Orders are computed lazily, and usually need only a few more nodes than there are copies.
 
 use std::iter;
 
@@ -19,7 +20,7 @@ use super::caps::is_usable;
 use super::layout::{Counting, Layout};
 use super::problem::{NodeIndex, Problem};
 
-/// Draws of buckets before the rest is taken in turn: enough that this hardly ever happens.
+/// Number of draws before the remaining buckets are taken in sequence. High enough that this rarely happens.
 const MAX_DRAWS: u32 = 128;
 
 /// Each shard's order of nodes.
@@ -31,7 +32,7 @@ pub(crate) struct Orders<'a> {
 
 #[derive(Debug)]
 enum Hashing {
-    /// Ring over the usable nodes, and which these are.
+    /// The ring of usable nodes, and their indexes.
     Ketama(Ring, Vec<NodeIndex>),
     Jump(Buckets),
 }
@@ -46,7 +47,8 @@ struct Buckets {
 }
 
 impl<'a> Orders<'a> {
-    /// By `strategy`; none for [`Strategy::Balanced`]. `joined_ms` tells by node when it first registered.
+    /// Builds the orders for `strategy`, or returns `None` for [`Strategy::Balanced`]. `joined_ms` has each node's first
+    /// registration time.
     pub(crate) fn of(
         problem: &Problem,
         nodes: &[NodeId],
@@ -67,7 +69,7 @@ impl<'a> Orders<'a> {
         Some(Self { shards, hashing })
     }
 
-    /// The order of the shard of that number. A node may come more than once.
+    /// Returns the node order for the shard at this index. A node may appear more than once.
     pub(crate) fn order(&self, shard: usize) -> Box<dyn Iterator<Item = NodeIndex> + '_> {
         let shard = self.shards[shard];
         match &self.hashing {
@@ -105,7 +107,7 @@ impl Buckets {
         drawn.chain(rest)
     }
 
-    /// Whether a node of that weight takes the draw that met it: so many of them as its weight is of the largest.
+    /// Returns whether a node accepts a draw. The probability is its weight divided by the largest weight.
     fn accepts(&self, shard: ShardId, draw: u32, weight: u64) -> bool {
         let chance = || u128::from(hash_of_key(&format!("{shard}/{draw}/weight")) >> 32);
         weight == self.heaviest || chance() * u128::from(self.heaviest) < u128::from(weight) << 32
@@ -119,7 +121,7 @@ pub(crate) fn follow(layout: &mut Layout<'_>, orders: &Orders<'_>) {
             continue;
         }
         let wanted = wanted(layout, shard, orders.order(shard));
-        // Each round moves one copy to a wanted place and none away from one.
+        // Each round moves one copy to a wanted node, and none away from one.
         for _ in 0..wanted.len() {
             let Some((from, to)) = next_move(layout, shard, &wanted) else { break };
             layout.relocate(shard, from, to);
@@ -127,7 +129,7 @@ pub(crate) fn follow(layout: &mut Layout<'_>, orders: &Orders<'_>) {
     }
 }
 
-/// Gives primaryship to the first of each order that can lead.
+/// Makes the first eligible node of each order the primary.
 pub(crate) fn lead(layout: &mut Layout<'_>, orders: &Orders<'_>) {
     for shard in 0..layout.copies.len() {
         let may_lead = |node: &NodeIndex| {
@@ -140,7 +142,7 @@ pub(crate) fn lead(layout: &mut Layout<'_>, orders: &Orders<'_>) {
     }
 }
 
-/// The first nodes of the order on which copies keep the rules on zones and racks.
+/// Returns the first nodes of the order that satisfy the zone and rack caps.
 fn wanted(layout: &Layout<'_>, shard: usize, order: impl Iterator<Item = NodeIndex>) -> Vec<NodeIndex> {
     let problem = layout.problem;
     let mut wanted: Vec<NodeIndex> = Vec::with_capacity(layout.caps.copies);

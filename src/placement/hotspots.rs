@@ -1,6 +1,6 @@
-//! What carries more load than its share, and what is done about it.
+//! Reports the shards and nodes with more than their share of load, and what will be done about them.
 //!
-//! The answer is read off what load levelling would do now, so that the two can't contradict each other.
+//! The advice comes from the plan that load balancing would make now, so the two can't contradict each other.
 
 use ruvector_cluster_client::ids::{NodeId, Thousandths};
 use ruvector_cluster_client::wire::{HotNode, HotShard, Hotspots, MigrationKind};
@@ -15,16 +15,16 @@ use crate::leader_view::{LeaderView, Now};
 use crate::load::SUSTAINED_MS;
 use crate::metadata::{Metadata, MigrationRow};
 
-/// Most shards, and most nodes, that are told.
+/// Maximum number of shards reported, and of nodes.
 const MAX_TOLD: usize = 1_000;
 
-/// Less than a request a second makes no shard hot, whatever the others do.
+/// A shard with less than one request per second is never hot, whatever the load of the others.
 const LEAST_LOAD: u64 = 1_000;
 
 const MORE_THAN_A_NODE: &str = "is more than any node's share: spread its keys over more shards, serve reads from replicas, or \
     give its node more capacity";
 
-/// What is hot now. Pure; the same state gives the same answer.
+/// Returns the current hotspots. Pure: the same state gives the same result.
 pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hotspots {
     let policy = metadata.policy();
     let now_ms = now.wall_ms.max(metadata.log_time_ms());
@@ -54,7 +54,7 @@ pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hots
     Hotspots { shards: view.shards(policy.hot_factor.0), nodes: view.nodes(by.start) }
 }
 
-/// Why nothing is moved for load at the moment, to be put behind what will be.
+/// Returns a clause on what currently delays load balancing, to append to a planned move.
 fn waits(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> String {
     if !metadata.policy().enabled {
         ", once the policy's `enabled` is true or an operator asks by `rebalance run`".to_owned()
@@ -72,7 +72,7 @@ struct View<'a> {
     built: &'a Built,
     loads: &'a Loads,
     nodes: &'a NodeLoads,
-    /// What load levelling would do next.
+    /// The steps that load balancing would take next.
     steps: Vec<Step>,
     waits: String,
 }
@@ -177,7 +177,7 @@ impl View<'_> {
         }
     }
 
-    /// Steps by which `node` gives something away.
+    /// Returns the steps in which `node` is the source.
     fn leaves(&self, node: NodeIndex) -> impl Iterator<Item = &Step> {
         self.steps.iter().filter(move |step| match step.action {
             Action::Move { from, .. } | Action::Promote { from, .. } | Action::Remove { from } => {
@@ -187,7 +187,7 @@ impl View<'_> {
         })
     }
 
-    /// Whether the shard's primary alone would be more than the share of the biggest node.
+    /// Returns whether the load of the shard's primary alone exceeds the share of the biggest node.
     fn is_more_than_a_node(&self, place: usize) -> bool {
         let nodes = self.built.problem.nodes.iter().zip(&self.nodes.weight);
         let biggest = nodes.filter(|(node, _)| counts(node)).map(|(_, weight)| *weight).max();

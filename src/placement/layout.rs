@@ -1,26 +1,26 @@
-//! Where copies stand while a plan is made.
+//! The working placement of copies while a plan is computed.
 //!
-//! Every change goes through [`Layout::put`], [`Layout::take`], [`Layout::relocate`] or [`Layout::promote`], so that the counts
-//! stay true. Nothing here is a step yet: what is to be done follows from where copies stood and where they stand in the end
-//! ([`super::steps`]), so that nothing is ever moved twice, or moved and brought back.
+//! Every change goes through [`Layout::put`], [`Layout::take`], [`Layout::relocate`] or [`Layout::promote`], which maintain the
+//! counts. The layout holds no steps. They are derived from the initial and final placement ([`super::steps`]), so no copy is
+//! moved twice, or moved and moved back.
 //!
-//! A copy is *fresh* where its shard had none before: to move it on costs nothing more.
+//! A copy is *fresh* if its node had no copy of the shard before the plan. Moving it again costs no extra transfer.
 
 use smallvec::SmallVec;
 
 use super::caps::Caps;
 use super::problem::{Copies, Copy, NodeIndex, Problem, ShardUse, Why};
 
-/// Which copies of a shard count for the rule on zones and racks.
+/// Which copies of a shard count towards the zone and rack caps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Counting {
-    /// All, those on nodes that are emptied too.
+    /// All copies, including those on draining or dead nodes.
     All,
-    /// Those that stay.
+    /// Only the copies on nodes that may keep them.
     Staying,
 }
 
-/// What has its share of a shard's copies.
+/// The failure domain that has reached its cap for a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Crowd {
     /// The rack.
@@ -32,13 +32,13 @@ pub(crate) enum Crowd {
 /// Racks or zones of a shard's copies.
 pub(crate) type Places = SmallVec<[usize; 4]>;
 
-/// Copies that are left when the place that holds most of them is lost.
+/// Returns how many copies survive the loss of the rack or zone that holds the most.
 pub(crate) fn outside_any_one(places: &Places) -> usize {
     let held = |place: &usize| places.iter().filter(|other| *other == place).count();
     places.len() - places.iter().map(held).max().unwrap_or(0)
 }
 
-/// The state of a plan in the making.
+/// The working state of a plan.
 #[derive(Debug)]
 pub(crate) struct Layout<'a> {
     pub(crate) problem: &'a Problem,
@@ -49,17 +49,17 @@ pub(crate) struct Layout<'a> {
     pub(crate) count: Vec<u64>,
     /// Primaries on each node.
     pub(crate) primaries: Vec<u64>,
-    /// Idle copies that are to go.
+    /// Idle copies to remove.
     pub(crate) dropped: Vec<(usize, NodeIndex)>,
-    /// Shards that were changed for their load or their bytes and for nothing else, in the order of the changes.
+    /// Shards that were changed only to balance load or bytes, in the order of the changes.
     pub(crate) for_load: Vec<(usize, Why)>,
-    /// From where to where the last of these went, if nothing came back for it.
+    /// Source and target of the last such change, unless it was a swap.
     pub(crate) went_alone: Option<(NodeIndex, NodeIndex)>,
-    /// Bytes that each node may take; none when unlimited.
+    /// Free bytes per node. `None` if unlimited.
     free_bytes: Vec<Option<u64>>,
     /// Shards that get their first copies here.
     pub(crate) new: Vec<usize>,
-    /// While first copies are levelled, no other shard is touched.
+    /// Set while first copies are balanced, so that no other shard is changed.
     pub(crate) only_new_move: bool,
     touched: Vec<usize>,
     is_touched: Vec<bool>,
@@ -103,23 +103,23 @@ impl<'a> Layout<'a> {
         spec.usage.takes() && spec.weight > 0
     }
 
-    /// Whether `node` has room for the shard's bytes, and is not still deleting an earlier copy of it.
+    /// Whether `node` has space for the shard, and is not still deleting an earlier copy of it.
     pub(crate) fn has_room(&self, shard: usize, node: NodeIndex) -> bool {
         let spec = &self.problem.shards[shard];
         self.free_bytes[node].is_none_or(|free| free >= spec.bytes) && !spec.barred.contains(&node)
     }
 
-    /// Copies as they stand before any change, with the room that a plan leaves.
+    /// Creates the initial layout, but with the free space that remains after a plan.
     pub(crate) fn with_room(problem: &'a Problem, free_bytes: &[Option<u64>]) -> Self {
         Self { free_bytes: free_bytes.to_vec(), ..Self::new(problem) }
     }
 
-    /// Bytes that each node may take; none when unlimited.
+    /// Returns the free bytes per node. `None` if unlimited.
     pub(crate) fn free_bytes(&self) -> &[Option<u64>] {
         &self.free_bytes
     }
 
-    /// Whether a copy of `shard` in `rack` would keep the rule on zones and racks, once `leaving` has left.
+    /// Whether a copy of `shard` in `rack` would respect the zone and rack caps, once `leaving` has left.
     pub(crate) fn is_spread_in(
         &self,
         shard: usize,
@@ -130,7 +130,7 @@ impl<'a> Layout<'a> {
         self.crowd_in(shard, rack, leaving, counting).is_none()
     }
 
-    /// Where a copy more of `shard` in `rack` would be one too many, once `leaving` has left.
+    /// Returns the cap that another copy of `shard` in `rack` would exceed, once `leaving` has left.
     pub(crate) fn crowd_in(
         &self,
         shard: usize,
@@ -146,8 +146,9 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// Whether fewer than `replication_factor - 1` copies, and fewer than now, would stand outside any one rack or zone, though these
-    /// suffice, once the copy on `leaving` has left and one in the rack `coming` has come.
+    /// Returns whether removing the copy on `leaving` and adding one in the rack `coming` would reduce fault tolerance. It does
+    /// if fewer copies than now, and fewer than `replication_factor - 1`, would survive the loss of one rack or zone, although
+    /// there are enough of those.
     pub(crate) fn narrows(&self, shard: usize, leaving: NodeIndex, coming: Option<usize>) -> bool {
         let wanted = self.problem.replication_factor;
         if self.caps.copies < wanted {
@@ -172,7 +173,7 @@ impl<'a> Layout<'a> {
             || (self.caps.zone == 1 && falls(&in_zones(&now), &in_zones(&then)))
     }
 
-    /// A quick look: whether any two copies share a rack or zone, where that may be one too many.
+    /// A fast pre-check: whether two copies share a rack or zone whose cap they could exceed.
     pub(crate) fn may_be_crowded(&self, shard: usize) -> bool {
         let copies = &self.copies[shard];
         let rack = |copy: &Copy| self.problem.nodes[copy.node].rack;
@@ -188,14 +189,14 @@ impl<'a> Layout<'a> {
             .any(|(place, one)| copies[place + 1..].iter().any(|other| share(one, other)))
     }
 
-    /// How many of the two rules, on racks and on zones, the copy on `node` breaks among those that stay.
+    /// Returns how many of the two caps (rack and zone) the copy on `node` exceeds, counting the copies that stay.
     pub(crate) fn crowding(&self, shard: usize, node: NodeIndex) -> usize {
         let rack = self.problem.nodes[node].rack;
         let (in_rack, in_zone) = self.others(shard, rack, Some(node), Counting::Staying);
         usize::from(in_rack >= self.caps.rack) + usize::from(in_zone >= self.caps.zone)
     }
 
-    /// Copies in the rack and in its zone, but for the one on `leaving`.
+    /// Counts the copies in the rack and in its zone, except the one on `leaving`.
     fn others(
         &self,
         shard: usize,
@@ -215,7 +216,7 @@ impl<'a> Layout<'a> {
         (in_rack, in_zone)
     }
 
-    /// The same for a copy on `node`.
+    /// Like `is_spread_in`, for the rack of `node`.
     pub(crate) fn is_spread(
         &self,
         shard: usize,
@@ -237,13 +238,13 @@ impl<'a> Layout<'a> {
         self.copies[shard].iter().any(|copy| copy.node == node)
     }
 
-    /// Whether the rules let a copy of `shard` go to `to`, zones and racks apart.
+    /// Whether the rules allow a copy of `shard` on `to`, ignoring zones and racks.
     pub(crate) fn may_take(&self, shard: usize, to: NodeIndex) -> bool {
         self.takes(to) && !self.has(shard, to) && self.has_room(shard, to)
     }
 
-    /// Whether the shard may keep the copy on `node` after all, where the plan had taken it away and the room that it
-    /// filled is still there; the node need take none for that.
+    /// Whether the plan may undo its removal of the shard's copy from `node`. The copy's space must still be free, but the node
+    /// need not accept new copies.
     pub(crate) fn may_keep(&self, shard: usize, node: NodeIndex) -> bool {
         let spec = &self.problem.shards[shard];
         let has_room = self.free_bytes[node].is_none_or(|free| free >= spec.bytes);
@@ -258,7 +259,7 @@ impl<'a> Layout<'a> {
         self.problem.shards[shard].usage == ShardUse::Unassigned
     }
 
-    /// Whether the shard may be touched now.
+    /// Whether the shard may be changed now.
     pub(crate) fn is_movable(&self, shard: usize) -> bool {
         match self.problem.shards[shard].usage {
             ShardUse::Open => !self.only_new_move,
@@ -272,13 +273,13 @@ impl<'a> Layout<'a> {
         self.problem.shards[shard].copies.iter().any(|copy| copy.node == node)
     }
 
-    /// Whether the copy on `node` is where the plan put it: to move it on costs nothing more.
+    /// Whether the plan added the copy on `node`, so that moving it again costs no extra transfer.
     pub(crate) fn is_fresh(&self, shard: usize, node: NodeIndex) -> bool {
         !self.had(shard, node)
     }
 
-    /// Whether the copy on `from` may come to `to` as far as primaryship goes. That of a copy which comes where one was before the
-    /// plan goes there first, so it must be able to lead.
+    /// Whether the primary role allows moving the copy on `from` to `to`. If a primary moves to a node that had a copy before the
+    /// plan, that copy is promoted first, so it must be eligible.
     pub(crate) fn may_inherit(&self, shard: usize, from: NodeIndex, to: NodeIndex) -> bool {
         if self.is_new(shard) || !self.leads(shard, from) {
             return true;
@@ -294,29 +295,29 @@ impl<'a> Layout<'a> {
         self.copies[shard].first().is_some_and(|copy| copy.node == node)
     }
 
-    /// Whether the copy can be promoted at once: it is in sync and can serve ([`crate::metadata`], `promotion`), and its node takes
-    /// primaries.
+    /// Whether the copy can be promoted immediately: it is in sync and can serve ([`crate::metadata`], `promotion`), and its node
+    /// accepts primaries.
     pub(crate) fn may_lead(&self, copy: &Copy) -> bool {
         copy.in_sync && self.problem.nodes[copy.node].usage.leads()
     }
 
-    /// Whether every copy stands where it stood, and leads where it led.
+    /// Whether all copies and primaries are where they were before the plan.
     pub(crate) fn is_as_before(&self) -> bool {
         let is_unchanged = |shard: &usize| self.copies[*shard] == self.problem.shards[*shard].copies;
         self.dropped.is_empty() && self.touched.iter().all(is_unchanged)
     }
 
-    /// Shards that were changed, in the order in which that began.
+    /// Returns the changed shards, in the order of their first change.
     pub(crate) fn touched(&self) -> &[usize] {
         &self.touched
     }
 
-    /// Whether the shard is among them.
+    /// Whether the shard was changed.
     pub(crate) fn is_touched(&self, shard: usize) -> bool {
         self.is_touched[shard]
     }
 
-    /// A copy goes from one node to another, and what it was goes with it.
+    /// Moves a copy to another node, together with its role.
     pub(crate) fn relocate(&mut self, shard: usize, from: NodeIndex, to: NodeIndex) {
         let Some(place) = self.copies[shard].iter().position(|copy| copy.node == from) else { return };
         let before = self.problem.shards[shard].copies.iter().find(|copy| copy.node == to);
@@ -329,7 +330,7 @@ impl<'a> Layout<'a> {
         self.recount(shard, to);
     }
 
-    /// One copy more.
+    /// Adds a copy.
     pub(crate) fn put(&mut self, shard: usize, to: NodeIndex) {
         if self.copies[shard].is_empty() && self.is_new(shard) {
             self.primaries[to] += 1;
@@ -338,7 +339,7 @@ impl<'a> Layout<'a> {
         self.recount(shard, to);
     }
 
-    /// One copy less; not the primary.
+    /// Removes a copy other than the primary.
     pub(crate) fn take(&mut self, shard: usize, from: NodeIndex) {
         if let Some(place) = self.copies[shard].iter().skip(1).position(|copy| copy.node == from) {
             self.copies[shard].remove(place + 1);
@@ -346,13 +347,13 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// An idle copy goes.
+    /// Removes an idle copy.
     pub(crate) fn drop_idle(&mut self, shard: usize, node: NodeIndex) {
         self.dropped.push((shard, node));
         self.touch(shard);
     }
 
-    /// Primaryship goes to another copy.
+    /// Makes the copy on `to` the primary.
     pub(crate) fn promote(&mut self, shard: usize, to: NodeIndex) {
         let Some(place) = self.copies[shard].iter().position(|copy| copy.node == to) else { return };
         let from = self.copies[shard][0].node;

@@ -1,16 +1,16 @@
-//! Evens out copies with the fewest moves.
+//! Balances the number of copies per node with the fewest moves.
 //!
-//! Think of nodes as places and of each copy as a way from its node to every node that may take it. A node above its high mark
-//! has too many, one below its low mark too few; the nodes between may take one up to their share rounded up, and give one down
-//! to their share rounded down, at no harm. A plan is a flow from the nodes with too many to those with too few, which may pass
-//! through that slack; it costs the copies that end where they were not before.
+//! This is a min-cost flow problem. Each copy is an edge from its node to every node that may take it. A node above its high mark
+//! has a surplus, and one below its low mark has a deficit. The nodes in between have slack: they may take copies up to their
+//! share rounded up, and give copies down to their share rounded down. A plan is a flow from surplus to deficit, possibly through
+//! that slack. Its cost is the number of copies that end on a new node.
 //!
-//! What costs nothing comes first: copies that are fresh, or that change places with another of their shard. Then direct ways:
-//! out of the fullest nodes, then into the emptiest. What is left is blocked by zones, racks or room, and goes by the cheapest chain of moves ([`super::chain`]). From
-//! where no chain leads anywhere, none ever will, since a later one can neither enter nor leave what was reached.
+//! Zero-cost changes come first: redirecting fresh copies, or swapping with another copy of the same shard. Direct moves follow,
+//! out of the fullest nodes and then into the emptiest. What remains is blocked by zones, racks or free space, and uses the
+//! cheapest chain of moves ([`super::chain`]). A node from which no chain leads to a target never gets one later, because later
+//! chains can neither enter nor leave the set that it reaches.
 //!
-//! Each move or chain takes one copy from a node that has too many or gives one to a node that has too few, and makes no other
-//! node uneven: so what is uneven falls with each, and the work ends.
+//! Each move or chain reduces a surplus or a deficit by one, and unbalances no other node, so balancing terminates.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -20,15 +20,15 @@ use super::layout::{Counting, Layout};
 use super::problem::NodeIndex;
 use super::shares::Shares;
 
-/// What each node may come to hold, by the shares.
+/// Each node's limits on its number of copies, derived from the shares.
 #[derive(Debug)]
 pub(crate) struct Targets<'s> {
     pub(crate) shares: &'s Shares,
-    /// Beyond these a node is uneven.
+    /// A node outside of these is unbalanced.
     pub(crate) marks: Vec<Marks>,
-    /// Down to these a node may give, though it is even.
+    /// A balanced node may give copies down to this number.
     keep: Vec<u64>,
-    /// Up to these a node may take, though it is even.
+    /// A balanced node may take copies up to this number.
     fill: Vec<u64>,
 }
 
@@ -44,7 +44,7 @@ impl<'s> Targets<'s> {
         });
         let keep = nodes.clone().map(|node| match layout.takes(node) {
             true => shares.floor(node),
-            // A node that can't take copies is bounded by what it has: below its share it would lower that share.
+            // A node that can't take copies has its share capped by its count, so going below the share would lower it.
             false => shares.ceil(node),
         });
         let fill = nodes.map(|node| if layout.takes(node) { shares.ceil(node) } else { 0 });
@@ -58,7 +58,7 @@ impl<'s> Targets<'s> {
     }
 }
 
-/// Nodes that may take copies: by rack, the emptiest for its share first.
+/// Candidate targets per rack, ordered by how far they are below their share.
 #[derive(Debug, Default)]
 struct Sinks {
     nodes: Vec<BTreeSet<(i128, NodeIndex)>>,
@@ -78,7 +78,7 @@ impl Sinks {
         }
     }
 
-    /// The emptiest that may take `shard`'s copy from `from`.
+    /// Returns the emptiest node that may take the copy of `shard` from `from`.
     fn sink(&self, layout: &Layout<'_>, shard: usize, from: NodeIndex) -> Option<NodeIndex> {
         self.racks.iter().find_map(|(_, rack)| {
             if !layout.is_spread_in(shard, *rack, Some(from), Counting::All) {
@@ -92,24 +92,24 @@ impl Sinks {
     }
 }
 
-/// Levelling under way.
+/// The state of a balancing pass.
 #[derive(Debug)]
 pub(crate) struct Level<'l, 'a, 's> {
     pub(crate) layout: &'l mut Layout<'a>,
     pub(crate) targets: &'s Targets<'s>,
-    /// Shards of each node that may be touched.
+    /// The movable shards of each node.
     pub(crate) held: Vec<Vec<usize>>,
-    /// Those among them that the plan changes already, each at least once; some may have left.
+    /// Those among them that the plan already changes. May contain duplicates, and shards that have left the node.
     pub(crate) changed: Vec<Vec<usize>>,
-    /// Shards with where from and where to, in order.
+    /// The moves so far, as `(shard, from, to)`.
     pub(crate) moved: Vec<(usize, NodeIndex, NodeIndex)>,
-    /// Copies above high marks, and those missing below low marks.
+    /// The total surplus above high marks, and the total deficit below low marks.
     pub(crate) too_many: u64,
     pub(crate) too_few: u64,
     over: BTreeSet<(Reverse<i128>, NodeIndex)>,
     under: Sinks,
     slack: Sinks,
-    /// Those that may give, the fullest first.
+    /// Nodes that can spare a copy, the fullest first.
     spare: BTreeSet<(Reverse<i128>, NodeIndex)>,
 }
 
@@ -152,7 +152,7 @@ impl<'l, 'a, 's> Level<'l, 'a, 's> {
         self.too_many > 0 || self.too_few > 0
     }
 
-    /// Nodes that have too many, the fullest first.
+    /// Returns the nodes with a surplus, the fullest first.
     pub(crate) fn too_full(&self) -> Vec<NodeIndex> {
         let mut full: Vec<NodeIndex> =
             (0..self.layout.count.len()).filter(|node| self.is_over(*node)).collect();
@@ -172,12 +172,12 @@ impl<'l, 'a, 's> Level<'l, 'a, 's> {
         self.layout.count[node] < self.targets.marks[node].low
     }
 
-    /// Whether the node may take one more without becoming uneven.
+    /// Whether the node can take another copy and stay balanced.
     pub(crate) fn has_slack(&self, node: NodeIndex) -> bool {
         self.layout.count[node] < self.targets.fill[node]
     }
 
-    /// Whether the node may give one without becoming uneven.
+    /// Whether the node can give up a copy and stay balanced.
     pub(crate) fn is_spare(&self, node: NodeIndex) -> bool {
         self.layout.problem.nodes[node].usage.gives() && self.layout.count[node] > self.targets.keep[node]
     }
@@ -214,7 +214,7 @@ impl<'l, 'a, 's> Level<'l, 'a, 's> {
         }
     }
 
-    /// Moves the copy of `shard` that stands at `place` of what `from` holds.
+    /// Moves the copy at index `place` of `held[from]` to `to`.
     fn shift(&mut self, from: NodeIndex, place: usize, to: NodeIndex) {
         let shard = self.held[from].swap_remove(place);
         let is_news = !self.layout.is_touched(shard);
@@ -239,15 +239,15 @@ impl<'l, 'a, 's> Level<'l, 'a, 's> {
         }
     }
 
-    /// Where a copy that `from` has too many of may go: to a node that has too few; or, where there are not so many of these,
-    /// to one that has place.
+    /// Chooses a target for a surplus copy of `from`: a node with a deficit or, if the total surplus exceeds the total deficit,
+    /// one with slack.
     fn sink(&self, shard: usize, from: NodeIndex) -> Option<NodeIndex> {
         let under = self.under.sink(self.layout, shard, from);
         let may_rest = self.too_many > self.too_few;
         under.or_else(|| self.slack.sink(self.layout, shard, from).filter(|_| may_rest))
     }
 
-    /// Copies that the plan put somewhere go elsewhere where that is better: it costs nothing.
+    /// Redirects fresh copies where that improves the balance, which costs nothing.
     pub(super) fn reaim_fresh(&mut self) {
         for place in 0..self.layout.touched().len() {
             let shard = self.layout.touched()[place];
@@ -271,10 +271,11 @@ impl<'l, 'a, 's> Level<'l, 'a, 's> {
         }
     }
 
-    /// Nodes that have too many give them away, the fullest first.
+    /// Moves copies off the nodes with a surplus, the fullest first.
     pub(super) fn give(&mut self) {
         while let Some((_, from)) = self.over.first().copied() {
-            // Whatever does not fit now will not later: places only fill up meanwhile. Replicas first, which cost no hand-over.
+            // A copy that does not fit now won't fit later, because targets only fill up. Replicas go first: they need no
+            // hand-over.
             for leads in [false, true] {
                 let mut place = 0;
                 while self.is_over(from) && place < self.held[from].len() {
@@ -292,11 +293,11 @@ impl<'l, 'a, 's> Level<'l, 'a, 's> {
         }
     }
 
-    /// Nodes that have too few are given, the emptiest first, by the fullest.
+    /// Fills the nodes with a deficit, the emptiest first, from the fullest nodes.
     pub(super) fn receive(&mut self) {
         let mut lacking: Vec<(i128, NodeIndex)> = self.under.nodes.iter().flatten().copied().collect();
         lacking.sort_unstable();
-        // By giver: how far its shards were looked through for the taker at hand.
+        // Per source: the scan cursor in its shards for the current target.
         let mut looked = vec![(false, 0); self.layout.count.len()];
         for (_, to) in lacking {
             let mut asked = Vec::new();
@@ -320,7 +321,7 @@ impl<'l, 'a, 's> Level<'l, 'a, 's> {
         }
     }
 
-    /// Place of the next shard of `from` that fits `to`: replicas first, primaries after.
+    /// Returns the index of the next shard of `from` that fits on `to`. Tries replicas before primaries.
     fn next_for(&self, to: NodeIndex, from: NodeIndex, looked: &mut (bool, usize)) -> Option<usize> {
         let rack = self.layout.problem.nodes[to].rack;
         loop {

@@ -1,20 +1,21 @@
-//! Evens out load, and after it bytes, after copies and primaries are even by number, and within what that leaves free.
+//! Balances load, then bytes, without unbalancing the numbers of copies and primaries.
 //!
-//! While the most loaded node carries more than the stopping threshold times its share, it gives load away, the cheapest means
-//! first: primaryships are handed over, which copies nothing; then copies go. Shards that are hot themselves go last, unless little comes of
-//! moving their neighbours away, which disturbs less. Where a node has no copy or primaryship to spare by number, one comes back in exchange.
+//! While the most loaded node exceeds its share times the stop threshold, it sheds load. Hand-overs of the primary role come
+//! first, because they transfer nothing, then moves of copies. Hot shards move last, because moving their neighbours is less
+//! disruptive, unless that gains too little. If the counts leave a node no copy or primary to spare, it swaps one with the
+//! target.
 //!
-//! Let a plan's unevenness be the sum over nodes of load squared over weight, which is least where every node carries load by its
-//! weight. A change is made only where that falls by more than the change costs ([`HAND_OVER_COST`], [`COPY_COST`]). So it ends;
-//! no change is ever undone by a later one; and what noise could bring is not worth its cost. Besides, a shard is touched once in
-//! a plan at most, and never where the plan touches it for another reason, and a plan has at most [`MAX_STEPS`] such steps.
+//! The imbalance is the sum over nodes of load squared over weight, which is minimal when load is proportional to weight. A
+//! change is made only if it reduces that sum by more than its cost ([`HAND_OVER_COST`], [`COPY_COST`]). So balancing terminates,
+//! no change undoes an earlier one, and noise moves nothing. In addition, a plan has at most [`MAX_STEPS`] such steps. It changes
+//! each shard at most once, and never one that it changes for another reason.
 //!
-//! Bytes are levelled like load that is written only, by copies alone; and no change brings a node's load above the stopping
-//! threshold, or raises it where it is above. So load and bytes do not undo each other for ever: what nodes of one weight
-//! carry beyond that threshold, squared and summed, falls by each change for load and rises by none for bytes.
+//! Bytes are balanced like a write-only load, by moving copies only. No such change takes a node's load above the stop threshold,
+//! or raises a load that is already above it. So load and bytes can't undo each other indefinitely: for nodes of equal weight,
+//! the sum of the squared loads beyond that threshold falls with each change for load, and never rises with a change for bytes.
 //!
-//! Caveats: one change at a time, the best at hand: no optimum is promised. Among takers of copies only the least loaded are looked
-//! at. A shard that alone carries more than a node's share stays the node's excess.
+//! Caveats: the algorithm is greedy, and may miss the optimum. It considers only the least loaded nodes as targets for copies. A
+//! shard whose load alone exceeds a node's share keeps that node overloaded.
 
 use super::bound::Marks;
 use super::layout::{Counting, Layout};
@@ -23,44 +24,46 @@ use super::loads::{ALL, Loads, NodeLoads};
 use super::problem::{NodeIndex, ShardUse, Why};
 use super::shares::Shares;
 
-/// Most steps of one plan that level load and bytes; what is left comes with the next.
+/// Maximum number of load and byte steps per plan. The next plan continues the work.
 pub(crate) const MAX_STEPS: usize = 64;
 
-/// Most nodes that are looked at in vain.
+/// Maximum number of nodes examined without finding a change.
 const MAX_CLOSED: usize = 64;
 
-/// What a hand-over must bring, as a part of a node's mean share (of the load, over that of the capacity).
+/// A hand-over must gain at least a node's mean share divided by this. The share is that of the load over that of the capacity.
 const HAND_OVER_COST: i128 = 10_000;
 
-/// What a copying must bring.
+/// The same divisor for a transfer.
 const COPY_COST: i128 = 1_000;
 
-/// A hot shard goes before its neighbours where that brings more than so many times as much: else they would all have to go.
+/// A hot shard moves before its neighbours if that gains more than this many times as much. Otherwise all neighbours would have
+/// to move.
 const HOT_WORTH: i128 = 4;
 
-/// Of what goes in an exchange at least so little must not come back: a fifth.
+/// The net effect of a swap must be at least a fifth of the outgoing load.
 const LEAST_NET: i128 = 5;
 
-/// Copies of a node that may leave it: the most loaded so many of each class.
+/// Number of a node's most loaded copies per class that are candidates for a move.
 const GIVEN: usize = 48;
 
-/// Nodes that may take copies: the least loaded so many of all, and of the giver's rack, where the rule on racks never hinders.
+/// Number of least loaded candidate targets: overall, and in the source's rack, where the rack cap never blocks a move.
 const TAKERS: (usize, usize) = (20, 8);
 
-/// Copies looked at on each side of the one that fits an exchange best.
+/// Number of copies examined on each side of the best fit for a swap.
 const LOOKED_AT: usize = 6;
 
-/// The same for bytes, which don't fluctuate: many shards are as large as each other, so that the first ones say little of the others.
+/// The same for bytes. It is higher because many shards have equal sizes, so the first few candidates say little about the
+/// others.
 const LOOKED_AT_FOR_BYTES: usize = 4 * LOOKED_AT;
 
-/// What is levelled.
+/// The quantity to balance.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum What<'a> {
     /// Requests.
     Load,
-    /// Bytes, told as [`Loads::of_bytes`] does.
+    /// Bytes, represented as in [`Loads::of_bytes`].
     Bytes {
-        /// Requests, which are to stay even; none while there are none.
+        /// The request load, which must stay balanced. `None` if there is no load.
         beside: Option<&'a Loads>,
     },
 }
@@ -81,33 +84,33 @@ impl What<'_> {
     }
 }
 
-/// What to level, and how far.
+/// What to balance, and the thresholds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LoadLevelling<'a> {
-    /// What it is.
+    /// The quantity to balance.
     pub(crate) what: What<'a>,
-    /// How loaded shards are.
+    /// The load of each shard.
     pub(crate) loads: &'a Loads,
-    /// Nothing is levelled while no node carries more thousandths of its share.
+    /// Balancing starts when a node exceeds this many thousandths of its share.
     pub(crate) start: u64,
-    /// Levelled until none does.
+    /// Balancing stops when no node exceeds this many thousandths of its share.
     pub(crate) stop: u64,
-    /// A shard is hot from so many thousandths of the mean on.
+    /// A shard is hot at this many thousandths of the mean, or more.
     pub(crate) hot_factor: u64,
-    /// How even copies and primaries stay by number, in thousandths.
+    /// The tolerance that the numbers of copies and primaries must stay within, in thousandths.
     pub(crate) upto: u64,
 }
 
-/// What a shard carries, as a share, and its number.
+/// A shard's load as a share, and the shard's index.
 type Amount = (i128, usize);
 
-/// A change, and what it is worth beyond its cost.
+/// A candidate change, and its gain minus its cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Change {
     worth: i128,
     shard: usize,
     to: NodeIndex,
-    /// What comes back.
+    /// The shard that moves the other way, in a swap.
     back: Option<usize>,
 }
 
@@ -132,7 +135,7 @@ pub(crate) fn is_uneven(layout: &Layout<'_>, levelling: &LoadLevelling<'_>) -> b
         .is_some_and(|of| nodes.clone().any(|node| of.factor(node) > levelling.start))
 }
 
-/// Levels load where that may begin; answers whether it may.
+/// Balances load if it exceeds the start threshold. Returns whether it does.
 pub(crate) fn level_load(layout: &mut Layout<'_>, levelling: &LoadLevelling<'_>) -> bool {
     let begins = is_uneven(layout, levelling);
     if begins && let Some(mut level) = LevelLoad::of(layout, levelling) {
@@ -149,13 +152,13 @@ struct LevelLoad<'l, 'a, 'o> {
     layout: &'l mut Layout<'a>,
     levelling: &'o LoadLevelling<'o>,
     nodes: NodeLoads,
-    /// What must stay even meanwhile.
+    /// The load that must stay balanced while bytes are moved.
     beside: Option<(&'o Loads, NodeLoads)>,
     /// Shards of each node that may be changed, ascending.
     held: Vec<Vec<usize>>,
     copies: Vec<Marks>,
     primaries: Vec<Marks>,
-    /// From so much on a shard is hot, thousandths a second.
+    /// The load at which a shard is hot, in thousandths of a request per second.
     hot_from: u128,
 }
 
@@ -169,7 +172,7 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
         };
         let shares = Shares::of_copies(problem, &layout.caps, &layout.count);
         let marks = Targets::of(layout, &shares, levelling.upto).marks.into_iter().enumerate();
-        // Below its share a node that can't take copies would lower that share, and raise those of all others.
+        // If a node that can't take copies went below its share, its share would fall and all others would rise.
         let least = |node| if layout.takes(node) { 0 } else { shares.ceil(node) };
         let copies = marks.map(|(node, marks)| Marks { low: marks.low.max(least(node)), ..marks }).collect();
         let shares = Shares::of_primaries(problem, &layout.count, &layout.primaries);
@@ -189,7 +192,7 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
         Some(Self { layout, levelling, nodes, beside, held, copies, primaries, hot_from })
     }
 
-    /// Relieves the most loaded nodes until none is left that can be.
+    /// Relieves the most loaded nodes until none can be relieved further.
     fn run(&mut self, means: Means) {
         let mut is_closed = vec![false; self.layout.problem.nodes.len()];
         let mut closed = 0;
@@ -221,8 +224,8 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
         }
     }
 
-    /// The order tells which steps are an exchange: two neighbours, the second the way back of the first. So behind a step that
-    /// went alone an exchange begins with the half that goes the same way.
+    /// Applies a change. A swap is later recognized as two adjacent steps in opposite directions. So after a single step, a swap
+    /// between the same nodes starts with the half that has the same direction.
     fn make(&mut self, from: NodeIndex, change: Change, means: Means) {
         let there = (change.shard, from, change.to);
         let back = change.back.map(|shard| (shard, change.to, from));
@@ -244,7 +247,7 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
         }
     }
 
-    /// What leaves `node` with the shard's primaryship or copy, as a share.
+    /// Returns the load, as a share, that leaves `node` with the shard's primary role or copy.
     fn amount(&self, shard: usize, node: NodeIndex, means: Means) -> i128 {
         self.nodes.share(match means {
             Means::HandOver => self.levelling.loads.reads[shard],
@@ -252,7 +255,7 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
         })
     }
 
-    /// What steps must bring together.
+    /// Returns the minimum gain for `steps` steps.
     fn cost(&self, means: Means, steps: i128) -> i128 {
         let part = match means {
             Means::HandOver => HAND_OVER_COST,
@@ -261,7 +264,7 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
         steps * ALL / (i128::from(self.nodes.counted) * part)
     }
 
-    /// What is gained beyond the cost, where `given` goes one way and `returned`, if anything, the other.
+    /// Returns the gain minus the cost of moving `given` one way and `returned`, if any, the other.
     fn worth(
         &self,
         (from, to): (NodeIndex, NodeIndex),
@@ -270,15 +273,15 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
         means: Means,
     ) -> Option<i128> {
         let (amount, steps) = (given - returned.unwrap_or(0), 1 + i128::from(returned.is_some()));
-        // Twice the ideal only changes the nodes' places; noise of a tenth must not make that look worth its cost.
+        // Moving twice the ideal amount only swaps the nodes' loads. 10% noise must not make that look worthwhile.
         let is_swap = 4 * amount > 7 * self.nodes.ideal(from, to);
-        // Noise of a tenth makes two shards that are equally loaded look as different as this.
+        // 10% noise can make two equally loaded shards differ by this much.
         let is_noise = returned.is_some() && LEAST_NET * amount < given;
         let worth = self.nodes.gain(from, to, amount) - self.cost(means, steps);
         (amount > 0 && !is_swap && !is_noise && worth > 0).then_some(worth)
     }
 
-    /// Shards that `node` may give and that are not changed yet.
+    /// Returns the movable shards of `node` that the plan has not changed yet.
     fn free(&self, node: NodeIndex) -> impl Iterator<Item = usize> {
         self.held[node].iter().copied().filter(|shard| !self.layout.is_touched(*shard))
     }
@@ -288,9 +291,9 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
         if load >= self.hot_from { Class::Hot } else { Class::Neighbours }
     }
 
-    /// The hand-over from `from`, or exchange of two, that brings the most.
+    /// Returns the hand-over from `from`, or swap of two, with the highest gain.
     fn best_hand_over(&self, from: NodeIndex, class: Class) -> Option<Change> {
-        // By taker: what it leads and could hand over to `from`, the least read first.
+        // Per target: the primaries that it could hand over to `from`, with the fewest reads first.
         let mut backs: Vec<Vec<Amount>> = vec![Vec::new(); self.held.len()];
         for shard in self.free(from) {
             let copies = &self.layout.copies[shard];
@@ -322,7 +325,8 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
         best
     }
 
-    /// Whether `moved` more from one node to the other (negative: back) leaves both even by number, or no more uneven than they are.
+    /// Whether moving `moved` units from one node to the other (negative: back) leaves both counts balanced, or no worse than
+    /// now.
     fn may_shift(&self, marks: &[Marks], held: &[u64], from: NodeIndex, to: NodeIndex, moved: i64) -> bool {
         let is_fit = |node: NodeIndex, change: i64| {
             let (before, after) = (held[node], held[node].saturating_add_signed(change));
@@ -331,7 +335,7 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
         is_fit(from, -moved) && is_fit(to, moved)
     }
 
-    /// The copy that leaves `from`, perhaps in exchange, that brings the most.
+    /// Returns the move of a copy from `from`, or swap of two, with the highest gain.
     fn best_copy(&self, from: NodeIndex, class: Class, ranked: &[NodeIndex]) -> Option<Change> {
         let mut given: Vec<Amount> = self
             .free(from)
@@ -357,7 +361,7 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
             false => Vec::new(),
         };
         backs.sort_unstable();
-        // Where primaries are even by number, only one that leads comes back for one that leads, whatever the load of others.
+        // Search primaries separately: if their counts are tight, only a primary can be swapped for a primary.
         let (led, others): (Vec<_>, Vec<_>) =
             backs.into_iter().partition(|(_, back)| self.layout.leads(*back, to));
         let mut best: Option<Change> = None;
@@ -374,14 +378,14 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
             for backs in [&led, &others] {
                 let wanted = amount - self.nodes.ideal(from, to);
                 let (below, above) = near(backs, wanted, self.levelling.what.looked_at());
-                // The further from what is wanted, the less it is worth: the first that fits is the best of its side.
+                // The gain falls with the distance from `wanted`, so the first fit on each side is the best one there.
                 best = best.max(below.iter().rev().find_map(exchange)).max(above.iter().find_map(exchange));
             }
         }
         best
     }
 
-    /// Whether the hard rules let the copy go.
+    /// Whether the hard rules allow the move.
     fn may_go(&self, shard: usize, from: NodeIndex, to: NodeIndex) -> bool {
         self.layout.may_take(shard, to)
             && self.layout.may_inherit(shard, from, to)
@@ -396,7 +400,7 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
             && self.may_shift(&self.primaries, &self.layout.primaries, from, to, primaries)
     }
 
-    /// Whether what must stay even does.
+    /// Whether a change for bytes keeps the request load balanced.
     fn keeps_load(&self, from: NodeIndex, to: NodeIndex, shard: usize, back: Option<usize>) -> bool {
         self.beside.as_ref().is_none_or(|(loads, nodes)| {
             let load = |shard, node| nodes.share(loads.of_copy(shard, self.layout.leads(shard, node)));
@@ -416,7 +420,7 @@ fn is_free(layout: &Layout<'_>, levelling: &LoadLevelling<'_>, shard: usize) -> 
         && !layout.is_touched(shard)
 }
 
-/// Up to `each` entries below `wanted`, and from it on.
+/// Returns up to `each` entries below `wanted`, and up to `each` at or above it.
 fn near(sorted: &[Amount], wanted: i128, each: usize) -> (&[Amount], &[Amount]) {
     let middle = sorted.partition_point(|(amount, _)| *amount < wanted);
     let first = middle.saturating_sub(each);

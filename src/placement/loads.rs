@@ -1,13 +1,13 @@
-//! How loaded shards and nodes are.
+//! The load of shards and nodes.
 //!
-//! A shard's load is what its primary told: its reads and its writes, in thousandths of a request a second, of each the lower of
-//! two averages ([`crate::load`]). Every copy has all writes, and the primary answers the reads: a node's load is the sum of its
-//! copies' writes and of its primaries' reads. It is told as a share of what all nodes carry that can give and take, against the
-//! node's share of their capacity; so 1,000 thousandths is the mean.
+//! A shard's load is the reads and writes that its primary reported, in thousandths of a request per second. Each is the lower of
+//! two moving averages ([`crate::load`]). Every copy applies all writes and the primary serves the reads, so a node's load is the
+//! writes of its copies plus the reads of its primaries. A node's factor is its share of the load divided by its share of the
+//! capacity, among the nodes that take part in balancing. 1,000 thousandths is the mean.
 //!
-//! Bytes are told in the same way: each copy has the bytes of its shard, as if they were its writes, and nobody reads.
+//! Bytes use the same model: a shard's bytes count as its writes, and there are no reads.
 //!
-//! Both are scaled to 32 binary places, so that products of two loads and a weight stay far below 2^127.
+//! Shares are fixed-point numbers with 32 fractional bits, so products of two loads and a weight stay far below 2^127.
 
 use ruvector_cluster_client::ids::{NodeId, ShardId};
 use ruvector_cluster_client::wire::Phase;
@@ -18,35 +18,36 @@ use super::problem::{NodeIndex, NodeSpec, Problem, ShardSpec};
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
 
-/// So long after a migration of a shard, load moves it no more by itself: its rates are known anew, and nothing swings.
+/// After a migration, automatic load balancing leaves the shard alone for this long. Its rates are measured again meanwhile,
+/// which prevents oscillation.
 pub const COOL_DOWN_MS: u64 = 300_000;
 
-/// Binary places of a share of the load or of the capacity.
+/// Fractional bits of a share of the load or of the capacity.
 const PLACES: u32 = 32;
 
 /// All of the load, or of the capacity.
 pub(crate) const ALL: i128 = 1 << PLACES;
 
-/// Below so many thousandths of a request a second a node's mean load is nothing that could be levelled.
+/// Load is not balanced while the mean per node is below this many thousandths of a request per second.
 const LEAST_MEAN: u128 = 1_000;
 
-/// Below so many bytes a node on average they count as even. A disk that could fill up holds hundreds of times as much; and a
-/// tenth of that is copied in a second or two, so that small clusters would be shuffled for nothing anyone notices.
+/// Bytes are not balanced while the mean per node is below this. A disk that could fill up holds hundreds of times as much, and a
+/// tenth of this takes a second or two to copy, so balancing would shuffle small clusters for no benefit.
 const LEAST_MEAN_BYTES: u128 = 1 << 30;
 
-/// Of each shard, by number.
+/// The load of each shard, by index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Loads {
-    /// Answered by the primary, thousandths a second.
+    /// Served by the primary, in thousandths of a request per second.
     pub(crate) reads: Vec<u64>,
-    /// Carried out by every copy, thousandths a second.
+    /// Applied by every copy, in thousandths of a request per second.
     pub(crate) writes: Vec<u64>,
-    /// Moved or handed over a moment ago.
+    /// Whether the shard is in its cool-down after a move or hand-over.
     pub(crate) rests: Vec<bool>,
 }
 
 impl Loads {
-    /// What is known of the problem's shards; none while no shard has any load.
+    /// Collects the reported load of the problem's shards. Returns `None` if no shard has any.
     pub(crate) fn of(
         problem: &Problem,
         nodes: &[NodeId],
@@ -65,7 +66,7 @@ impl Loads {
                 let Some(place) = place_of(shards, *shard) else { continue };
                 let first = problem.shards[place].copies.first();
                 let is_own = first.is_some_and(|copy| copy.node == node);
-                // An old primary's averages wait there until the new one is heard.
+                // Use an old primary's averages until the new primary reports.
                 if is_own || !is_primarys[place] {
                     loads.reads[place] = load.reads.sure();
                     loads.writes[place] = load.writes.sure();
@@ -76,7 +77,7 @@ impl Loads {
         Some(loads)
     }
 
-    /// The bytes of the problem's shards, as writes; none while nodes hold hardly any.
+    /// Represents the shards' bytes as writes. Returns `None` if the nodes store too little to balance.
     pub(crate) fn of_bytes(problem: &Problem) -> Option<Self> {
         let count = |node: NodeIndex| counts(&problem.nodes[node]);
         let nodes = (0..problem.nodes.len()).filter(|node| count(*node)).count() as u128;
@@ -92,7 +93,7 @@ impl Loads {
         })
     }
 
-    /// Shards whose last migration ended less than [`COOL_DOWN_MS`] ago are left alone.
+    /// Marks the shards whose last migration ended less than [`COOL_DOWN_MS`] ago, so that they are left alone.
     pub(crate) fn resting(self, metadata: &Metadata, shards: &[ShardId], now_ms: u64) -> Self {
         let mut rests = self.rests;
         for row in metadata.migrations().filter(|row| row.phase == Phase::Done) {
@@ -111,7 +112,7 @@ impl Loads {
     }
 }
 
-/// Whether the node's load counts, and can be changed.
+/// Whether the node takes part in load balancing.
 pub(crate) fn counts(node: &NodeSpec) -> bool {
     node.usage.gives() && node.weight > 0
 }
@@ -123,14 +124,15 @@ pub(crate) struct NodeLoads {
     pub(crate) load: Vec<i128>,
     /// By node; at least 1.
     pub(crate) weight: Vec<i128>,
-    /// Thousandths a second of all nodes that count.
+    /// The total load of all nodes that count, in thousandths of a request per second.
     total: u128,
-    /// How many count.
+    /// The number of nodes that count.
     pub(crate) counted: u32,
 }
 
 impl NodeLoads {
-    /// From where copies stand; none where there is nothing to level: no two nodes that count, or hardly any load.
+    /// Computes the node loads of a layout. Returns `None` if fewer than two nodes count, or if there is too little load to
+    /// balance.
     pub(crate) fn of(layout: &Layout<'_>, loads: &Loads) -> Option<Self> {
         let nodes = &layout.problem.nodes;
         let counted = u32::try_from(nodes.iter().filter(|node| counts(node)).count()).ok()?;
@@ -168,24 +170,24 @@ impl NodeLoads {
         u64::try_from(self.load[node] * 1_000 / self.weight[node]).unwrap_or(u64::MAX)
     }
 
-    /// The node's load, thousandths a second.
+    /// Returns the node's load in thousandths of a request per second.
     pub(crate) fn told(&self, node: NodeIndex) -> u64 {
         let load = u128::try_from(self.load[node]).unwrap_or(0);
         u64::try_from((load * self.total + (1 << (PLACES - 1))) >> PLACES).unwrap_or(u64::MAX)
     }
 
-    /// Whether the node's load stays within `upto` thousandths of its share, or does not rise, where `more` comes.
+    /// Whether adding `more` keeps the node's load within `upto` thousandths of its share, or does not raise it.
     pub(crate) fn bears(&self, node: NodeIndex, more: i128, upto: u64) -> bool {
         more <= 0 || (self.load[node] + more) * 1_000 <= i128::from(upto) * self.weight[node]
     }
 
-    /// `amount` goes from one to the other.
+    /// Moves `amount` of load between two nodes.
     pub(crate) fn shift(&mut self, from: NodeIndex, to: NodeIndex, amount: i128) {
         self.load[from] -= amount;
         self.load[to] += amount;
     }
 
-    /// By how much the sum over all nodes of load squared over weight falls, when `amount` goes from one to the other.
+    /// Returns how much moving `amount` reduces the sum over all nodes of load squared over weight.
     pub(crate) fn gain(&self, from: NodeIndex, to: NodeIndex, amount: i128) -> i128 {
         let (of_from, of_to) = (self.weight[from], self.weight[to]);
         let falls = of_to * amount * (2 * self.load[from] - amount);
@@ -193,7 +195,7 @@ impl NodeLoads {
         (falls - rises) / (of_from * of_to)
     }
 
-    /// What is to go from one to the other so that both are equally loaded for their capacity.
+    /// Returns the amount to move so that both nodes have equal load per capacity.
     pub(crate) fn ideal(&self, from: NodeIndex, to: NodeIndex) -> i128 {
         let (of_from, of_to) = (self.weight[from], self.weight[to]);
         (self.load[from] * of_to - self.load[to] * of_from) / (of_from + of_to)
@@ -212,6 +214,6 @@ impl NodeLoads {
 
 fn scaled(value: u128, of: u128) -> i128 {
     let share = value.checked_shl(PLACES).unwrap_or(u128::MAX) / of.max(1);
-    // More than all is what a shard may have whose copies stand on nodes that don't count.
+    // A shard's share can exceed the total if its copies are on nodes that don't count.
     i128::try_from(share).unwrap_or(i128::MAX).min(4 * ALL)
 }

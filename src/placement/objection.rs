@@ -1,5 +1,6 @@
-//! What stands against a move that an operator asks for, by the rules that plans keep and the replicated state alone can't check: it
-//! knows no sizes, and a rule on racks that bound it would bind what was decided before a rack was told.
+//! Checks an operator's move against the placement rules that the replicated state can't check.
+//!
+//! The state has no sizes. And if apply enforced the rack rule, it would also bind decisions made before a node's rack was known.
 
 use ruvector_cluster_client::ids::NodeId;
 use ruvector_cluster_client::wire::RebalancePolicy;
@@ -15,9 +16,13 @@ use crate::metadata::{Metadata, ShardRow};
 /// The only shard of the problem.
 const SHARD: usize = 0;
 
-/// Why the copy of `shard` on `from` can't move to `to`, and who could take it: `to` has no room for it, or stands in a rack or zone
-/// that has its share while others don't, and `from` stands elsewhere; or `to` can serve worse than `from`. None where none of it holds, whatever else is wrong. `now_ms` is
-/// compared with log time.
+/// Returns why the copy of `shard` can't move from `from` to `to`, and which nodes could take it. The objections are:
+///
+/// - `to` has no space for the copy.
+/// - The rack or zone of `to` is at its cap while others are not, and `from` is outside of it.
+/// - `to` is less fit to serve than `from`.
+///
+/// Returns `None` if none of these applies, even if the move is invalid for another reason. `now_ms` is compared with log time.
 pub fn objection(
     metadata: &Metadata,
     leader_view: &LeaderView,
@@ -39,7 +44,7 @@ pub fn objection(
     match could.is_empty() {
         false => Some(format!("{why}; what could take it: {}", words.names(&could))),
         true if is_about_room => Some(format!("{why}; no other node can take it now")),
-        // All others break the rule, too, or take nothing.
+        // All other nodes would break the rule too, or take no copies.
         true => None,
     }
 }
@@ -53,7 +58,7 @@ struct WantedMove<'a> {
 }
 
 impl<'a> WantedMove<'a> {
-    /// None where it is no move: of an unknown node, of none that has a full copy, or to one that has a copy.
+    /// Returns `None` unless this is a valid move: both nodes are known, `from` has a full copy, and `to` has no copy.
     fn of(built: &'a Built, from: &NodeId, to: &NodeId) -> Option<Self> {
         let place = |node: &NodeId| built.nodes.binary_search(node).ok();
         let wanted = Self { built, layout: Layout::new(&built.problem), from: place(from)?, to: place(to)? };
@@ -61,7 +66,7 @@ impl<'a> WantedMove<'a> {
         is_move.then_some(wanted)
     }
 
-    /// What stands against it, and whether that is a want of room.
+    /// Returns the objection, and whether it is about the target node itself rather than its rack or zone.
     fn against(
         &self,
         Source { metadata, leader_view, policy, now_ms, .. }: Source<'_>,
@@ -76,7 +81,7 @@ impl<'a> WantedMove<'a> {
             Standing::Closed if leader_view.unreached(words.name(self.to)).is_some() => {
                 words.use_of(self.to).map(named)
             }
-            // The replicated state says why itself.
+            // Apply rejects these cases with its own message.
             Standing::Closed | Standing::Deleting | Standing::Holds | Standing::Idle => None,
             Standing::NoRoom => words.closed(&self.layout, SHARD, self.to).map(named),
             Standing::Crowded(_) | Standing::NoGiver | Standing::Fits(_) => {
@@ -86,7 +91,7 @@ impl<'a> WantedMove<'a> {
         }
     }
 
-    /// What would have more than its share, and has not now.
+    /// Returns the rack or zone that the move would newly push over its cap.
     fn crowd(&self) -> Option<Crowd> {
         if is_spread_instead(&self.layout, SHARD, self.from, self.to) {
             return None;

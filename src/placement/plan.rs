@@ -1,4 +1,4 @@
-//! Plans in the domain's words.
+//! The planner's entry points and options. Translates a solution back to node and shard ids.
 
 use std::collections::BTreeSet;
 
@@ -15,40 +15,40 @@ use super::words::Words;
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
 
-/// Most shards that a plan says it can't place; the rest is the same in kind.
+/// Maximum number of unplaceable shards that a plan lists. Further ones have similar causes.
 const MAX_INFEASIBLE: usize = 1_000;
 
 /// What a plan is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// An operator asked: copies are levelled fully.
+    /// An operator's plan, which balances copies fully.
     Operator,
-    /// The coordinator's own: levelled between the policy's thresholds.
+    /// The coordinator's plan, which balances between the policy's thresholds.
     Automatic {
-        /// Levelling began and has not reached its stopping threshold.
+        /// Whether balancing has started and not yet reached its stop threshold.
         levelling: bool,
-        /// Levelling of bytes did.
+        /// The same for the balancing of bytes.
         levelling_bytes: bool,
     },
 }
 
-/// What a plan does about load that lies unevenly. Where that is nothing more, bytes are levelled in the same way.
+/// How a plan handles uneven load. Once load needs no more moves, bytes are balanced in the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadMoves {
-    /// Nothing: it is only told whether load is beyond the starting threshold.
+    /// Moves nothing, and only reports whether load exceeds the start threshold.
     Watched,
-    /// Levelled to the stopping threshold where nothing else is to be done, by shards that have not moved lately.
+    /// Balances to the stop threshold if there is nothing else to do, using shards that have not moved recently.
     Settled,
-    /// Levelled to the stopping threshold after all else, whatever has moved lately.
+    /// Balances to the stop threshold after all other steps, ignoring the cool-down.
     All,
 }
 
 /// How far a plan goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// All the way. A shard may have several moves, one after another.
+    /// The complete plan. A shard may have several consecutive moves.
     Whole,
-    /// Each shard's first move alone: what can be queued at once.
+    /// Only the first move of each shard, so that all can be queued at once.
     FirstOfEachShard,
 }
 
@@ -63,16 +63,16 @@ pub struct PlanOptions {
     pub strategy: Strategy,
     /// What it does about load. The hashed strategies do nothing.
     pub load: LoadMoves,
-    /// Which of the moves.
+    /// Which moves to include.
     pub extent: Extent,
-    /// At most so many moves of these; those that restore a rule come first.
+    /// Maximum number of moves. Those that restore a rule come first.
     pub max_moves: Option<u32>,
-    /// Taken as draining, to see whether a drain could finish.
+    /// A node to treat as draining, to check whether its drain could finish.
     pub assume_draining: Option<NodeId>,
 }
 
 impl PlanOptions {
-    /// For an operator's rebalance, by the policy's strategy.
+    /// Returns the options for an operator's rebalance, with the policy's strategy.
     pub fn for_operator(now_ms: u64, policy: &RebalancePolicy) -> Self {
         Self {
             now_ms,
@@ -96,7 +96,7 @@ impl PlanOptions {
         }
     }
 
-    /// The same for bytes. They don't fluctuate, so that nothing is waited for.
+    /// Like `on_load`, for bytes. They don't fluctuate, so there is no observation period.
     fn on_bytes<'a>(
         &self,
         policy: &RebalancePolicy,
@@ -105,7 +105,7 @@ impl PlanOptions {
     ) -> OnLoad<'a> {
         let Some(bytes) = bytes else { return OnLoad::Nothing };
         let by = by_policy(policy, bytes, of.stop);
-        // No shard is too hot to go first.
+        // For bytes, no shard counts as hot.
         let begins = LoadLevelling { what: What::Bytes { beside: loads }, hot_factor: u64::MAX, ..by };
         let goes_on = LoadLevelling { start: begins.stop, ..begins };
         match (self.purpose, self.load) {
@@ -130,7 +130,7 @@ impl PlanOptions {
     }
 }
 
-/// What load levelling goes by: it keeps what is even by number as even as `upto` has it.
+/// Returns the parameters for load balancing. The numbers of copies and primaries stay within the tolerance `upto`.
 pub(crate) fn by_policy<'a>(
     policy: &RebalancePolicy,
     loads: &'a Loads,
@@ -153,22 +153,22 @@ pub(crate) fn by_policy<'a>(
 pub struct Planned {
     /// Moves of copies that exist.
     pub plan: Plan,
-    /// Shards without copies: theirs, the primary first. Ascending by shard.
+    /// The first copies of unassigned shards, sorted by shard, each with its primary first.
     pub assigned: Vec<(ShardId, Vec<NodeId>)>,
-    /// Whether copies or primaries are being levelled.
+    /// Whether copies or primaries are being balanced.
     pub is_levelling: bool,
-    /// How many of the moves, from the front, restore a rule.
+    /// The number of leading moves that restore a rule.
     pub forced: usize,
-    /// How many of the moves, from the back, level load or bytes.
+    /// The number of trailing moves that balance load or bytes.
     pub for_load: usize,
-    /// Whether bytes are being levelled.
+    /// Whether bytes are being balanced.
     pub is_levelling_bytes: bool,
-    /// Watched: whether load is beyond the starting threshold. Else whether something is done about it. None where something
-    /// else comes first.
+    /// With `LoadMoves::Watched`, whether load exceeds the start threshold. Otherwise, whether the plan has moves for load.
+    /// `None` if other work takes precedence.
     pub is_load_uneven: Option<bool>,
 }
 
-/// The plan from this state. Pure; the same state gives the same plan.
+/// Computes the plan for this state. Pure: the same state gives the same plan.
 pub fn plan(
     metadata: &Metadata,
     leader_view: &LeaderView,
@@ -178,7 +178,7 @@ pub fn plan(
     planned(metadata, leader_view, policy, options).plan
 }
 
-/// The plan from this state, with the first assignments.
+/// Computes the plan for this state, together with the first assignments.
 pub fn planned(
     metadata: &Metadata,
     leader_view: &LeaderView,
@@ -188,12 +188,12 @@ pub fn planned(
     Drawn::of(metadata, leader_view, policy, options).told(metadata, leader_view, policy, options)
 }
 
-/// A plan in numbers, and the problem that it solves.
+/// A solution in terms of indexes, and its problem.
 #[derive(Debug)]
 pub(super) struct Drawn {
     pub(super) built: Built,
     pub(super) solution: Solution,
-    /// None where nothing is levelled.
+    /// `None` if balancing is off.
     pub(super) levelling: Option<Levelling>,
     /// None while no shard has any load.
     pub(super) loads: Option<Loads>,
@@ -247,7 +247,7 @@ impl Drawn {
         });
         let most = match options.purpose {
             Purpose::Operator => MAX_INFEASIBLE,
-            // It is made every second, and nobody reads there what stays.
+            // Automatic plans are made every second, and nothing reads their list of unplaceable shards.
             Purpose::Automatic { .. } => 0,
         };
         let words = Words { metadata, leader_view, policy, now_ms: options.now_ms, built };
@@ -276,7 +276,7 @@ impl Drawn {
     }
 }
 
-/// Those of the steps that the plan is to have, in order.
+/// Selects the steps that `options` allow, in order.
 pub(super) fn chosen(steps: &[Step], options: &PlanOptions) -> Vec<Step> {
     let wanted = options.max_moves.map_or(usize::MAX, |max| usize::try_from(max).unwrap_or(usize::MAX));
     let mut begun = BTreeSet::new();
@@ -287,7 +287,7 @@ pub(super) fn chosen(steps: &[Step], options: &PlanOptions) -> Vec<Step> {
     let steps: Vec<Step> = steps.iter().filter(is_startable).copied().collect();
     let mut last = 0;
     while last < steps.len() {
-        // Half an exchange would leave copies or primaries uneven by number.
+        // Half a swap would unbalance the numbers of copies or primaries.
         let both = 1 + usize::from(steps.get(last + 1).is_some_and(|back| back.comes_back_for(&steps[last])));
         if last + both > wanted {
             break;
@@ -319,7 +319,7 @@ fn after(solution: &Solution, steps: &[Step]) -> Vec<u64> {
     counts
 }
 
-/// How even the copies lie on the nodes that are to hold some.
+/// Measures how evenly copies are distributed over the nodes that should hold some.
 fn balance(problem: &Problem, counts: &[u64]) -> Balance {
     let nodes = problem.nodes.iter().zip(counts).filter(|(node, _)| node.usage.keeps() && node.weight > 0);
     let nodes: Vec<(u128, u128)> =
@@ -350,7 +350,7 @@ impl Built {
 }
 
 impl Why {
-    /// In a sentence, for people.
+    /// Returns a human-readable reason.
     pub(super) fn sentence(self) -> &'static str {
         match self {
             Self::Drain => "its node is being drained",

@@ -1,6 +1,7 @@
-//! Evens out primaries by hand-overs to in-sync copies, directly or along the shortest chain of nodes.
+//! Balances primaries by hand-overs to in-sync copies, directly or along the shortest chain of nodes.
 //!
-//! From where no chain leads to a node that can take (or give) one, none ever will: such nodes are closed for good.
+//! If no chain leads from a node to one that can take (or give) a primary, none will later. Such nodes are closed for the rest of
+//! the pass.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
@@ -26,7 +27,7 @@ struct Link {
     to: NodeIndex,
 }
 
-/// Whether primaries lie outside of `upto_thousandths` of the shares.
+/// Whether a node's number of primaries is outside of `upto_thousandths` of its share.
 pub(crate) fn are_uneven(layout: &Layout<'_>, shares: &Shares, upto_thousandths: u64) -> bool {
     let nodes = 0..layout.count.len();
     nodes.filter(|node| layout.problem.nodes[*node].usage.leads()).any(|node| {
@@ -35,11 +36,11 @@ pub(crate) fn are_uneven(layout: &Layout<'_>, shares: &Shares, upto_thousandths:
     })
 }
 
-/// Hands primaries over until no node is uneven beyond `upto_thousandths`, or none that is can be helped.
+/// Hands primaries over until all nodes are within `upto_thousandths`, or no further improvement is possible.
 pub(crate) fn level_primaries(layout: &mut Layout<'_>, shares: &Shares, upto_thousandths: u64) {
     let mut level = Level::of(layout, shares, upto_thousandths);
     for way in [Way::Giving, Way::Taking] {
-        // Each round makes primaries more even, or closes a node.
+        // Each round improves the balance or closes a node, so the loop terminates.
         while let Some(node) = level.worst(way) {
             match level.chain(node, way) {
                 Ok(links) => level.hand_over(&links),
@@ -53,7 +54,7 @@ struct Level<'l, 'a, 's> {
     layout: &'l mut Layout<'a>,
     shares: &'s Shares,
     upto: u64,
-    /// Shards of each node whose primaryship may change.
+    /// Each node's shards whose primary may change.
     held: Vec<Vec<usize>>,
     over: BTreeSet<(Reverse<i128>, NodeIndex)>,
     under: BTreeSet<(i128, NodeIndex)>,
@@ -123,10 +124,10 @@ impl<'l, 'a, 's> Level<'l, 'a, 's> {
         }
     }
 
-    /// The shortest chain from `start` to a node that can take one (or, taking, to it from one that can give). Else all nodes that
-    /// were reached.
+    /// Finds the shortest chain from `start` to a node that can take a primary or, for `Taking`, to `start` from one that can
+    /// give one. Returns all reached nodes as the error if there is none.
     fn chain(&self, start: NodeIndex, way: Way) -> Result<Vec<Link>, Vec<NodeIndex>> {
-        // By node: the shard that leads there, and the node before.
+        // Per node: the shard by which it was reached, and its predecessor.
         let mut reached: Vec<Option<(usize, NodeIndex)>> = vec![None; self.layout.count.len()];
         let mut queue = VecDeque::from([start]);
         let mut seen = vec![start];
@@ -160,7 +161,7 @@ impl<'l, 'a, 's> Level<'l, 'a, 's> {
         Err(seen)
     }
 
-    /// The nodes to which the primaryship of `shard` can go from `node` (giving), or from which it can come there (taking).
+    /// Visits the nodes that can receive the primary role of `shard` from `node` (`Giving`), or pass it to `node` (`Taking`).
     fn each_neighbour(&self, shard: usize, node: NodeIndex, way: Way, mut each: impl FnMut(NodeIndex)) {
         let Some((primary, others)) = self.layout.copies[shard].split_first() else { return };
         match way {

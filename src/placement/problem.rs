@@ -1,32 +1,31 @@
 //! The abstract problem: nodes, racks and shards as plain integers.
 //!
-//! Nodes are numbered in ascending order of their ids and shards of theirs, so that the same state gives the same problem in
-//! whatever order it was told.
+//! Nodes and shards are numbered in id order, so the same state gives the same problem in any input order.
 
 use smallvec::SmallVec;
 
 /// A node's number in a [`Problem`].
 pub(crate) type NodeIndex = usize;
 
-/// A shard's copies: hardly ever more than these, so that a hundred thousand shards are one piece of memory.
+/// A shard's copies. They almost always fit inline, so 100,000 shards need a single allocation.
 pub(crate) type Copies = SmallVec<[Copy; 4]>;
 
-/// What may be done with a node.
+/// How the planner may use a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NodeUse {
-    /// Takes and gives copies, leads.
+    /// May take and give copies, and hold primaries.
     Open,
-    /// Over its disk watermark or without capacity: keeps, gives and leads, takes nothing.
+    /// Over its disk watermark or without capacity. May keep and give copies and hold primaries, but takes no copy.
     Full,
-    /// Will be away for a known while: keeps its copies, and hands its primaries over.
+    /// In maintenance. Keeps its copies, and hands its primaries over.
     Maintenance,
-    /// Down or out of others' reach, but not for long: its copies are expected back.
+    /// Temporarily down or unreachable. Its copies are expected to return.
     Away,
-    /// Being emptied by an operator.
+    /// Being drained by an operator.
     Draining,
-    /// Down for good: its copies are to be replaced.
+    /// Down beyond its grace period. Its copies must be replaced.
     Dead,
-    /// Alive, and out of others' reach for good: the same.
+    /// Alive, but unreachable beyond its grace period. Its copies must be replaced.
     CutOff,
 }
 
@@ -47,7 +46,7 @@ impl NodeUse {
         }
     }
 
-    /// Whether copies may be levelled away from there.
+    /// Whether balancing may move copies off it.
     pub(crate) fn gives(self) -> bool {
         match self {
             Self::Open | Self::Full => true,
@@ -63,7 +62,7 @@ impl NodeUse {
         }
     }
 
-    /// Whether its process is expected to answer.
+    /// Whether its process is expected to respond.
     pub(crate) fn is_up(self) -> bool {
         match self {
             Self::Open | Self::Full | Self::Maintenance | Self::Draining => true,
@@ -79,52 +78,52 @@ pub(crate) struct NodeSpec {
     pub(crate) weight: u64,
     /// Its rack, numbered over all zones.
     pub(crate) rack: usize,
-    /// What may be done with it.
+    /// How the planner may use it.
     pub(crate) usage: NodeUse,
-    /// Bytes that it may take until it is over its watermark; none when unlimited.
+    /// Free bytes below its watermark. `None` if unlimited.
     pub(crate) free_bytes: Option<u64>,
 }
 
 /// One copy of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Copy {
-    /// Where.
+    /// The node that holds it.
     pub(crate) node: NodeIndex,
-    /// Whether it has every acknowledged write and can serve, so that it may lead and be copied from.
+    /// Whether it has every acknowledged write and can serve, so that it may be a primary or the source of a transfer.
     pub(crate) in_sync: bool,
 }
 
-/// Whether a plan may touch a shard.
+/// Whether a plan may change a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ShardUse {
     /// Has no copy: gets its first ones, which costs nothing.
     Unassigned,
     /// May be changed.
     Open,
-    /// Has a migration, is founding, or has a copy too many while one catches up: counts as it will be, and is left alone.
+    /// Is migrating or initializing, or has a surplus copy while one catches up. Counted in its future state, and left alone.
     Pinned,
-    /// No in-sync copy answers: nothing can be copied from it.
+    /// No in-sync copy is reachable, so there is no source to copy from.
     Unavailable,
 }
 
 /// A shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ShardSpec {
-    /// Whether it may be touched.
+    /// Whether it may be changed.
     pub(crate) usage: ShardUse,
-    /// Full copies (primary first where there is one). A node stands here once at most.
+    /// The full copies, with the primary first if there is one. A node appears at most once.
     pub(crate) copies: Copies,
     /// Whether the first copy is the primary.
     pub(crate) has_primary: bool,
     /// Copies that are neither full nor being filled: to be readmitted or removed.
     pub(crate) idle: Vec<NodeIndex>,
-    /// Nodes that can't take a copy of this shard yet, since they are still deleting one, or the store of the one that they have fails.
+    /// Nodes that can't take a copy of this shard yet: they are still deleting one, or the store of their copy is failing.
     pub(crate) barred: Vec<NodeIndex>,
     /// Bytes of one copy, as far as known.
     pub(crate) bytes: u64,
 }
 
-/// All that a plan is computed from.
+/// The complete input of the solver.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Problem {
     /// Ascending by id.
@@ -139,31 +138,31 @@ pub(crate) struct Problem {
     pub(crate) replication_factor: usize,
 }
 
-/// How even a plan makes what it levels.
+/// The imbalance that a plan tolerates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tolerance {
-    /// Nodes up to so many thousandths of their share are left alone, and as far below it. 1,000 levels fully.
+    /// A node may hold up to this many thousandths of its share, or be equally far below it. 1,000 means full balancing.
     pub(crate) upto_thousandths: u64,
 }
 
 impl Tolerance {
-    /// Levels to the nearest whole copies.
+    /// Balances to the nearest whole number of copies.
     pub(crate) const NONE: Self = Self { upto_thousandths: 1_000 };
 }
 
-/// What a plan does, in order. Shards and nodes are numbers of the problem.
+/// One step of a plan. Shards and nodes are indexes into the problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Step {
     /// The shard.
     pub(crate) shard: usize,
-    /// What.
+    /// The change to make.
     pub(crate) action: Action,
-    /// Why.
+    /// The reason for it.
     pub(crate) why: Why,
 }
 
 impl Step {
-    /// Whether it is what comes back for `other`, an exchange for load or bytes.
+    /// Whether this step and `other` are the two halves of a swap for load or bytes.
     pub(crate) fn comes_back_for(&self, other: &Self) -> bool {
         let is_reverse = match (other.action, self.action) {
             (Action::Move { from, to }, Action::Move { from: giver, to: taker })
@@ -179,28 +178,28 @@ impl Step {
 /// What is done with a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// A copy goes, with its primaryship if it has it.
+    /// Moves a copy, with its primary role if it has it.
     Move {
-        /// Who gives.
+        /// The source.
         from: NodeIndex,
-        /// Who takes.
+        /// The target.
         to: NodeIndex,
     },
-    /// Primaryship goes to an in-sync copy.
+    /// Hands the primary role to an in-sync copy.
     Promote {
-        /// Who gives.
+        /// The source.
         from: NodeIndex,
-        /// Who takes.
+        /// The target.
         to: NodeIndex,
     },
-    /// One copy more.
+    /// Adds a copy.
     Add {
-        /// Who takes.
+        /// The target.
         to: NodeIndex,
     },
-    /// One copy less.
+    /// Removes a copy.
     Remove {
-        /// Who gives.
+        /// The node that holds it.
         from: NodeIndex,
     },
 }
@@ -208,39 +207,39 @@ pub(crate) enum Action {
 /// Why a step is in a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Why {
-    /// The node that gives is being emptied.
+    /// The source is draining.
     Drain,
-    /// The node that gives will be away.
+    /// The source is in maintenance.
     Maintenance,
-    /// The node that gives is dead.
+    /// The source is dead.
     Replace,
-    /// Others can't reach the node that gives.
+    /// Other nodes can't reach the source.
     CutOff,
     /// Copies are missing.
     Missing,
-    /// A copy fell out of its shard and its node is back.
+    /// A copy was dropped from its shard, and its node is back.
     Readmit,
-    /// Copies stand in one zone or rack although others suffice.
+    /// Copies share a zone or rack although there are enough others.
     Spread,
     /// There are more copies than wanted.
     Surplus,
-    /// Copies lie unevenly.
+    /// Copies are unbalanced.
     Level,
-    /// Primaries lie unevenly.
+    /// Primaries are unbalanced.
     LevelPrimaries,
-    /// The node that gives carries more load than its share; or, of an exchange, what comes back.
+    /// The source has more than its share of load, or this is the return half of such a swap.
     LevelLoad,
-    /// The node that gives carries more bytes than its share; or, of an exchange, what comes back.
+    /// The source has more than its share of bytes, or this is the return half of such a swap.
     LevelBytes,
 }
 
 impl Why {
-    /// Whether the step restores a rule, rather than evens something out.
+    /// Whether the step restores a rule, as opposed to balancing.
     pub(crate) fn is_forced(self) -> bool {
         self < Self::Level
     }
 
-    /// Whether the step evens out what copies carry, load or bytes, rather than how many they are.
+    /// Whether the step balances load or bytes, as opposed to counts.
     pub(crate) fn is_for_load(self) -> bool {
         self >= Self::LevelLoad
     }
@@ -251,10 +250,10 @@ impl Why {
 pub(crate) enum Blocked {
     /// Fewer usable nodes than copies wanted.
     TooFewNodes,
-    /// The only nodes left are over their disk watermark, or have no room for the shard.
+    /// The remaining nodes are over their disk watermark, or lack space for the shard.
     NoRoom,
-    /// The only nodes left stand in zones or racks that have their share of copies.
+    /// The remaining nodes are in zones or racks that have reached their cap.
     SpreadRule,
-    /// No in-sync copy answers.
+    /// No in-sync copy is reachable.
     Unavailable,
 }

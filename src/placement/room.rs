@@ -1,30 +1,55 @@
-//! Room on disks: what nodes may still take below the watermark.
+//! Tracks the nodes' free disk space below the watermark.
 //!
-//! A plan counts what leaves a node as gone at once, so a copy may be meant for room that another one still fills. It begins only
-//! once that room is there: [`Room::has`] asks what nodes said that they hold, and what is on its way to them.
+//! A plan treats the space of a leaving copy as free immediately, so it may assign space that is still occupied. A transfer
+//! starts only once the space is really free: [`Room::has`] uses the nodes' reported usage and the transfers in flight to them.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use ruvector_cluster_client::ids::NodeId;
 use ruvector_cluster_client::wire::{MigrationKind, RebalancePolicy};
 
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, MigrationRow, NodeRow};
+use crate::text::{bytes, percent};
 
-/// Who has how much room.
+/// A limit that the watermark applies to: the node's disk, or `capacity_bytes` for its copies. In bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limit {
+    pub(crate) used: u64,
+    pub(crate) total: u64,
+    pub(crate) is_disk: bool,
+}
+
+impl Limit {
+    /// Bytes below the watermark; negative above it.
+    fn headroom(self, policy: &RebalancePolicy) -> i128 {
+        i128::from(self.total).saturating_mul(policy.disk_watermark.0.into()) / 1_000 - i128::from(self.used)
+    }
+}
+
+/// `95% of 1.0 TiB`, or `95% of 10.0 GiB capacity_bytes`.
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let of = if self.is_disk { "" } else { " capacity_bytes" };
+        write!(f, "{}% of {}{of}", percent(self.used, self.total), bytes(self.total))
+    }
+}
+
+/// The free space of each node.
 #[derive(Clone, Debug)]
 pub struct Room<'a> {
     metadata: &'a Metadata,
     leader_view: &'a LeaderView,
     policy: &'a RebalancePolicy,
-    /// Bytes on their way to a node, beyond what it holds of them already.
+    /// Bytes that transfers in flight have yet to write to each node.
     coming: BTreeMap<&'a NodeId, u64>,
-    /// False while the first copies are placed, if too few disks are below the watermark: a new cluster has to open.
+    /// False while the first copies are placed if too few disks are below the watermark, so that a new cluster can still start.
     minds_disks: bool,
 }
 
 impl<'a> Room<'a> {
-    /// As migrations under way leave it.
+    /// Computes the free space, allowing for the migrations in flight.
     pub fn of(metadata: &'a Metadata, leader_view: &'a LeaderView, policy: &'a RebalancePolicy) -> Self {
         let mut room = Self { metadata, leader_view, policy, coming: BTreeMap::new(), minds_disks: true };
         let with_room =
@@ -45,30 +70,52 @@ impl<'a> Room<'a> {
         primary.map_or(0, held).saturating_sub(held(to))
     }
 
-    /// Bytes below the node's watermark, by what it has reported; none where it has no limit.
+    /// Returns the bytes below the node's watermark according to its reports, or `None` if it has no limit.
     pub fn below_watermark(&self, node: &NodeRow) -> Option<u64> {
         let usage = match self.minds_disks {
             true => Self::fullest(node, self.leader_view, self.policy),
             false => of_capacity(node, self.leader_view),
         };
-        usage.map(|usage| below(self.policy, usage))
+        usage.map(|limit| u64::try_from(limit.headroom(self.policy).max(0)).unwrap_or(u64::MAX))
     }
 
-    /// Used and total bytes of the limit that the node reaches first: its copies and `capacity_bytes`, or its disk.
+    /// The limit that the node reaches first, or exceeds furthest.
     pub(crate) fn fullest(
         node: &NodeRow,
         leader_view: &LeaderView,
         policy: &RebalancePolicy,
-    ) -> Option<(u64, u64)> {
-        let said = leader_view.nodes.get(&node.id);
-
-        let disk =
-            leader_view.liveness.disk_total_bytes(&node.id).zip(said.and_then(|said| said.disk_free_bytes));
-        let disk = disk.map(|(total, free)| (total.saturating_sub(free), total));
-        of_capacity(node, leader_view).into_iter().chain(disk).min_by_key(|usage| below(policy, *usage))
+    ) -> Option<Limit> {
+        limits(node, leader_view).min_by_key(|limit| limit.headroom(policy))
     }
 
-    /// The same, and no more than the node's file system has free, without what is on its way.
+    /// What the node has to free before it can take `bytes` more. It includes the excess over the watermark.
+    pub(crate) fn lacking(&self, node: &NodeRow, bytes: u64) -> u64 {
+        let headroom = limits(node, self.leader_view).map(|limit| limit.headroom(self.policy));
+        let on_disk = self.leader_view.nodes.get(&node.id).and_then(|said| said.disk_free_bytes);
+        let wanted = i128::from(self.wanted(node, bytes));
+        let lacking = headroom.chain(on_disk.map(i128::from)).min().map_or(0, |free| wanted - free);
+        u64::try_from(lacking.max(0)).unwrap_or(u64::MAX)
+    }
+
+    /// The lowest watermark, in whole per cent, under which the node could take `bytes` more; `None` if no watermark suffices.
+    pub(crate) fn watermark_percent_for(&self, node: &NodeRow, bytes: u64) -> Option<u64> {
+        let wanted = self.wanted(node, bytes);
+        let on_disk = self.leader_view.nodes.get(&node.id).and_then(|said| said.disk_free_bytes);
+        let percent = |limit: Limit| {
+            ((u128::from(limit.used) + u128::from(wanted)) * 100).div_ceil(limit.total.max(1).into())
+        };
+        let needed = limits(node, self.leader_view).map(percent).max()?;
+        u64::try_from(needed)
+            .ok()
+            .filter(|needed| *needed <= 100 && on_disk.is_none_or(|free| free >= wanted))
+    }
+
+    /// `bytes` and the copies in flight. At least 1, because a node at its watermark does not even take an empty copy.
+    fn wanted(&self, node: &NodeRow, bytes: u64) -> u64 {
+        self.coming.get(&node.id).copied().unwrap_or(0).saturating_add(bytes).max(1)
+    }
+
+    /// Returns the bytes below the watermark, capped by the file system's free space, minus the bytes in flight.
     pub fn left(&self, node: &NodeRow) -> Option<u64> {
         let coming = self.coming.get(&node.id).copied().unwrap_or(0);
         let on_disk = self.leader_view.nodes.get(&node.id).and_then(|said| said.disk_free_bytes);
@@ -76,25 +123,27 @@ impl<'a> Room<'a> {
         free.map(|free| free.saturating_sub(coming))
     }
 
-    /// Whether the node has room for so many bytes now.
+    /// Returns whether the node has space for `bytes` now.
     pub fn has(&self, node: &NodeId, bytes: u64) -> bool {
         let left = self.metadata.node(node).and_then(|row| self.left(row));
         left.is_none_or(|left| left >= bytes)
     }
 
-    /// So many bytes more are on their way to the node.
+    /// Reserves `bytes` on the node for a transfer.
     pub fn take(&mut self, node: &'a NodeId, bytes: u64) {
         let coming = self.coming.entry(node).or_default();
         *coming = coming.saturating_add(bytes);
     }
 }
 
-fn below(policy: &RebalancePolicy, (used, total): (u64, u64)) -> u64 {
-    let limit = u128::from(total) * u128::from(policy.disk_watermark.0) / 1_000;
-    u64::try_from(limit).unwrap_or(u64::MAX).saturating_sub(used)
+fn limits(node: &NodeRow, leader_view: &LeaderView) -> impl Iterator<Item = Limit> + use<> {
+    let free = leader_view.nodes.get(&node.id).and_then(|said| said.disk_free_bytes);
+    let disk = leader_view.liveness.disk_total_bytes(&node.id).zip(free);
+    let disk = disk.map(|(total, free)| Limit { used: total.saturating_sub(free), total, is_disk: true });
+    of_capacity(node, leader_view).into_iter().chain(disk)
 }
 
-fn of_capacity(node: &NodeRow, leader_view: &LeaderView) -> Option<(u64, u64)> {
-    node.capacity_bytes
-        .map(|total| (leader_view.nodes.get(&node.id).map_or(0, |said| said.size_bytes()), total))
+fn of_capacity(node: &NodeRow, leader_view: &LeaderView) -> Option<Limit> {
+    let used = || leader_view.nodes.get(&node.id).map_or(0, |said| said.size_bytes());
+    node.capacity_bytes.map(|total| Limit { used: used(), total, is_disk: false })
 }

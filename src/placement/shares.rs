@@ -1,16 +1,18 @@
-//! How many copies each node is to hold: by capacity weight, capped by what a node, a rack and a zone may hold.
+//! Computes how many copies each node should hold: proportional to capacity weight, and capped per node, rack and zone.
 //!
-//! A share is real; a node is even when it holds the whole number below or above it. Nodes that can't give or can't take are
-//! bounded by what they hold. Water is filled in: one level for all, lower where a rack or zone is full, so that what they
-//! can't hold goes to the others. Integers throughout: shares have 20 binary places.
+//! A share is fractional. A node is balanced if it holds its share rounded down or up. The current count bounds the share of a
+//! node that can't give or can't take copies.
+//!
+//! The algorithm is water-filling: all nodes share one level, except that it is lower in a full rack or zone, whose overflow goes
+//! to the others. Shares are fixed-point integers with 20 fractional bits.
 
 use super::caps::Caps;
 use super::problem::Problem;
 
-/// Binary places of a share.
+/// Fractional bits of a share.
 const PLACES: u32 = 20;
 
-/// Binary places of the water's level, beyond those that weights (below 2^50) may shift out.
+/// Additional fractional bits of the water level, which keep its product with a weight (below 2^50) precise.
 const LEVEL_PLACES: u32 = 60;
 
 /// A node's bounds and weight, in shares.
@@ -26,7 +28,7 @@ struct Basin {
 pub(crate) struct Shares(Vec<u64>);
 
 impl Shares {
-    /// Shares of all copies, of which the nodes hold `held` now.
+    /// Computes the shares of copies. `held` has each node's current count.
     pub(crate) fn of_copies(problem: &Problem, caps: &Caps, held: &[u64]) -> Self {
         let shards = problem.shards.len() as u128;
         let basins: Vec<Basin> = problem
@@ -49,7 +51,8 @@ impl Shares {
         )
     }
 
-    /// Shares of all primaries: at most as many as copies, none where a node doesn't lead.
+    /// Computes the shares of primaries. A node's share is at most its number of copies, and stays at its current count if it
+    /// can't take primaries.
     pub(crate) fn of_primaries(problem: &Problem, copies: &[u64], primaries: &[u64]) -> Self {
         let basins: Vec<Basin> = problem
             .nodes
@@ -102,37 +105,37 @@ impl Shares {
         Self(problem.nodes.iter().zip(basins).map(share).collect())
     }
 
-    /// The fewest a node holds when it is even, with `tolerance_thousandths` of its share (1,000: none) left alone.
+    /// Returns the lowest count at which the node is balanced, with a tolerance of `upto_thousandths` (1,000: none).
     pub(crate) fn low(&self, node: usize, upto_thousandths: u64) -> u64 {
         let share = u128::from(self.0[node]);
         let loose = share * u128::from(2_000_u64.saturating_sub(upto_thousandths)) / 1_000;
-        // A share that is whole but for rounding counts as whole.
+        // A share within rounding error of an integer counts as that integer.
         whole((loose + SLACK) >> PLACES).min(self.floor(node))
     }
 
-    /// The most a node holds when it is even.
+    /// Returns the highest count at which the node is balanced.
     pub(crate) fn high(&self, node: usize, upto_thousandths: u64) -> u64 {
         let loose = u128::from(self.0[node]) * u128::from(upto_thousandths) / 1_000;
         whole(loose >> PLACES).max(self.ceil(node))
     }
 
-    /// The whole number at or below the share.
+    /// Returns the share rounded down.
     pub(crate) fn floor(&self, node: usize) -> u64 {
         whole((u128::from(self.0[node]) + SLACK) >> PLACES)
     }
 
-    /// The whole number at or above the share.
+    /// Returns the share rounded up.
     pub(crate) fn ceil(&self, node: usize) -> u64 {
         whole((u128::from(self.0[node]).saturating_sub(SLACK)).div_ceil(1 << PLACES))
     }
 
-    /// How far `held` lies above the share (below: negative), in units of 2^-20 copies.
+    /// Returns `held` minus the share, in units of 2^-20 copies.
     pub(crate) fn excess(&self, node: usize, held: u64) -> i128 {
         (i128::from(held) << PLACES) - i128::from(self.0[node])
     }
 }
 
-/// A thousandth of a copy: what rounding may cost over some levels.
+/// About a thousandth of a copy: the allowance for rounding errors across the levels.
 const SLACK: u128 = 1 << (PLACES - 10);
 
 fn whole(value: u128) -> u64 {
@@ -205,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_rack_can_not_hold_goes_to_the_others() {
+    fn overflow_of_a_full_rack_goes_to_the_others() {
         let open = NodeUse::Open;
         let uneven = problem(
             60,
@@ -215,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_neither_gives_nor_takes_keeps_what_it_has() {
+    fn unavailable_or_full_node_keeps_its_count() {
         let open = NodeUse::Open;
         let away = problem(
             40,

@@ -1,4 +1,4 @@
-//! From a problem to steps: restore the rules, level copies, level primaries.
+//! The solver: restores the rules, balances copies, then balances primaries.
 
 use super::bound::lower_bound;
 use super::cancel;
@@ -13,20 +13,20 @@ use super::problem::{Blocked, Problem, ShardUse, Step, Tolerance};
 use super::shares::Shares;
 use super::steps::{settle_primaries, steps};
 
-/// Rounds of restoring and levelling: what had no room may find some once copies were levelled away.
+/// Maximum rounds of repair and balancing. A copy that had no space may fit once balancing has moved others away.
 const MAX_ROUNDS: usize = 4;
 
-/// When levelling begins and where it ends.
+/// The start and stop thresholds of balancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Levelling {
-    /// Nothing is levelled while all nodes are within.
+    /// Balancing starts when a node is outside of this tolerance.
     pub(crate) start: Tolerance,
-    /// Levelled until all are within.
+    /// Balancing stops when all nodes are within this tolerance.
     pub(crate) stop: Tolerance,
 }
 
 impl Levelling {
-    /// To the nearest whole copies, whatever it takes.
+    /// Always balances to the nearest whole number of copies.
     pub(crate) const FULL: Self = Self { start: Tolerance::NONE, stop: Tolerance::NONE };
 }
 
@@ -35,45 +35,45 @@ impl Levelling {
 pub(crate) enum OnLoad<'a> {
     /// Nothing.
     Nothing,
-    /// There is none, so that it lies evenly.
+    /// There is no load, so it counts as balanced.
     Idle,
-    /// Told whether it is uneven, where nothing else is to be done.
+    /// Only reports whether it is unbalanced, if there is nothing else to do.
     Watch(LoadLevelling<'a>),
-    /// Levelled, where nothing else is to be done.
+    /// Balances it if there is nothing else to do.
     Level(LoadLevelling<'a>),
-    /// Levelled after all else, by shards that are not changed for anything else.
+    /// Balances it after all other steps, using shards that the plan does not otherwise change.
     LevelToo(LoadLevelling<'a>),
 }
 
-/// A problem solved.
+/// The solution of a problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Solution {
-    /// In order; those of one shard are to be done one after the other.
+    /// The steps in order. Those of one shard must run sequentially.
     pub(crate) steps: Vec<Step>,
     /// First copies of unassigned shards, the primary first.
     pub(crate) assigned: Vec<(usize, Vec<usize>)>,
-    /// Copies on each node before.
+    /// Copies on each node before the plan.
     pub(crate) before: Vec<u64>,
-    /// No plan that restores the rules and levels copies as far copies less often.
+    /// The minimum number of transfers of any plan that restores the rules and balances copies equally well.
     pub(crate) lower_bound: u64,
-    /// What stays as it is although a rule wants otherwise.
+    /// The shards that still violate a rule.
     pub(crate) unplaced: Unplaced,
-    /// Bytes that each node may take beside what the plan puts there; none when unlimited.
+    /// Free bytes per node after the plan. `None` if unlimited.
     pub(crate) left_bytes: Vec<Option<u64>>,
-    /// What copies and primaries were measured by; none where nothing is levelled.
+    /// The shares used for balancing. `None` if balancing is off.
     pub(crate) measure: Option<Measure>,
-    /// Whether load is uneven by the starting threshold; not looked at where something else is uneven.
+    /// Whether load exceeds the start threshold. `None` if it was not checked because other work takes precedence.
     pub(crate) is_load_uneven: Option<bool>,
 }
 
-/// What a plan measures nodes by.
+/// The shares that a plan balances towards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Measure {
     /// Shares of all copies.
     pub(crate) copies: Shares,
     /// Shares of all primaries.
     pub(crate) primaries: Shares,
-    /// Whether copies are levelled in this plan: some node was outside of the thresholds for a start.
+    /// Whether this plan balances copies, because some node was outside of the start threshold.
     pub(crate) is_begun: bool,
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn solve_by_orders(problem: &Problem, orders: &Orders<'_>) -> Solutio
     told(layout, before, None, lower_bound, unplaced)
 }
 
-/// Moves copies until no node is uneven, or none that is can be helped. `may_chain`: by chains that cost more than one copy too.
+/// Moves copies until all nodes are balanced or no improvement is possible. `may_chain` allows chains of more than one transfer.
 fn level_copies(layout: &mut Layout<'_>, targets: &Targets<'_>, may_chain: bool) {
     let mut level = Level::of(layout, targets);
     level.reaim_fresh();
@@ -111,7 +111,7 @@ pub(crate) fn solve(problem: &Problem, levelling: Option<Levelling>) -> Solution
     solve_with_load(problem, levelling, OnLoad::Nothing)
 }
 
-/// The same, and what is to be done about load.
+/// Solves `problem`, and handles load as `on_load` specifies.
 pub(crate) fn solve_with_load(
     problem: &Problem,
     levelling: Option<Levelling>,
@@ -120,7 +120,7 @@ pub(crate) fn solve_with_load(
     solve_all(problem, levelling, on_load, OnLoad::Nothing)
 }
 
-/// The same, and what is to be done about bytes, where load needs nothing.
+/// Like `solve_with_load`, and also handles bytes once load needs no moves.
 pub(crate) fn solve_all(
     problem: &Problem,
     levelling: Option<Levelling>,
@@ -152,15 +152,15 @@ pub(crate) fn solve_all(
     });
     let lower_bound = lower_bound(&layout, &before, marks.as_deref());
     let is_load_uneven = level_carried(&mut layout, on_load, true);
-    // What was to be levelled and is as before can't be helped.
+    // If load balancing ran and changed nothing, load can't be improved.
     let is_load_settled = is_load_uneven == Some(false) || matches!(on_load, OnLoad::Level(_));
     level_carried(&mut layout, on_bytes, is_load_settled);
     let solution = told(layout, before, measure, lower_bound, unplaced);
     Solution { is_load_uneven, ..solution }
 }
 
-/// Levels what copies carry, as far as that is wanted and may be now. Answers whether it is uneven by the starting threshold; none
-/// where that was not looked at.
+/// Balances load or bytes, if `on` requests it and it may run now. Returns whether it exceeded the start threshold, or `None` if
+/// that was not checked.
 fn level_carried(layout: &mut Layout<'_>, on: OnLoad<'_>, may_begin: bool) -> Option<bool> {
     let is_settled = may_begin && layout.is_as_before();
     match on {
@@ -175,8 +175,8 @@ fn level_carried(layout: &mut Layout<'_>, on: OnLoad<'_>, may_begin: bool) -> Op
     }
 }
 
-/// Levels first copies all the way, whatever the thresholds: here that costs nothing, and later it would be moves. Other shards stay as
-/// they are.
+/// Balances first copies fully, regardless of the thresholds: that is free now, and would need transfers later. Other shards are
+/// unchanged.
 fn level_first_copies(layout: &mut Layout<'_>, unplaced: &mut Unplaced) {
     if !layout.new.is_empty() {
         layout.only_new_move = true;
@@ -185,7 +185,7 @@ fn level_first_copies(layout: &mut Layout<'_>, unplaced: &mut Unplaced) {
     }
 }
 
-/// The same for their primaries, once all copies have their place.
+/// Balances the primaries of new shards fully, once all copies are placed.
 fn level_first_primaries(layout: &mut Layout<'_>) {
     if !layout.new.is_empty() {
         layout.only_new_move = true;
@@ -195,7 +195,7 @@ fn level_first_primaries(layout: &mut Layout<'_>) {
     }
 }
 
-/// Levels copies where that may begin. Answers the shares that they are measured by, and whether it began.
+/// Balances copies if the start threshold is exceeded. Returns the shares, and whether balancing started.
 fn level(
     layout: &mut Layout<'_>,
     before: &[u64],
@@ -218,7 +218,7 @@ fn level(
     (shares, true)
 }
 
-/// Levels copies, and places what had no room before. Answers the shares that they are measured by.
+/// Balances copies, and places those that had no space before. Returns the shares.
 fn level_to(layout: &mut Layout<'_>, stop: Tolerance, unplaced: &mut Unplaced) -> Shares {
     let problem = layout.problem;
     let stop = stop.upto_thousandths;

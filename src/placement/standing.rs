@@ -1,38 +1,38 @@
-//! Whether a node may take a copy of a shard, by the rules that plans keep, and else which of them is in the way.
+//! Determines whether the placement rules let a node take a copy of a shard, and if not, which rule forbids it.
 //!
-//! Asks the layout what the solver asks it, so that it can't contradict a plan. What a plan wants stands nowhere here: a node that
+//! It uses the same layout queries as the solver, so it can't contradict a plan. It ignores the plan's preferences: a node that
 //! may take a copy need not get one.
 
 use super::layout::{Counting, Crowd, Layout};
 use super::problem::{NodeIndex, NodeUse};
 
-/// How a node stands to a shard's next copy. Of several rules that are in the way the first of this order.
+/// A node's eligibility for a shard's next copy. If several rules forbid it, the first variant in this order applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
     /// Has a full copy.
     Holds,
-    /// Has a copy that fell out of the shard.
+    /// Has a copy that was dropped from the shard.
     Idle,
-    /// Takes no copy of any shard, as its use and weight say.
+    /// Takes no copy of any shard, because of its state or weight.
     Closed,
-    /// Still deletes an earlier copy.
+    /// Is still deleting an earlier copy.
     Deleting,
     /// The copy does not fit.
     NoRoom,
-    /// Its rack or zone has its share, and none of the copies there can go for this one.
+    /// Its rack or zone is at its cap, and none of the copies there can be replaced by this one.
     Crowded(Crowd),
-    /// Nothing is missing, and no copy may leave where it is.
+    /// No copy is missing, and none may leave its node.
     NoGiver,
     /// May take one.
     Fits(Places),
 }
 
-/// What a copy on a node could be.
+/// The purposes that a new copy on a node could serve.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Places {
-    /// Instead of which copies.
+    /// The nodes whose copy it could replace.
     pub(crate) instead_of: Vec<NodeIndex>,
-    /// One of those that are missing.
+    /// Whether it could be one of the missing copies.
     pub(crate) is_missing: bool,
 }
 
@@ -42,7 +42,7 @@ impl Places {
     }
 }
 
-/// How `node` stands to a copy of `shard`.
+/// Returns the eligibility of `node` for a copy of `shard`.
 pub(crate) fn standing(layout: &Layout<'_>, shard: usize, node: NodeIndex) -> Standing {
     if layout.stands_on(shard, node) {
         return Standing::Holds;
@@ -68,7 +68,7 @@ pub(crate) fn standing(layout: &Layout<'_>, shard: usize, node: NodeIndex) -> St
     crowd.map_or(Standing::NoGiver, Standing::Crowded)
 }
 
-/// What a copy on `node` could be as far as zones and racks go, whatever is wrong with the node itself.
+/// Returns the purposes that the zone and rack caps allow for a copy on `node`, ignoring the state of the node itself.
 pub(crate) fn places(layout: &Layout<'_>, shard: usize, node: NodeIndex) -> Places {
     let fits = |from: NodeIndex| {
         may_leave(layout, from)
@@ -80,7 +80,7 @@ pub(crate) fn places(layout: &Layout<'_>, shard: usize, node: NodeIndex) -> Plac
     Places { instead_of, is_missing: lacks && layout.is_spread(shard, node, None, Counting::Staying) }
 }
 
-/// Whether a copy on `node` instead of the one on `from` keeps the rule on zones and racks.
+/// Whether moving the copy from `from` to `node` respects the zone and rack caps.
 pub(crate) fn is_spread_instead(layout: &Layout<'_>, shard: usize, from: NodeIndex, node: NodeIndex) -> bool {
     let counting = if must_leave(layout, shard, from) { Counting::Staying } else { Counting::All };
     layout.is_spread(shard, node, Some(from), counting)
@@ -92,7 +92,7 @@ pub(crate) fn may_leave(layout: &Layout<'_>, node: NodeIndex) -> bool {
     usage.gives() || !usage.keeps()
 }
 
-/// Whether a rule wants the copy away from `node`.
+/// Whether a rule requires the copy to leave `node`.
 pub(crate) fn must_leave(layout: &Layout<'_>, shard: usize, node: NodeIndex) -> bool {
     let usage = layout.problem.nodes[node].usage;
     !usage.keeps() || (usage.gives() && layout.crowding(shard, node) > 0)

@@ -1,11 +1,15 @@
-//! From where copies stood and where they stand in the end to the steps between, in an order that keeps the rules on the way.
+//! Derives the steps between the initial and the final placement, in an order that keeps the rules at every step.
 //!
-//! Who leaves and who comes are paired inside a rack first, then inside a zone, then across. So a rack in which some leave and
-//! some come never holds more than the larger of before and after, whichever pairs go first; and since each copy comes before
-//! the one that it replaces leaves, no step has fewer in-sync copies than the one before it.
+//! Sources and targets are paired within a rack first, then within a zone, then across zones. So a rack never holds more than the
+//! larger of its initial and final count, whichever pairs run first. Each new copy arrives before the one that it replaces
+//! leaves, so no step reduces the number of in-sync copies.
 //!
-//! Order: what restores a rule, shards in danger first; then levelling, the fullest givers and the emptiest takers first; then
-//! hand-overs that only even out primaries; then what evens out load, and then bytes, in the order in which it was decided.
+//! The steps are ordered as follows:
+//!
+//! 1. Steps that restore a rule, with the shards most at risk first.
+//! 2. Balancing of copies, with the fullest sources and emptiest targets first.
+//! 3. Hand-overs that only balance primaries.
+//! 4. Balancing of load, then of bytes, in the order of the decisions.
 
 use std::collections::BTreeMap;
 
@@ -23,16 +27,17 @@ type Nodes = SmallVec<[NodeIndex; 4]>;
 /// How one shard's copies change.
 #[derive(Debug, Default)]
 struct Change {
-    /// Who leaves, and who comes instead.
+    /// Moves, as source and target.
     pairs: SmallVec<[(NodeIndex, NodeIndex); 2]>,
-    /// Who comes besides.
+    /// Nodes that gain a copy without a paired source.
     added: Nodes,
-    /// Who leaves besides.
+    /// Nodes that lose a copy without a paired target.
     removed: Nodes,
 }
 
 impl Change {
-    /// Of a shard from what it has to `after`. An idle copy is filled again where it is, and never moved onto.
+    /// Computes the change from the shard's current copies to `after`. An idle copy is refilled in place, and is never the target
+    /// of a move.
     fn of(problem: &Problem, spec: &ShardSpec, after: &[Copy]) -> Self {
         let before = &spec.copies;
         let beyond = |these: &[Copy], others: &[Copy]| -> Nodes {
@@ -50,7 +55,7 @@ impl Change {
         let surplus = change.removed.len().saturating_sub(change.added.len());
         let unreplaced: Nodes =
             (0..surplus).filter_map(|_| change.take_least_needed(problem, before)).collect();
-        // What stands on nodes that are emptied or dead counts in no rack, so it takes what the others leave.
+        // Copies on draining or dead nodes count towards no rack, so they are paired last.
         for keeps in [true, false] {
             let stays = |node: NodeIndex| problem.nodes[node].usage.keeps() == keeps;
             let emptied: Nodes = change.removed.iter().copied().filter(|node| !stays(*node)).collect();
@@ -64,8 +69,8 @@ impl Change {
         change
     }
 
-    /// Who may leave without a successor: one that does not answer, or else the one without which most copies stand outside any one zone and
-    /// any one rack.
+    /// Picks a copy to remove without replacement. Prefers an unreachable one, then the one whose removal leaves the most copies
+    /// outside any one zone and rack.
     fn take_least_needed(&mut self, problem: &Problem, before: &[Copy]) -> Option<NodeIndex> {
         let spec = |node: NodeIndex| &problem.nodes[node];
         let apart = |leaving: NodeIndex| {
@@ -91,13 +96,13 @@ impl Change {
         self.removed = left;
     }
 
-    /// Where the copy of `node` goes, if it does.
+    /// Returns the target to which the copy on `node` moves, if any.
     fn heir(&self, node: NodeIndex) -> Option<NodeIndex> {
         self.pairs.iter().find(|(from, _)| *from == node).map(|(_, to)| *to)
     }
 }
 
-/// The primaryship of a copy that leaves goes to the copy that comes for it, whatever the plan's way there was.
+/// Gives the primary role of a moved copy to its paired target, regardless of the solver's intermediate moves.
 pub(crate) fn settle_primaries(layout: &mut Layout<'_>) {
     for place in 0..layout.touched().len() {
         let shard = layout.touched()[place];
@@ -117,7 +122,8 @@ pub(crate) fn settle_primaries(layout: &mut Layout<'_>) {
     }
 }
 
-/// Who leads where the primary's copy goes and none comes for it: a copy that has been in sync all along, the present one first.
+/// Chooses the primary when the old one is removed without replacement: a copy that was already in sync, preferably the layout's
+/// current choice.
 fn heir_of_removed(layout: &Layout<'_>, shard: usize) -> Option<NodeIndex> {
     let may_lead = |copy: &&Copy| {
         let was = layout.problem.shards[shard].copies.iter().any(|before| before == *copy);
@@ -126,11 +132,11 @@ fn heir_of_removed(layout: &Layout<'_>, shard: usize) -> Option<NodeIndex> {
     layout.copies[shard].iter().find(may_lead).map(|copy| copy.node)
 }
 
-/// A step and its place in the plan.
+/// A step and its sort key.
 type Ranked = ((u8, i128, usize, usize), Step);
 
-/// All steps from the problem to the layout, in order. `before` are the copies on each node before, `shares` what they are
-/// levelled to.
+/// Returns the ordered steps from the problem to the layout. `before` has each node's initial count, and `shares` the balancing
+/// targets.
 pub(crate) fn steps(layout: &Layout<'_>, before: &[u64], shares: Option<&Shares>) -> Vec<Step> {
     let mut shards = layout.touched().to_vec();
     shards.sort_unstable();
@@ -152,7 +158,7 @@ pub(crate) fn steps(layout: &Layout<'_>, before: &[u64], shares: Option<&Shares>
                 Why::LevelPrimaries => (2, 0),
                 _ => (0, safety(layout, shard) as i128),
             };
-            // A step never goes before one of the same shard that it builds on.
+            // A step never precedes an earlier step of the same shard, on which it depends.
             least = least.max(rank);
             ranked.push(((least.0, least.1, shard, place), Step { shard, action, why }));
         }
@@ -161,7 +167,8 @@ pub(crate) fn steps(layout: &Layout<'_>, before: &[u64], shares: Option<&Shares>
     ranked.into_iter().map(|(_, step)| step).collect()
 }
 
-/// The lower, the more the giver has beyond its share and the taker lacks; each move counts on those before it.
+/// Ranks a move: the larger the source's surplus and the target's deficit, the lower the rank. Updates `count` for the following
+/// moves.
 fn rank_of(count: &mut [u64], action: Action, shares: Option<&Shares>) -> i128 {
     let (Action::Move { from, to }, Some(shares)) = (action, shares) else { return 0 };
     let rank = shares.excess(to, count[to]) - shares.excess(from, count[from]);
@@ -199,7 +206,7 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
     let is_away =
         |node: Option<NodeIndex>| node.is_some_and(|node| problem.nodes[node].usage == NodeUse::Maintenance);
     if is_away(primary) {
-        // Who is there can lead at once: that waits for no copy which only evens something out.
+        // Promote an existing copy immediately, without waiting for a transfer that only balances.
         steps.extend(hand_over(
             &mut primary,
             heir.or_else(|| heir_of_removed(layout, shard)),
@@ -216,7 +223,7 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
         if place == forced {
             steps.extend(at_once.iter().copied().map(add));
         }
-        // Where the heir is there already, primaryship need not wait for the copying.
+        // If the new primary already has a copy, the hand-over need not wait for the transfer.
         if primary == Some(from) && why.is_forced() {
             steps.extend(hand_over(&mut primary, heir, why));
         }
@@ -237,8 +244,8 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
     steps
 }
 
-/// The copies that are missing: those for which zones and racks have a place before anything is evened out, and the others. The former
-/// must not wait for levelling, which has a cool-down.
+/// Splits the added copies into those that fit the caps before any balancing, and the rest. The former must not wait for
+/// balancing, which has a cool-down.
 fn added(problem: &Problem, caps: &Caps, spec: &ShardSpec, change: &Change) -> (Nodes, Nodes) {
     let is_forced = |from: NodeIndex| why_moved(problem, caps, &spec.copies, from).is_forced();
     let moved = |node: NodeIndex| change.heir(node).filter(|_| is_forced(node)).unwrap_or(node);

@@ -1,42 +1,42 @@
-//! Nodes that take copies, the least loaded first: for those copies that must go somewhere, whatever the shares.
+//! Chooses targets for forced copies, which must be placed regardless of the shares. The least loaded node comes first.
 //!
-//! Of equals the one whose turn it is by a fixed mixing of numbers, which differs from round to round: so the shards of one node
-//! share their other copies with all racks and nodes. When the node is lost, all of these rebuild it together; and when another joins,
-//! each node finds a shard that the newcomer may take.
+//! Ties are broken by a deterministic hash that changes each round. This scatters the other copies of a node's shards over all
+//! racks and nodes. If the node is lost, all of them share the rebuild. If a node joins, each existing node has a shard that the
+//! new one may take.
 
 use std::collections::BTreeSet;
 
 use super::layout::{Counting, Layout};
 use super::problem::NodeIndex;
 
-/// Scale of a node's load: copies a thousandth of weight.
+/// The fixed-point scale of a node's load, which is its copies per thousandth of weight.
 const LOAD_SCALE: u128 = 1 << 60;
 
-/// What takers are ordered by: load, then turn.
+/// The sort key of a target: load, then tie-breaker.
 type Rank = (u128, u64);
 
-/// The takers of a layout, to be told of each change of a node's count.
+/// The candidate targets of a layout. Call `tell` after each change of a node's count.
 #[derive(Debug)]
 pub(crate) struct Takers {
     /// By rack, the least loaded first.
     nodes: Vec<BTreeSet<(Rank, NodeIndex)>>,
-    /// The first rank in each rack that has takers.
+    /// The best rank in each rack that has candidates.
     racks: BTreeSet<(Rank, usize)>,
-    /// Under which each node stands.
+    /// Each node's current key in `nodes`.
     rank: Vec<Rank>,
 }
 
-/// How full `node` would be with one copy more, for its weight.
+/// Returns the copies per weight that `node` would have with one more copy.
 pub(crate) fn load(layout: &Layout<'_>, node: NodeIndex) -> u128 {
     scaled(layout.count[node] + 1, layout.problem.nodes[node].weight)
 }
 
-/// Primaries for its weight, with one more.
+/// Returns the primaries per weight that `node` would have with one more primary.
 pub(crate) fn primary_load(layout: &Layout<'_>, node: NodeIndex) -> u128 {
     scaled(layout.primaries[node] + 1, layout.problem.nodes[node].weight)
 }
 
-/// A number that differs by node and round, and is the same whenever it is asked for (the finaliser of splitmix64).
+/// Returns a deterministic tie-breaker that differs by node and round (the finalizer of splitmix64).
 fn turn(node: NodeIndex, copies: u64) -> u64 {
     let seed = (node as u64).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ copies;
     let mixed = (seed ^ (seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -61,7 +61,7 @@ impl Takers {
         takers
     }
 
-    /// The node's count changed.
+    /// Updates the node's rank after its count changed.
     pub(crate) fn tell(&mut self, layout: &Layout<'_>, node: NodeIndex) {
         if !layout.takes(node) {
             return;

@@ -1,4 +1,5 @@
-//! The solver on small and random problems: rules kept, fewest moves, stable under repetition and order.
+//! Tests of the solver on small and random problems: it keeps the rules, needs the fewest moves, and is stable under repetition
+//! and input order.
 
 mod bytes;
 mod hashing;
@@ -16,13 +17,13 @@ use super::caps::Caps;
 use super::problem::{Action, Blocked, Copies, Copy, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse, Why};
 use super::solve::{Levelling, Solution, solve};
 
-/// So many random cases; `CASES` multiplies them.
+/// Configures `number` random cases, multiplied by `CASES`.
 fn cases(number: u32) -> ProptestConfig {
     let times: u32 = std::env::var("CASES").map_or(1, |times| times.parse().unwrap());
     ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(number * times) }
 }
 
-/// The same ones each time; `SEED` chooses others.
+/// Like `cases`, with a fixed seed that `SEED` overrides.
 fn same_cases(number: u32) -> ProptestConfig {
     let seed = std::env::var("SEED").map_or(4, |seed| seed.parse().unwrap());
     ProptestConfig { rng_seed: RngSeed::Fixed(seed), ..cases(number) }
@@ -54,7 +55,7 @@ fn fresh(shards: usize, nodes: Vec<NodeSpec>) -> Problem {
     }
 }
 
-/// Carries a solution out, checking the rules on the way.
+/// Applies a solution, and checks the rules after each step.
 fn carry_out(problem: &mut Problem, solution: &Solution) {
     for (shard, copies) in &solution.assigned {
         let shard = &mut problem.shards[*shard];
@@ -107,8 +108,8 @@ fn carry_out(problem: &mut Problem, solution: &Solution) {
     }
 }
 
-/// Copies of a shard that are left when the rack, or the zone, which holds most of them is lost: with those on nodes that are away, and
-/// without.
+/// Counts the copies of a shard that survive the loss of its fullest rack, and of its fullest zone. Each count is given with and
+/// without the copies on absent nodes.
 fn outside_any_one(problem: &Problem, shard: usize) -> [[usize; 2]; 2] {
     let of_rack = |rack: usize| rack;
     let of_zone = |rack: usize| problem.zone_of_rack[rack];
@@ -123,7 +124,7 @@ fn outside_any_one(problem: &Problem, shard: usize) -> [[usize; 2]; 2] {
     })
 }
 
-/// The rule of docs/placement.md for one step, by what stood outside any one rack or zone before.
+/// Checks one step against the spread rule of docs/concepts/placement.md. `before` is `outside_any_one` before the step.
 fn assert_apart(problem: &Problem, step: &super::problem::Step, before: [[usize; 2]; 2]) {
     let (caps, wanted) = (Caps::of(problem), problem.replication_factor);
     let left = outside_any_one(problem, step.shard);
@@ -134,13 +135,13 @@ fn assert_apart(problem: &Problem, step: &super::problem::Step, before: [[usize;
     }
 }
 
-/// In-sync copies of a shard on nodes that answer.
+/// Counts the shard's in-sync copies on reachable nodes.
 fn answering(problem: &Problem, shard: usize) -> usize {
     let answers = |copy: &&Copy| copy.in_sync && problem.nodes[copy.node].usage.is_up();
     problem.shards[shard].copies.iter().filter(answers).count()
 }
 
-/// Copies beyond what zones and racks may hold, among nodes that keep theirs.
+/// Counts the copies above the zone and rack caps, among nodes that may keep copies.
 fn worst_crowding(problem: &Problem, shard: usize) -> usize {
     let caps = Caps::of(problem);
     let mut in_rack = vec![0_usize; problem.zone_of_rack.len()];
@@ -223,7 +224,7 @@ prop_compose! {
                     copies.push(Copy { node, in_sync: copies.is_empty() || draw % 3 > 0 });
                 }
             }
-            // The primary answers; else the shard is nobody's to move.
+            // The primary must be reachable, or the shard can't be moved.
             let usage = match copies.iter().position(|copy| copy.in_sync && nodes[copy.node].usage.is_up()) {
                 Some(place) => { copies.swap(0, place); ShardUse::Open }
                 None => ShardUse::Unavailable,
@@ -245,7 +246,7 @@ proptest! {
     #[test]
     fn plans_keep_the_rules_and_planning_again_gives_nothing(mut problem in problems()) {
         let wanted = problem.replication_factor;
-        // Where a copy that is out of sync or idle goes, its node may be the best to be filled anew: but only once it is gone.
+        // The node of a removed out-of-sync or idle copy may be the best target, but only in the next plan.
         let is_whole = |shard: &ShardSpec| shard.idle.is_empty() && shard.copies.iter().all(|copy| copy.in_sync);
         let is_final = problem.shards.iter().all(is_whole);
         let solution = solve(&problem, Some(Levelling::FULL));

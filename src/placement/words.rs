@@ -1,6 +1,6 @@
-//! What placement's numbers stand for, in words: names, places, times, and what is missing where a copy has no place.
+//! Formats the planner's results as text: node names, locations, times, and why a copy can't be placed.
 //!
-//! Codes are stable; sentences are for a person at three in the morning, so they name nodes and figures. Lists are cut.
+//! Codes are stable. The sentences are for an operator on call, so they name nodes and figures. Long lists are truncated.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -18,23 +18,24 @@ use super::standing::{Standing, must_leave, places, standing};
 use crate::leader_view::{Ailment, LeaderView};
 use crate::metadata::view::time;
 use crate::metadata::{Metadata, NodeRow, Verdict};
+use crate::text::{bytes, bytes_needed, share};
 
 /// Most nodes that a sentence names; the rest is counted.
 const MAX_NAMED: usize = 4;
 
-/// The code of a node that is down while others hear it.
+/// The code for a node that is down although other nodes still have contact with it.
 pub(super) const HEARD_BY_OTHERS: &str = "heard_by_others";
 
-/// What that comes to.
+/// The consequence of that state.
 const HEARD_MEANS: &str = "its copies are not rebuilt while that lasts; drain or delete it to rebuild them";
 
-/// The code of a node that lacks what every copy needs.
+/// The code for a node that lacks disk space or file descriptors.
 const SHORTAGE: &str = "shortage";
 
-/// A code and what it means here.
+/// A code and its explanation.
 pub(super) type Finding = (&'static str, String);
 
-/// What is needed to speak of a problem.
+/// The context needed to describe a problem.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Words<'a> {
     pub(super) metadata: &'a Metadata,
@@ -44,17 +45,17 @@ pub(super) struct Words<'a> {
     pub(super) built: &'a Built,
 }
 
-/// A time of day, to the second.
+/// Formats a wall-clock time to the second.
 pub(super) fn at(ms: u64) -> String {
     time(ms).format("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// `one` of something, or so many.
+/// Formats a count with its singular or plural noun.
 pub(super) fn counted(count: u64, one: &str, many: &str) -> String {
     if count == 1 { format!("1 {one}") } else { format!("{count} {many}") }
 }
 
-/// When rebuilding begins again, where so many nodes went down at once that it waits.
+/// Returns when rebuilding resumes, if a mass failure currently holds it back.
 pub(super) fn held_until_ms(metadata: &Metadata, policy: &RebalancePolicy, now_ms: u64) -> Option<u64> {
     if !is_mass_failure(metadata, policy, now_ms) {
         return None;
@@ -65,7 +66,7 @@ pub(super) fn held_until_ms(metadata: &Metadata, policy: &RebalancePolicy, now_m
     };
     let mut ends: Vec<u64> = metadata.nodes().filter_map(end).filter(|end_ms| *end_ms > now_ms).collect();
     ends.sort_unstable();
-    // The later, the fewer nodes count.
+    // Fewer nodes count as time passes, so the predicate is monotonic.
     let first = ends.partition_point(|end_ms| is_mass_failure(metadata, policy, *end_ms));
     ends.get(first).copied()
 }
@@ -79,7 +80,7 @@ impl<'a> Words<'a> {
         self.metadata.node(self.name(node))
     }
 
-    /// Some nodes' names, cut.
+    /// Formats a truncated list of node names.
     pub(super) fn names(&self, nodes: &[NodeIndex]) -> String {
         let named: Vec<&str> = nodes.iter().take(MAX_NAMED).map(|node| self.name(*node).as_str()).collect();
         let others = nodes.len() - named.len();
@@ -105,17 +106,25 @@ impl<'a> Words<'a> {
         zone.map_or("the nodes without a zone".to_owned(), |zone| format!("zone {zone}"))
     }
 
-    /// When the copies of a node that is down begin to be replaced; none where that is not by time alone: in maintenance, and
-    /// while others hear the node.
+    /// Returns the log time from which the copies of a down or unreachable node may be replaced. Returns `None` if time alone
+    /// does not decide that: in maintenance, while other nodes have contact with a down node, and while unreachability is
+    /// uncertain.
     pub(super) fn replaced_from_ms(&self, row: &NodeRow) -> Option<u64> {
-        let Verdict::Down { since_ms } = row.verdict else { return None };
+        let since_ms = match row.verdict {
+            Verdict::Down { since_ms } => since_ms,
+            Verdict::Alive => {
+                let unreached =
+                    self.leader_view.unreached(&row.id).filter(|unreached| unreached.is_certain())?;
+                self.now_ms.saturating_sub(unreached.age_ms)
+            }
+        };
         let grace_over_ms = since_ms.saturating_add(self.policy.down_grace_ms);
         let held_until_ms = held_until_ms(self.metadata, self.policy, self.now_ms).unwrap_or(0);
         let is_by_time = row.intent != Intent::Maintenance && !self.leader_view.is_heard_by_others(row);
         is_by_time.then_some(grace_over_ms.max(held_until_ms))
     }
 
-    /// What the node's use is, where it is not simply open.
+    /// Describes the node's state, unless it is simply open.
     pub(super) fn use_of(&self, node: NodeIndex) -> Option<Finding> {
         let spec = &self.built.problem.nodes[node];
         let row = self.row(node)?;
@@ -123,31 +132,35 @@ impl<'a> Words<'a> {
             Verdict::Down { since_ms } => format!("is down since {}", at(self.metadata.day_ms(since_ms))),
             Verdict::Alive => String::new(),
         };
-        let unreached = || self.leader_view.unreached(&row.id).map(Ailment::Unreached);
+        let unreachable = || {
+            let unreached = self.leader_view.unreached(&row.id)?;
+            let doubt = if unreached.is_certain() { "" } else { ", and gets nothing while that is in doubt" };
+            let ailment = Ailment::Unreached(unreached);
+            Some((ailment.code(), format!("{}{doubt}", ailment.sentence())))
+        };
         let until_day = |until_ms| format!(" until {}", at(self.metadata.day_ms(until_ms)));
         let until = row.maintenance_until_ms.map_or(String::new(), until_day);
         Some(match spec.usage {
+            // This occurs only in a plan for a later time.
+            NodeUse::Dead if self.replaced_from_ms(row) > Some(self.now_ms) => ("down", down),
             NodeUse::Dead => ("down", format!("{down}, for good as far as placement goes")),
             NodeUse::Away
                 if row.intent != Intent::Maintenance && self.leader_view.is_heard_by_others(row) =>
             {
                 (HEARD_BY_OTHERS, format!("{down}, but other nodes hear it: {HEARD_MEANS}"))
             }
-            NodeUse::Away | NodeUse::CutOff if !row.is_down() => {
-                let ailment = unreached()?;
-                (ailment.code(), format!("{}{}", ailment.sentence(), self.rebuilt(row)))
-            }
+            NodeUse::Away | NodeUse::CutOff if !row.is_down() => unreachable()?,
             NodeUse::CutOff => return None,
-            NodeUse::Away => match self.replaced_from_ms(row) {
-                None => ("away", format!("{down}, in maintenance{until}")),
-                Some(from_ms) => {
-                    let from = at(self.metadata.day_ms(from_ms));
-                    ("down", format!("{down}; its copies are rebuilt from {from} on"))
-                }
-            },
+            NodeUse::Away if row.intent == Intent::Maintenance => {
+                ("away", format!("{down}, in maintenance{until}"))
+            }
+            NodeUse::Away => ("down", down),
             NodeUse::Maintenance => ("away", format!("is in maintenance{until}")),
             NodeUse::Draining if row.intent == Intent::Drained => ("draining", "is drained".to_owned()),
-            NodeUse::Draining => ("draining", "is being drained".to_owned()),
+            NodeUse::Draining => {
+                let assumed = unreachable().filter(|_| row.intent == Intent::Schedulable);
+                assumed.unwrap_or_else(|| ("draining", "is being drained".to_owned()))
+            }
             NodeUse::Open | NodeUse::Full if spec.weight == 0 => ("no_capacity", "has capacity 0".to_owned()),
             NodeUse::Full => match self.leader_view.shortage(&row.id).map(Ailment::Failing) {
                 Some(shortage) => (SHORTAGE, format!("{}, and takes no copy", shortage.sentence())),
@@ -157,28 +170,16 @@ impl<'a> Words<'a> {
         })
     }
 
-    /// When the copies of a node that is out of others' reach are rebuilt.
-    fn rebuilt(&self, row: &NodeRow) -> String {
-        let Some(unreached) = self.leader_view.unreached(&row.id).filter(|unreached| unreached.is_certain())
-        else {
-            return ", and gets nothing while that is in doubt".to_owned();
-        };
-        let left_ms = self.policy.down_grace_ms.saturating_sub(unreached.age_ms);
-        if left_ms == 0 {
-            return ", and its copies are rebuilt elsewhere".to_owned();
-        }
-        format!("; its copies are rebuilt elsewhere from {} on", at(self.now_ms.saturating_add(left_ms)))
-    }
-
     fn full(&self, row: &NodeRow) -> String {
-        let (held, capacity) = Room::fullest(row, self.leader_view, self.policy).unwrap_or_default();
-        let watermark = self.policy.disk_watermark;
+        let usage = Room::fullest(row, self.leader_view, self.policy).map(|limit| format!("is at {limit}"));
+        let watermark = share(self.policy.disk_watermark.0);
         format!(
-            "holds {held} of its {capacity} bytes, and takes no copy from {watermark} of them on (disk_watermark)"
+            "{}, and takes no copy from {watermark} on (disk_watermark)",
+            usage.as_deref().unwrap_or("is full")
         )
     }
 
-    /// What keeps a copy of `shard` from `node`, zones and racks apart; none where nothing does.
+    /// Describes what keeps `node` from taking a copy of `shard`, ignoring zones and racks. Returns `None` if nothing does.
     pub(super) fn closed(&self, layout: &Layout<'_>, shard: usize, node: NodeIndex) -> Option<Finding> {
         match standing(layout, shard, node) {
             Standing::Closed => self.use_of(node),
@@ -188,7 +189,10 @@ impl<'a> Words<'a> {
             Standing::NoRoom => {
                 let left = layout.free_bytes()[node].unwrap_or(0);
                 let needed = self.built.problem.shards[shard].bytes;
-                Some(("no_room", format!("has {left} bytes left and the copy needs {needed}")))
+                Some((
+                    "no_room",
+                    format!("has {} left and the copy needs {}", bytes(left), bytes_needed(needed)),
+                ))
             }
             Standing::Holds
             | Standing::Idle
@@ -198,7 +202,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// The copies that fill up the rack or zone of `node`, but for one that leaves.
+    /// Describes the copies that fill the rack or zone of `node`, except one that is leaving.
     pub(super) fn crowd(
         &self,
         layout: &Layout<'_>,
@@ -223,18 +227,18 @@ impl<'a> Words<'a> {
         format!("{place} has the {copies} that it may have, on {}", self.names(&there))
     }
 
-    /// What stays as it is although a rule wants otherwise; of the first `most` shards.
+    /// Describes the first `most` shards that still violate a rule.
     pub(super) fn infeasible(&self, solution: &Solution, most: usize) -> Vec<Infeasible> {
         let unplaced = &solution.unplaced[..most.min(solution.unplaced.len())];
         self.stuck(solution, unplaced)
     }
 
-    /// Why copies of these shards have no place, and what would give them one.
+    /// Explains why copies of these shards can't be placed, and what would help.
     pub(super) fn stuck(&self, solution: &Solution, unplaced: &[(usize, Blocked)]) -> Vec<Infeasible> {
         if unplaced.is_empty() {
             return Vec::new();
         }
-        // What the plan does with these shards is done, and what is left is looked at. Room is what the plan leaves already.
+        // Apply the plan's steps for these shards, then examine what remains. `left_bytes` already reflects the plan.
         let mut layout = Layout::with_room(&self.built.problem, &solution.left_bytes);
         let shards: BTreeSet<usize> = unplaced.iter().map(|(shard, _)| *shard).collect();
         for step in solution.steps.iter().filter(|step| shards.contains(&step.shard)) {
@@ -265,7 +269,11 @@ impl<'a> Words<'a> {
     fn too_few_nodes(&self, layout: &Layout<'_>, shard: usize) -> String {
         let nodes = 0..layout.problem.nodes.len();
         let wanted = counted(layout.problem.replication_factor as u64, "copy is", "copies are");
-        let usable = nodes.clone().filter(|node| is_usable(&layout.problem.nodes[*node])).count();
+        let is_available = |node: NodeIndex| layout.has(shard, node) || layout.takes(node);
+        let usable = nodes
+            .clone()
+            .filter(|node| is_usable(&layout.problem.nodes[*node]) && is_available(*node))
+            .count();
         let all = counted(nodes.len() as u64, "node", "nodes");
         let others = nodes.filter(|node| {
             let may_stay = layout.has(shard, *node) && layout.problem.nodes[*node].usage.keeps();
@@ -283,8 +291,8 @@ impl<'a> Words<'a> {
         let fits = |node: &NodeIndex| self.has_place(layout, shard, *node);
         let others = (0..layout.problem.nodes.len()).filter(fits);
         let list = self.listed(others.filter_map(|node| Some((node, self.closed(layout, shard, node)?))));
-        let bytes = counted(self.built.problem.shards[shard].bytes, "byte", "bytes");
-        format!("no node on which zones and racks allow the copy ({bytes}) takes it: {list}")
+        let size = bytes_needed(self.built.problem.shards[shard].bytes);
+        format!("no node on which zones and racks allow the copy ({size}) takes it: {list}")
     }
 
     fn spread_rule(&self, layout: &Layout<'_>, shard: usize) -> String {
@@ -316,7 +324,7 @@ impl<'a> Words<'a> {
         text
     }
 
-    /// The copy that has to go and can't; none where one is missing.
+    /// Returns the copy that must leave but can't, or `None` if the problem is a missing copy.
     fn leaving(&self, layout: &Layout<'_>, shard: usize) -> Option<NodeIndex> {
         let copies = || layout.copies[shard].iter().map(|copy| copy.node);
         let emptied = copies().find(|node| !layout.problem.nodes[*node].usage.keeps());
@@ -324,7 +332,7 @@ impl<'a> Words<'a> {
         emptied.or_else(|| copies().find(|node| !lacks && must_leave(layout, shard, *node)))
     }
 
-    /// Whether zones and racks allow on `node` the copy that has no place.
+    /// Whether the zone and rack caps allow the unplaced copy on `node`.
     fn has_place(&self, layout: &Layout<'_>, shard: usize, node: NodeIndex) -> bool {
         let places = places(layout, shard, node);
         let leaving = self.leaving(layout, shard);
@@ -346,7 +354,7 @@ impl<'a> Words<'a> {
         format!("no copy in sync answers, so that there is nothing to copy from: {list}")
     }
 
-    /// Nodes by what is wrong with them.
+    /// Lists nodes, grouped by their problem.
     fn listed(&self, nodes: impl Iterator<Item = (NodeIndex, Finding)>) -> String {
         let mut groups: Vec<(&'static str, String, Vec<NodeIndex>)> = Vec::new();
         for (node, (code, text)) in nodes {
@@ -363,7 +371,7 @@ impl<'a> Words<'a> {
     }
 }
 
-/// What is wrong with several nodes alike.
+/// Returns the plural description of a problem code.
 fn of_many(code: &str) -> &'static str {
     match code {
         "down" => "are down",

@@ -1,9 +1,9 @@
-//! Whether a control node enforces security, also while its state is behind.
+//! Decides whether a control node enforces security, even while its state is stale.
 //!
-//! The switch is replicated, but a node that starts has an old state or none, and replays the time before the switch. So it keeps a
-//! marker file in its data directory: from its first start with an empty directory, and from when it sees security enforced. With the
-//! marker it is strict, and does not start without a security directory. The marker goes only after a linearizable read has shown
-//! that security is not enforced.
+//! The enforcement switch is replicated. But a starting node has an old state or none, and replays entries from before the
+//! switch. So it keeps a marker file in its data directory. It creates the marker on its first start with an empty directory, and
+//! when it sees security enforced. With the marker, it enforces security and refuses to start without a security directory. It
+//! removes the marker only after a linearizable read has shown that security is not enforced.
 
 use std::io;
 use std::sync::Arc;
@@ -13,17 +13,21 @@ use std::time::Duration;
 use ruvector_cluster_client::clock::{Clock, SystemClock};
 use ruvector_cluster_client::recurring::Recurring;
 use ruvector_cluster_client::security::SecurityError;
+use ruvector_cluster_client::wire::Lineage;
 use ruvector_cluster_raft::Node;
 use ruvector_cluster_storage::disk::OpenMode;
 use ruvector_cluster_storage::{Disk, OpenError, Storage};
 use tokio::sync::watch;
 
 use super::Security;
-use crate::metadata::{Command, Envelope, KNOWS_SECURITY, Metadata, SecurityChange};
+use crate::metadata::{
+    Command, Entry, Extension, FirstTokens, KNOWS_SECURITY, Metadata, Operation, RecoveryCommand,
+    SecurityChange,
+};
 use crate::proposer;
 
 const FILE: &str = "security-enforced";
-/// Between two looks at the state. Streams end within this time after their token was revoked.
+/// The polling interval for the state. A stream ends within this time after its token is revoked.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// The marker file.
@@ -33,7 +37,7 @@ pub(crate) struct Marker {
 }
 
 impl Marker {
-    /// Finds it. A directory that belongs to no cluster yet has it exactly if the node has `security`.
+    /// Looks up the marker. In a directory that belongs to no cluster yet, sets it if and only if the node has `security`.
     pub(crate) async fn open(storage: &Storage, security: Option<&Security>) -> Result<Self, OpenError> {
         let disk = storage.disk.clone();
         let failed =
@@ -44,6 +48,11 @@ impl Marker {
             marker.set(security.is_some()).await.map_err(failed)?;
         }
         Ok(marker)
+    }
+
+    /// Sets the marker in a directory that no node has open.
+    pub(crate) async fn create(disk: Arc<dyn Disk>) -> io::Result<()> {
+        Self { disk, is_set: false }.set(true).await
     }
 
     async fn set(&mut self, is_set: bool) -> io::Result<()> {
@@ -57,7 +66,7 @@ impl Marker {
     }
 }
 
-/// The error of a node without a security directory whose cluster enforces security.
+/// Returns the error for a node that has no security directory although its cluster enforces security.
 pub(crate) fn required() -> SecurityError {
     SecurityError::new(
         "its cluster enforces security: start it with --security-dir; to do without, run `ruvector-cluster security enforce --off` \
@@ -65,8 +74,8 @@ pub(crate) fn required() -> SecurityError {
     )
 }
 
-/// Whether a node with this security, or with none, may serve a cluster that has `state`. Checked at its start, and for each
-/// request, since the state may have been behind then.
+/// Checks whether a node with this `security` may serve a cluster with `state`. Runs at startup and again for each request, since
+/// the state may be stale at startup.
 pub(crate) fn check(security: Option<&Security>, state: &Metadata) -> Result<(), SecurityError> {
     let held = state.security();
     let Some(security) = security else { return if held.is_enforced() { Err(required()) } else { Ok(()) } };
@@ -81,22 +90,23 @@ pub(crate) fn check(security: Option<&Security>, state: &Metadata) -> Result<(),
     Ok(())
 }
 
-/// Returns the task that keeps roster and marker in step with the state, and takes the security directory into it. It never ends.
+/// Returns the task that keeps the roster and marker in sync with the state, and commits what the security directory adds. The
+/// task never ends.
 pub(crate) fn begin(
     security: Arc<Security>,
     mut marker: Marker,
     node: Node,
     state: watch::Receiver<Arc<Metadata>>,
 ) -> impl Future<Output = ()> {
-    security.is_strict.store(marker.is_set, Ordering::Release);
     let published = move || state.borrow().clone();
+    security.is_strict.store(marker.is_set || published().awaits_security(), Ordering::Release);
     security.roster(&published());
     async move {
         let (unsaved, foreign) = (Recurring::default(), Recurring::default());
         let is_relaxed = || published().founded().is_some() && !published().security().is_enforced();
         loop {
             let may_relax = !marker.is_set || (is_relaxed() && node.read_index().await.is_ok());
-            let is_strict = published().security().is_enforced() || !may_relax;
+            let is_strict = !may_relax || must_enforce(&published());
             if let Err(error) = marker.set(is_strict).await
                 && unsaved.came(SystemClock.boot_ms()).is_some()
             {
@@ -107,7 +117,7 @@ pub(crate) fn begin(
             let unfit = check(Some(&security), &published())
                 .err()
                 .map(|why| format!("this node answers nobody, since {why}"));
-            // As the leader it would renew no lease, and declare all data nodes down.
+            // As the leader, this node would renew no leases and declare all data nodes down.
             if unfit.is_some()
                 && node.leads()
                 && let Err(error) = node.transfer(None).await
@@ -125,12 +135,27 @@ pub(crate) fn begin(
     }
 }
 
-/// What the state has to learn from the leader's directory.
+/// Returns whether the state requires enforcement. A restored cluster is strict until that is decided, since enforcement may have
+/// begun after its backup.
+fn must_enforce(state: &Metadata) -> bool {
+    state.security().is_enforced() || state.awaits_security()
+}
+
+/// Returns the directory's initial tokens. Omits the admin token if the directory predates a restore, since it may have been
+/// revoked.
+fn first_tokens(security: &Security, state: &Metadata) -> FirstTokens {
+    let made_ms = security.dir().authority.made_ms();
+    let restored_ms = state.founded().map_or(0, |founded| Lineage::of(&founded.cluster_id).start / 1_000);
+    let first = security.first_tokens();
+    if made_ms < restored_ms { first.without_commanding() } else { first }
+}
+
+/// Returns the change that brings the state up to date with the leader's security directory, if any.
 fn due_change(security: &Security, state: &Metadata) -> Option<SecurityChange> {
     let (authority, held) = (&security.dir().authority, state.security());
     if held.trust() != Some(authority.trust()) {
         let is_due = !held.is_enforced() && state.command_version() >= KNOWS_SECURITY;
-        return is_due.then(|| SecurityChange::Begin(security.first_tokens()));
+        return is_due.then(|| SecurityChange::Begin(first_tokens(security, state)));
     }
     let stage = authority.stage();
     (stage.finished && stage.generation > held.oldest_ca())
@@ -139,9 +164,14 @@ fn due_change(security: &Security, state: &Metadata) -> Option<SecurityChange> {
 
 async fn propose_due(security: &Security, node: &Node, state: &Metadata) {
     let Some(leadership) = node.leadership().borrow().mine else { return };
-    let Some(command) = due_change(security, state).map(|change| Command::Secure { change }) else { return };
-    let envelope = Envelope::new(format!("control:{}", node.name()), None, command);
-    if let Err(error) = proposer::propose_fenced(node, leadership, &envelope).await {
+    let operation: Operation = if state.awaits_security() {
+        Extension::Recovery(RecoveryCommand::Secure(security.first_tokens())).into()
+    } else {
+        let Some(change) = due_change(security, state) else { return };
+        Command::Secure { change }.into()
+    };
+    let entry = Entry::new(format!("control:{}", node.name()), None, operation);
+    if let Err(error) = proposer::propose_entry(node, Some(leadership), &entry).await {
         tracing::debug!(%error, "taking in the security directory is repeated");
     }
 }

@@ -1,6 +1,6 @@
-//! Follows the events: the leader logs those that an operator looks for in a log, and counts failovers and migrations.
+//! Follows the event log. The leader logs the events that matter to an operator, and counts failovers and migrations.
 //!
-//! Caveat: an event may be missed or taken twice at a change of the leader. `GET /v1/events` has each once.
+//! Caveat: a leader change may cause an event to be missed or handled twice. `GET /v1/events` has each exactly once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::metadata::{EventRow, Metadata};
 use crate::metrics::Metrics;
 
-/// Between two looks, so that a busy cluster does not wake this task for each write.
+/// The pause between reads, so that a busy cluster does not wake this task for each write.
 const PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(

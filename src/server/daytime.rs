@@ -1,5 +1,5 @@
-//! Keeps what time of day log time stands for (`metadata/daytime.rs`): each control node watches log time go on, and the leader has what
-//! differs committed.
+//! Maintains the offset between log time and wall-clock time (`metadata/daytime.rs`). Each control node tracks log time, and the
+//! leader commits a changed offset.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::metadata::{Command, Envelope};
 use crate::proposer;
 use crate::state_machine::LogClock;
 
-/// Between two looks at the clocks.
+/// The interval at which the clocks are compared.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Looks until the node ends.
+/// Runs until the node stops.
 pub(super) async fn run(node: Node, clock: Arc<LogClock>, ending: CancellationToken) {
     let mut has_caught_up = false;
     loop {
@@ -31,7 +31,7 @@ pub(super) async fn run(node: Node, clock: Arc<LogClock>, ending: CancellationTo
         let mine = node.leadership().borrow().mine;
         if let Some((mine, offset)) = mine.and_then(|mine| Some((mine, clock.judge()?))) {
             let envelope = Envelope::new("coordinator", None, Command::SetDay(offset));
-            // Where it came to nothing, the next look finds the same.
+            // After a failure, the next iteration finds the same offset and retries.
             if let Err(error) = proposer::propose_fenced(&node, mine, &envelope).await {
                 tracing::debug!(%error, "the time of day was not committed");
             }

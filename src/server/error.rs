@@ -3,22 +3,22 @@
 use ruvector_cluster_raft::{FatalError, StartError};
 use ruvector_cluster_storage::OpenError;
 
-/// Why a control node did not start, or stopped.
+/// Why a control node failed to start, or stopped.
 #[derive(thiserror::Error)]
 pub enum ServerError {
-    /// The process lacks something.
+    /// The process lacks a resource or setting that it needs.
     #[error("cannot set up this control node")]
     Setup(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The data directory.
+    /// The data directory could not be opened.
     #[error("cannot open the data directory")]
     Open(#[from] OpenError),
-    /// Consensus.
+    /// Raft failed to start.
     #[error("cannot start consensus")]
     Start(#[from] StartError),
-    /// It can no longer be relied on, or its cluster refuses it.
+    /// The node hit a fatal error, or its cluster rejects it.
     #[error("this control node stopped{}", remedy(.0))]
     Fatal(#[from] FatalError),
-    /// The client listener.
+    /// The client listener failed.
     #[error("the client listener failed")]
     Serve(#[source] std::io::Error),
 }
@@ -30,7 +30,7 @@ fn remedy(stopped: &FatalError) -> &'static str {
         FatalError::Core(_) | FatalError::Storage(_) => {
             ": start it again, and if it stops again see what its log says before"
         }
-        // What it says itself.
+        // This error has its own remedy.
         FatalError::Refused(_) => "",
     }
 }

@@ -1,4 +1,4 @@
-//! Requests that other control nodes pass on.
+//! Receives the requests that other control nodes forward.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::FINISH_WAIT;
 use crate::api::{self, ApiError};
 
-/// Requests from other control nodes, while the API is there to answer them.
+/// Dispatches forwarded requests to the API while it is running.
 pub(super) struct Forwarding {
     clients: Option<Handle>,
     router: Mutex<Option<Router>>,
@@ -29,7 +29,7 @@ impl Forwarding {
         *self.router.lock().unwrap_or_else(PoisonError::into_inner) = router;
     }
 
-    /// Answers what is under way, then nothing any more.
+    /// Waits for in-flight requests, then stops accepting new ones.
     pub(super) async fn finish(&self) {
         let mut in_flight = self.in_flight.subscribe();
         if tokio::time::timeout(FINISH_WAIT, in_flight.wait_for(|count| *count == 0)).await.is_err() {
@@ -39,7 +39,7 @@ impl Forwarding {
     }
 }
 
-/// Counts a request until it is answered or given up.
+/// Counts a request as in flight until it completes or is dropped.
 struct InFlight<'a>(&'a watch::Sender<usize>);
 
 impl<'a> InFlight<'a> {
@@ -60,15 +60,15 @@ impl AppHandler for Forwarding {
     async fn handle(&self, _from_raft_id: u64, body: Bytes) -> Bytes {
         let _counted = InFlight::begin(&self.in_flight);
         let router = self.router.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        // Whoever passed it on does nothing wrong by asking the next leader.
+        // Without a router, return 421. The sender can safely retry with the next leader.
         let router = router.unwrap_or_else(|| {
             Router::new().fallback(async || ApiError::not_leading_any_more().into_response())
         });
-        // Where clients take all time of their threads, what comes from here has to wait for long.
+        // Urgent messages stay on this runtime, since a saturated client runtime would delay them.
         let apart = self.clients.as_ref().filter(|_| !api::is_urgent(&body));
         let answering = api::answer_forwarded(router, body);
         match apart {
-            // No answer says that nothing is known of what came of it.
+            // An empty response tells the sender that the outcome is unknown.
             Some(clients) => clients.spawn(answering).await.unwrap_or_default(),
             None => answering.await,
         }

@@ -1,4 +1,4 @@
-//! The cluster's first command: whoever first leads gives the new cluster its id and its settings.
+//! Bootstraps the cluster: the first leader commits the cluster's id and settings.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use tokio_util::sync::CancellationToken;
 use crate::metadata::{Command, Envelope, FirstTokens, Metadata, Settings};
 use crate::proposer;
 
-/// Between two looks at whether it is this node's turn, where nothing tells of a change.
+/// The retry interval while neither the state nor the leadership changes.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Proposes to found the cluster whenever this node leads and it is not founded; ends once it is. Twice is harmless.
-/// With `first` the cluster enforces security from its start.
+/// Proposes the bootstrap command whenever this node leads, until the cluster is bootstrapped. A duplicate is harmless. With
+/// `first`, the cluster enforces security from the start.
 pub(super) async fn run(
     node: Node,
     mut state: watch::Receiver<Arc<Metadata>>,
@@ -53,7 +53,7 @@ pub(super) async fn run(
     }
 }
 
-/// Flags of this node that say something else than the cluster was founded with.
+/// Describes this node's flags that differ from the cluster's bootstrap settings.
 fn without_effect(mine: &Settings, founded: &Settings) -> Vec<String> {
     let ms = |of: u64| format!("{of}ms");
     let flags = [
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flag_that_a_founded_cluster_ignores_is_named() {
+    fn flags_that_differ_from_bootstrap_settings_are_named() {
         let founded = Settings {
             num_shards: 64,
             replication_factor: 3,

@@ -1,4 +1,4 @@
-//! The seams of a control node.
+//! The injectable dependencies of a control node.
 
 use std::sync::Arc;
 
@@ -16,46 +16,46 @@ use crate::config::Config;
 use crate::security::Security;
 use crate::state_machine::Observer;
 
-/// What a control node reaches the outside through.
+/// A control node's interfaces to the outside world.
 pub struct Parts {
-    /// Its files.
+    /// The disk for its files.
     pub disk: Arc<dyn Disk>,
-    /// Its stored rows.
+    /// The row store.
     pub rows: Arc<dyn Rows>,
-    /// Its way to other control nodes.
+    /// The transport to other control nodes.
     pub transport: Arc<dyn Transport>,
-    /// Its clocks.
+    /// The boot clock and the wall clock.
     pub clock: Arc<dyn Clock>,
-    /// Whom it gossips with; none: it does not gossip.
+    /// Whom it gossips with. `None` disables gossip.
     pub gossip: Option<Reach>,
-    /// How its files are opened.
+    /// The options for opening its files.
     pub open: OpenOptions,
-    /// When snapshots are made and how much log stays.
+    /// When snapshots are taken, and how much log is retained.
     pub compaction: Compaction,
-    /// For everything random in Raft; None draws from the system.
+    /// The seed of Raft's rng. `None` uses the system's random source.
     pub seed: Option<u64>,
-    /// Tells this process's request ids from others'.
+    /// Distinguishes this process's request ids from those of others.
     pub request_prefix: u64,
-    /// Is told each entry that is applied: for simulations.
+    /// Is notified of each applied entry. Used by simulations.
     pub observer: Option<Observer>,
-    /// Where clients are answered; none: where everything else runs. Apart, consensus and the count of leases don't stand in line
-    /// behind requests.
+    /// The runtime that serves clients, or `None` to use the node's own. A separate runtime keeps consensus and lease tracking
+    /// from queueing behind requests.
     pub clients: Option<Handle>,
 }
 
 impl Parts {
-    /// The machine's own.
+    /// Creates the real disk, transport and clock.
     ///
     /// # Errors
-    /// When the HTTP client or the system's random source cannot be had.
+    /// If the HTTP client can't be built, or the system's random source fails.
     pub fn of_this_machine(config: &Config) -> Result<Self, ServerError> {
         Self::with_security(config, None)
     }
 
-    /// The same, with TLS between control nodes if there is `security`.
+    /// Like `of_this_machine`, with TLS between control nodes if there is `security`.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for `of_this_machine`.
     pub fn with_security(config: &Config, security: Option<&Security>) -> Result<Self, ServerError> {
         Ok(Self {
             disk: Arc::new(RealDisk::new(config.data_dir.clone())),
@@ -73,7 +73,7 @@ impl Parts {
     }
 }
 
-/// The way to other control nodes over the network.
+/// Builds the network transport to other control nodes.
 pub(crate) fn transport(security: Option<&Security>) -> Result<HttpTransport, ServerError> {
     let transport = match security {
         Some(security) => HttpTransport::secure(resolve::shared(), security.credentials()),

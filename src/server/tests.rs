@@ -1,4 +1,4 @@
-//! A whole control node on virtual time.
+//! Tests a whole control node in virtual time.
 
 use axum::body::{Body, to_bytes};
 use http::{Request, StatusCode, header};
@@ -14,11 +14,11 @@ use tower::ServiceExt;
 use super::*;
 use crate::config::Sources;
 
-/// nginx, as it is set up by default, gives up on an answer after a minute.
+/// nginx's default timeout for a response.
 const PROXY_PATIENCE: Duration = Duration::from_secs(60);
 
 async fn alone() -> Running {
-    // Leases go by the machine's clock, which a busy machine takes longer by: no node is to fall silent.
+    // Leases use the real clock, so a long failure timeout keeps nodes from expiring on a busy machine.
     let silence = [("failure-timeout", "1h"), ("num-shards", "2")];
     let flags = [("node-id", "n1"), ("data-dir", "/simulated"), ("gossip", "off")].into_iter().chain(silence);
     let flags = flags.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
@@ -51,9 +51,9 @@ async fn ask(running: &Running, method: &str, uri: &str, body: &str) -> Value {
     serde_json::from_slice(&body).unwrap()
 }
 
-/// Whoever asked to wait for a minute was told by the proxy that there is no answer.
+/// Otherwise a client that asks to wait for a minute would get the proxy's timeout error.
 #[tokio::test(start_paused = true)]
-async fn a_long_poll_is_answered_before_a_proxy_gives_up_whatever_was_asked() {
+async fn long_poll_returns_before_a_proxy_times_out() {
     let running = alone().await;
     ask(&running, "PUT", "/v1/nodes/d1", r#"{"addr":"127.0.0.1:1","store_id":"s"}"#).await;
     let is_assigned = |state: &Arc<Metadata>| state.shards().all(|row| row.primary.is_some());
@@ -62,7 +62,7 @@ async fn a_long_poll_is_answered_before_a_proxy_gives_up_whatever_was_asked() {
         ["/v1/watch?from=REVISION", "/v1/nodes/d1/assignments?since=REVISION", "/v1/health?wait_for=healthy"];
     for poll in polls {
         for wait_ms in [60_000, 3_600_000] {
-            // Whatever has changed meanwhile comes at once, and is asked past.
+            // A poll returns immediately if something has changed, so repeat it until one waits.
             let (waited, answer) = loop {
                 let revision = running.state.borrow().revision().to_string();
                 let uri = format!("{}&wait_ms={wait_ms}", poll.replace("REVISION", &revision));

@@ -1,8 +1,9 @@
-//! Lets the rules of this build's command version hold once all control nodes know them.
+//! Puts this build's command version in force once all control nodes support it.
 //!
-//! The leader asks each member, learners too, and writes one command of the new version when all understand it; from there on its
-//! rules hold for all commands (`metadata/apply.rs`). Until then a cluster of two builds goes by the older one's rules. A build that
-//! does not know a version stops at its first command, and refuses a state that was made by its rules.
+//! The leader queries every member, including learners. Once all support the new version, it commits one command of that version.
+//! From then on the new rules apply to all commands (`metadata/apply.rs`). Until then a cluster with mixed builds follows the
+//! older rules. A build stops at the first command of a version that it doesn't support, and rejects a state that was created
+//! under that version.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +15,10 @@ use tokio_util::sync::CancellationToken;
 use crate::metadata::{COMMAND_VERSION, Metadata};
 use crate::proposer;
 
-/// Between two times that the others are asked.
+/// How often the other members are queried.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// Asks and proposes whenever this node leads; ends once the rules hold.
+/// Attempts the upgrade whenever this node leads. Returns once the version is in force.
 pub(super) async fn run(node: Node, mut state: watch::Receiver<Arc<Metadata>>, ending: CancellationToken) {
     let mut leadership = node.leadership();
     let mut told = None;
@@ -45,11 +46,13 @@ pub(super) async fn run(node: Node, mut state: watch::Receiver<Arc<Metadata>>, e
         tokio::select! {
             () = ending.cancelled() => return,
             () = tokio::time::sleep(ASK_EVERY) => {}
+            // Upgrade a new cluster right after its bootstrap.
+            Ok(_) = state.wait_for(|state| state.founded().is_some()), if !founded => {}
         }
     }
 }
 
-/// Why the rules can't hold yet.
+/// Why the version can't be put in force yet.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Hindrance {
     #[error("{0} does not answer; remove it if it is gone")]
@@ -58,13 +61,13 @@ enum Hindrance {
     Older(u32),
 }
 
-/// Writes the first command of the version, which changes nothing else. Where it was refused, it is tried again.
+/// Commits the version's first command, which is a no-op. The caller retries if that fails.
 async fn upgrade(
     node: &Node,
     leadership: Leadership,
     state: &mut watch::Receiver<Arc<Metadata>>,
 ) -> Result<(), Hindrance> {
-    // Nobody who does not know them joins between the question and the command.
+    // Keep a node of an older build from joining between the query and the command.
     let _members = node.hold_members().await;
     let known = node.command_version().await.map_err(|silent| Hindrance::Silent(silent.name))?;
     if known < COMMAND_VERSION {

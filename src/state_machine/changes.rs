@@ -1,9 +1,9 @@
-//! What changed lately, for watches that resume: the last max(100,000, 4 x num_shards) changes, as far as they fit into
-//! [`BYTES_EACH`] for each of so many.
+//! Retains recent changes for watches that resume: the last max(100,000, 4 x num_shards) changes, within a memory budget of
+//! [`BYTES_EACH`] times that number.
 //!
-//! Whoever fell out of that reads the map, which is shorter than the changes would be. Each change is counted by itself, with what it
-//! takes when it is written out: the state has other rows by then. Only a node's list of copies is shared with later ones, but for the path
-//! to what changed.
+//! A watcher that falls further behind reads the map, which is smaller than the missed changes. Each change is charged its own
+//! rows and its serialized form, because the state replaces those rows later. Only a node's list of copies is shared with later
+//! changes, except for the tree path to the changed entry.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
@@ -14,22 +14,22 @@ use ruvector_cluster_client::wire::WatchEvent;
 use crate::metadata::view::Noted;
 use crate::metadata::{Changed, Metadata, NodeRow};
 
-/// Fewest changes that are kept.
+/// Lower bound for the capacity, in changes.
 const MIN_KEPT: usize = 100_000;
 
-/// What a change may take on average: twice what a shard's does.
+/// The average memory budget per change: twice the size of a shard change.
 const BYTES_EACH: usize = 2 << 10;
 
-/// What a change takes beside its texts: its row, its place in the log, and the names of its fields when it is written out.
+/// The fixed size of a change: its row, its slot in the log, and the field names in its JSON.
 const ROW_BYTES: usize = 704;
-/// What a text takes beside its letters.
+/// The overhead of a string.
 const TEXT_BYTES: usize = 48;
-/// What the number of a shard takes, written out.
+/// The size of a shard number in JSON.
 const NUMBER_BYTES: usize = 6;
-/// What a change of a node's copies leaves behind of its two lists: the path to one entry in each.
+/// The memory that a change of a node's copies pins in its two indexes: one tree path in each.
 const PATH_BYTES: usize = 4 << 10;
 
-/// All that one log entry changed, written out when the first watcher asks for it.
+/// The changes of one log entry. They are serialized when the first watcher requests them.
 #[derive(Debug)]
 pub struct Logged {
     revision: Revision,
@@ -44,25 +44,25 @@ impl Logged {
         self.revision
     }
 
-    /// What it takes in memory, about.
+    /// Returns the approximate memory use.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// A `change` event's data; empty where it has no JSON form, which plain data always has.
+    /// Returns the data of a `change` event. It would be empty if serialization failed, which can't happen for plain data.
     pub fn json(&self) -> &str {
         self.json.get_or_init(|| {
             let changes = self.changes.iter().map(Noted::told).collect();
             let json = serde_json::to_string(&WatchEvent { revision: self.revision, changes });
             let mut json = json.unwrap_or_default();
-            // It grew by doubling.
+            // Release the spare capacity from growing the buffer.
             json.shrink_to_fit();
             json
         })
     }
 }
 
-/// What noting `changed` keeps from being freed, about, once it is written out.
+/// Estimates the memory that retaining `changed` pins, including its JSON.
 fn bytes_of(state: &Metadata, changed: &Changed) -> usize {
     let texts = match changed {
         Changed::Node(id) => state.node(id).map_or(0, |row| node_bytes(state, row)),
@@ -90,15 +90,15 @@ fn node_bytes(state: &Metadata, row: &NodeRow) -> usize {
     labels.chain(place).sum::<usize>() + text_bytes(&row.addr) + text_bytes(&row.store_id) + numbers + moved
 }
 
-/// In the row, and written out.
+/// Counts a string twice: in the row and in the JSON.
 fn text_bytes(text: &str) -> usize {
     TEXT_BYTES + 2 * text.len()
 }
 
-/// The changes asked for are no longer kept.
+/// The requested changes are no longer retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compacted {
-    /// Changes from this revision on are.
+    /// The oldest revision from which a watch can resume.
     pub known_since: Revision,
 }
 
@@ -111,15 +111,15 @@ struct Kept {
     known_since: Revision,
 }
 
-/// The last changes. Written by the task that applies, read by watches under a lock that is held to copy pointers.
+/// The recent changes. The apply task writes them. Watches hold the read lock only to copy pointers.
 #[derive(Debug, Default)]
 pub struct ChangeLog(RwLock<Kept>);
 
 impl ChangeLog {
-    /// At most `limit` events above `since` and up to `until`, ascending.
+    /// Returns at most `limit` events after `since` and up to `until`, in order.
     ///
     /// # Errors
-    /// [`Compacted`] where some are gone.
+    /// [`Compacted`] if some of them were evicted.
     pub fn after(
         &self,
         since: Revision,
@@ -137,7 +137,7 @@ impl ChangeLog {
         Ok(events.take(limit).cloned().collect())
     }
 
-    /// Notes what an entry changed; `state` is as it left it.
+    /// Records an entry's changes. `state` is the state after that entry.
     pub(super) fn note(&self, state: &Metadata, changed: &[Changed]) {
         if changed.contains(&Changed::Founded) {
             self.forget_before(state);
@@ -168,7 +168,7 @@ impl ChangeLog {
         }
     }
 
-    /// The state came from elsewhere: nothing is known of what led to it.
+    /// Clears the log, because the state was replaced and its history is unknown.
     pub(super) fn forget_before(&self, state: &Metadata) {
         let mut kept = self.0.write().unwrap_or_else(PoisonError::into_inner);
         *kept = Kept { known_since: state.revision(), ..Kept::default() };

@@ -1,35 +1,35 @@
-//! Commands and settings as bytes at raft's edge.
+//! Encodes commands and settings for the Raft log.
 
 use bytes::Bytes;
 
 /// First byte of an encoded command: JSON follows.
 const FORMAT_JSON: u8 = 1;
 
-/// Why bytes are no command.
+/// An error in encoding or decoding a command.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    /// Of a format that this build does not know.
+    /// The format tag is unknown to this build.
     #[error("format {0} is not known; a newer control node may have written it")]
     Format(u8),
-    /// There is nothing.
+    /// The input is empty.
     #[error("there is nothing")]
     Empty,
-    /// Not the JSON expected.
+    /// The JSON is invalid or has the wrong shape.
     #[error("not understood")]
     Json(#[from] serde_json::Error),
 }
 
-/// A value as it stands in the log.
+/// Encodes a value for the log.
 ///
 /// # Errors
-/// [`CodecError::Json`] where it has no JSON form.
+/// [`CodecError::Json`] if it can't be serialized.
 pub fn encode(value: &impl serde::Serialize) -> Result<Bytes, CodecError> {
     let mut bytes = vec![FORMAT_JSON];
     serde_json::to_writer(&mut bytes, value)?;
     Ok(bytes.into())
 }
 
-/// The value that [`encode`] wrote.
+/// Decodes a value that [`encode`] wrote.
 ///
 /// # Errors
 /// [`CodecError`] for anything else.

@@ -1,13 +1,13 @@
-//! What the leader stamps commands with, and measures its waits by: log time, going on evenly.
+//! The clock for log time, which the leader uses for command timestamps and timeouts.
 //!
-//! Retries, grace periods, maintenances and kept requests are counted in log time. So from the last stamp on it goes on with the clock
-//! that is never set, whatever becomes of the time of day. What time of day it stands for is part of the state
-//! (`metadata/daytime.rs`), and [`LogClock::judge`] says when that is to be put right.
+//! Retry backoffs, grace periods, maintenances and the idempotency cache are measured in log time. It therefore advances from the
+//! last timestamp with the monotonic boot clock, regardless of the wall clock. The state stores its offset to wall-clock time
+//! (`metadata/daytime.rs`), and [`LogClock::judge`] decides when to correct that offset.
 //!
-//! Only while all control nodes were off, nobody counted. The time of day alone says for how long; it is believed once it has gone on
-//! evenly for [`STEADY_MS`], since it may be wrong for the first seconds of a machine.
+//! Log time stands still only while all control nodes are down. Only the wall clock shows how long that was. It is trusted once
+//! it has run without a jump for [`STEADY_MS`], because it may be wrong just after a machine boots.
 //!
-//! Until the rules of version 3 hold, log time is shown as the time of day, and follows that forward once it is believed.
+//! Before command version 3, log time is displayed as wall-clock time, and jumps forward to the wall clock once that is trusted.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -16,32 +16,32 @@ use tokio::sync::watch;
 
 use crate::metadata::{DayOffset, KNOWS_DAYTIME, Metadata};
 
-/// A time of day is believed once it has gone on so long without being set.
+/// The wall clock is trusted once it has run this long without a jump.
 const STEADY_MS: u64 = 10_000;
 
-/// What clocks may differ by, and what an entry may take from its stamp until it is seen here.
+/// Tolerance for clock skew, and for the delay between stamping an entry and observing it here.
 const TOLERANCE_MS: u64 = 2_000;
 
-/// A machine's clocks, whose time of day is log time.
+/// A clock whose `wall_ms` returns log time.
 pub struct LogClock {
     inner: Arc<dyn Clock>,
     state: watch::Receiver<Arc<Metadata>>,
     course: Mutex<Course>,
 }
 
-/// How log time went, as far as this process has seen.
+/// The progress of log time, as observed by this process.
 #[derive(Clone, Copy, Debug, Default)]
 struct Course {
-    /// Log time at some moment of the boot clock; 0 before there was any.
+    /// Log time at boot clock reading `boot_ms`. 0 before the first timestamp.
     log_ms: u64,
     boot_ms: u64,
-    /// Since this log time it has gone on evenly.
+    /// The log time since which it has advanced without a jump.
     even_since_ms: u64,
-    /// It is that of now. Else it is that of the last stamp, which may be from before the control nodes were off.
+    /// Whether log time is up to date. If not, it is based on a timestamp that may predate an outage of all control nodes.
     is_current: bool,
-    /// What was applied is all that there was when this process began: what comes now was stamped a moment ago.
+    /// Whether all entries from before this process started are applied, so that further entries have fresh timestamps.
     has_caught_up: bool,
-    /// The time of day minus the boot clock, and since when that has been so.
+    /// The wall clock minus the boot clock, and since when that difference has been stable.
     day_over_boot_ms: i64,
     steady_since_boot_ms: u64,
 }
@@ -51,7 +51,7 @@ impl Course {
         self.log_ms.saturating_add(boot_ms.saturating_sub(self.boot_ms))
     }
 
-    /// The last stamp is in the past.
+    /// Advances log time to the last applied timestamp, which must lie in the past.
     fn see_stamp(&mut self, state: &Metadata, boot_ms: u64, day_ms: u64) {
         let last_ms = state.log_time_ms();
         let gone_on_ms = self.at(boot_ms);
@@ -84,12 +84,12 @@ fn signed_difference(a: u64, b: u64) -> i64 {
 }
 
 impl LogClock {
-    /// Over the machine's clocks and the state as published.
+    /// Creates a log clock from the machine's clock and the published state.
     pub fn new(inner: Arc<dyn Clock>, state: watch::Receiver<Arc<Metadata>>) -> Self {
         Self { inner, state, course: Mutex::default() }
     }
 
-    /// The course as of now, with the boot clock and the time of day.
+    /// Updates the course, and returns it with the current boot clock and wall clock.
     fn look(&self, state: &Metadata) -> (MutexGuard<'_, Course>, u64, u64) {
         let (boot_ms, day_ms) = (self.inner.boot_ms(), self.inner.wall_ms());
         let mut course = self.course.lock().unwrap_or_else(PoisonError::into_inner);
@@ -98,20 +98,20 @@ impl LogClock {
         (course, boot_ms, day_ms)
     }
 
-    /// Notes when the last stamp was seen: to be called for each that is published, and now and then.
+    /// Records when the last timestamp was observed. Call it for each published state, and periodically.
     pub fn observe(&self) {
         let state = self.state.borrow().clone();
         drop(self.look(&state));
     }
 
-    /// All that was committed when this process began is applied.
+    /// Records that all entries committed before this process started are applied.
     pub fn note_caught_up(&self) {
         self.observe();
         self.course.lock().unwrap_or_else(PoisonError::into_inner).has_caught_up = true;
     }
 
-    /// For the leader: the difference from the time of day that is to be committed, if another one holds. Log time catches up here with
-    /// what nobody counted.
+    /// Returns the wall-clock offset that the leader should commit, if the stored one is wrong. Also advances log time by the
+    /// duration of an outage of all control nodes.
     pub fn judge(&self) -> Option<DayOffset> {
         let state = self.state.borrow().clone();
         if state.command_version() < KNOWS_DAYTIME {
@@ -147,7 +147,7 @@ impl Clock for LogClock {
     fn wall_ms(&self) -> u64 {
         let state = self.state.borrow().clone();
         let (course, boot_ms, day_ms) = self.look(&state);
-        // Before the first command there is no log time to go on from.
+        // There is no log time before the first command.
         let log_ms = if course.log_ms > 0 { course.at(boot_ms) } else { 0 };
         let is_shown = state.command_version() < KNOWS_DAYTIME;
         let is_believed = !course.is_current || course.is_steady(boot_ms);

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_client::ids::{NodeId, Revision};
 
 use super::*;
-use crate::metadata::{Command, DayOffset, Outcome, Register, Settings};
+use crate::metadata::{Command, DayOffset, Envelope, Outcome, Register, Settings};
 
 fn settings() -> Settings {
     Settings {
@@ -59,7 +59,7 @@ fn readers_see_nothing_before_it_is_published() {
 }
 
 #[test]
-fn changes_are_told_in_order_and_once() {
+fn changes_are_delivered_once_in_order() {
     let (mut state_machine, _, changes) = founded();
     state_machine.apply(2, 20, &register("a"), true);
     state_machine.apply(3, 30, &register("b"), true);
@@ -74,9 +74,9 @@ fn changes_are_told_in_order_and_once() {
     assert!(first[0].json().contains(r#""type":"node","id":"a""#), "{}", first[0].json());
 }
 
-/// A node's labels may have 16 KiB: a hundred thousand changes of them took 2.5 GiB.
+/// A node's labels can take 16 KiB, so 100,000 such changes would take 2.5 GiB without a byte limit.
 #[test]
-fn long_changes_are_kept_by_their_bytes_and_whoever_is_behind_them_reads_the_map() {
+fn change_log_is_bounded_by_bytes() {
     const KEPT_BYTES: usize = 200 << 20;
     let long = |turn: u64| (0..64).map(|n| (format!("l{n}"), format!("{turn:0250}"))).collect();
     let (mut state_machine, _, changes) = founded();
@@ -94,7 +94,7 @@ fn long_changes_are_kept_by_their_bytes_and_whoever_is_behind_them_reads_the_map
 }
 
 #[test]
-fn what_led_to_a_restored_state_is_compacted() {
+fn history_before_a_restore_is_compacted() {
     let (mut state_machine, _, _) = founded();
     state_machine.apply(2, 20, &register("a"), true);
     let rows: Vec<_> = state_machine.rows().collect();
@@ -109,7 +109,7 @@ fn what_led_to_a_restored_state_is_compacted() {
 }
 
 #[test]
-#[should_panic(expected = "run a build whose `command_version` (GET /version) is at least 5")]
+#[should_panic(expected = "run a build whose `command_version` (GET /version) is at least 6")]
 fn an_entry_of_a_newer_version_stops_the_process() {
     let (mut state_machine, _, _) = founded();
     let command = Command::SetPaused { paused: true };
@@ -117,10 +117,10 @@ fn an_entry_of_a_newer_version_stops_the_process() {
     state_machine.apply(2, 20, &encode(&newer).unwrap(), true);
 }
 
-/// It was told as not understood, without the version that would understand it.
+/// The panic must name the version that supports the command, not only the decoding error.
 #[test]
 #[should_panic(expected = "command version 7")]
-fn a_kind_of_command_that_only_a_newer_version_has_is_told_by_its_version() {
+fn unknown_command_of_newer_version_reports_the_version() {
     let (mut state_machine, _, _) = founded();
     let newer = serde_json::json!({ "version": 7, "actor": "client", "command": { "type": "levitate" } });
     state_machine.apply(2, 20, &encode(&newer).unwrap(), true);
@@ -134,7 +134,7 @@ fn an_unknown_kind_of_command_is_not_skipped() {
     state_machine.apply(2, 20, &encode(&unknown).unwrap(), true);
 }
 
-/// It would have been ignored in most commands, and this copy would have become another than the others.
+/// Ignoring the field would make this replica diverge.
 #[test]
 #[should_panic(expected = "unknown field `colour`")]
 fn an_unknown_field_stops_the_process() {
@@ -147,7 +147,7 @@ fn an_unknown_field_stops_the_process() {
 
 #[test]
 #[should_panic(expected = "has command version 1, and something of version 3 in it")]
-fn an_entry_that_says_too_low_a_version_stops_the_process() {
+fn entry_with_too_low_version_stops_the_process() {
     let (mut state_machine, _, _) = founded();
     let command = Command::SetDay(DayOffset { from_ms: 1, ahead_ms: 1, uncounted: false });
     assert_eq!(Envelope::new("client", None, command.clone()).version, 3);
@@ -155,9 +155,9 @@ fn an_entry_that_says_too_low_a_version_stops_the_process() {
     state_machine.apply(2, 20, &encode(&entry).unwrap(), true);
 }
 
-/// Builds that know version 2 at most would have gone on by their own rules.
+/// Builds that support at most version 2 would otherwise continue with their own rules.
 #[test]
-fn a_state_by_rules_of_a_newer_version_is_refused() {
+fn state_of_newer_command_version_is_rejected() {
     let (state_machine, _, _) = founded();
     let rows: Vec<_> = state_machine.rows().collect();
     let version = |format: u8, version: &str| {
@@ -173,11 +173,12 @@ fn a_state_by_rules_of_a_newer_version_is_refused() {
     version(1, "2").unwrap();
     version(2, "3").unwrap();
     version(2, "4").unwrap();
-    let refused = version(2, "5").unwrap_err().to_string();
-    assert!(refused.contains("rules of version 5"), "{refused}");
+    version(2, "5").unwrap();
+    let refused = version(2, "6").unwrap_err().to_string();
+    assert!(refused.contains("rules of version 6"), "{refused}");
 }
 
-/// Rows of an older build, or those of a snapshot, would have stayed beside the newer form, and come back at each start.
+/// Rows from an older build or a snapshot would otherwise stay beside the new format, and be loaded again at each start.
 #[test]
 fn rows_of_an_older_form_are_replaced_at_the_next_entry() {
     let (mut state_machine, _, _) = founded();

@@ -25,15 +25,20 @@ function storage() {
   }
 }
 
+/** Without TLS the page neither holds nor sends a token. */
+export const hasTls = BASE.protocol === "https:";
+
+// An older build of the page may have stored one.
+if (!hasTls) storage()?.removeItem(TOKEN_KEY);
 let token = storage()?.getItem(TOKEN_KEY) ?? null;
 
 export const hasToken = () => token !== null;
 
 /** @param {string | null} value */
 export function setToken(value) {
-  token = value;
-  if (value === null) storage()?.removeItem(TOKEN_KEY);
-  else storage()?.setItem(TOKEN_KEY, value);
+  token = hasTls ? value : null;
+  if (token === null) storage()?.removeItem(TOKEN_KEY);
+  else storage()?.setItem(TOKEN_KEY, token);
 }
 
 /** @typedef {Record<string, string | number>} Query */

@@ -2,11 +2,11 @@
 
 /** @import {Model} from "./model.js" */
 /** @import {ControlNode, Status} from "./types.js" */
-import { hasToken } from "./api.js";
+import { hasTls, hasToken } from "./api.js";
 import { h } from "./dom.js";
-import { count, duration, UNKNOWN } from "./format.js";
+import { count, duration, option, UNKNOWN } from "./format.js";
 import { byName } from "./model.js";
-import { badge, heading, table } from "./parts.js";
+import { badge, command, heading, prose, table } from "./parts.js";
 
 /** As the health reason `certificate_ends`. */
 const CERTIFICATE_WARNING_MS = 14 * 86_400_000;
@@ -19,6 +19,22 @@ export function dashboardLink(node, text) {
   const scheme = hasToken() || node.client_url.startsWith("https:") ? "https" : "http";
   return h("a", { href: `${scheme}://${address(node)}/ui/` }, text);
 }
+
+/** The `--url` by which the command line reaches this cluster from the browser's machine. @param {Status} status */
+export function urlOption(status) {
+  const advertised = status.control_nodes.map(address).sort();
+  const own = `${location.hostname}:${location.port || (hasTls ? 443 : 80)}`;
+  // A tunnel or a proxy may be the only way to the cluster. The command line can't use one that adds a path prefix.
+  const isDetour = !advertised.includes(own) && location.pathname.startsWith("/ui/");
+  // Nor can it use a proxy with its own certificate. It skips such an address, and those of other clusters, by checking the CA.
+  if (hasToken()) return option("url", [...advertised, ...(isDetour ? [own] : [])].map((one) => `https://${one}`).join(","));
+  return option("url", (isDetour && !hasTls) || advertised.length === 0 ? own : advertised.join(","));
+}
+
+const accessView = () => h("div", "row",
+  h("p", "muted", prose("The commands on this page need an access file. Add `--access FILE`, save it as "
+    + "`~/.config/ruvector-cluster/access.json`, or name it once:")),
+  command("export RUVECTOR_CLUSTER_ACCESS=admin.json"));
 
 /** @param {ControlNode} node @param {Status} status */
 function state(node, status) {
@@ -52,6 +68,6 @@ export function controlView(model, status) {
       node.lag_entries == null ? UNKNOWN : count(node.lag_entries, "entry", "entries"),
       node.version ?? UNKNOWN,
       certificates(node, model.now),
-    ]))),
+    ])), hasToken() && accessView()),
   ];
 }

@@ -44,7 +44,7 @@ export function time(at, now) {
 export const words = (code) => code.replaceAll("_", " ");
 
 /** One word for a POSIX shell. @param {string} word */
-export const quote = (word) => (/^[\w.-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+export const quote = (word) => (/^[\w.,:/-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
 
 /** An id may begin with a dash. @param {string} verb With its options. @param {string} id */
 export const nodeCommand = (verb, id) => `ruvector-cluster nodes ${verb} ${id.startsWith("-") ? "-- " : ""}${quote(id)}`;

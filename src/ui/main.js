@@ -4,7 +4,7 @@
 /** @import {Refusal} from "./api.js" */
 import { hasToken, setToken } from "./api.js";
 import { moveFocus } from "./cells.js";
-import { controlView } from "./control.js";
+import { controlView, urlOption } from "./control.js";
 import { drawDetail, listenToDetail } from "./detail.js";
 import { draw, element, input } from "./dom.js";
 import { eventsView } from "./events.js";
@@ -14,7 +14,7 @@ import { loadView } from "./load.js";
 import { Model } from "./model.js";
 import { movingView } from "./moving.js";
 import { nodeCount, nodesView, searchTarget } from "./nodes.js";
-import { copy } from "./parts.js";
+import { aimCommands, copy } from "./parts.js";
 import { signIn } from "./sign-in.js";
 
 /** Changes of the cluster wait ten times as long as the last redraw took, within these bounds. */
@@ -41,6 +41,7 @@ function redraw() {
   element("cluster").classList.toggle("stale", !model.live);
   element("cluster").classList.toggle("disconnected", model.failures.has("status"));
   element("sign-out").hidden = !hasToken();
+  if (status) aimCommands(urlOption(status));
   draw("source", sourceView(model));
   draw("banner", !signingIn() && bannerView(model));
   draw("health", status && healthView(model, status));

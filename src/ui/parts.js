@@ -42,8 +42,17 @@ export function facts(pairs) {
   return h("dl", "", pairs.map(([name, value]) => value && h("div", { key: name }, h("dt", "", name), h("dd", "", value))));
 }
 
-/** @param {string} line */
-export function command(line) {
+let clusterOption = "";
+
+/** Sets the option that makes each command reach this cluster. @param {string} option */
+export function aimCommands(option) {
+  clusterOption = option;
+}
+
+/** A command to copy. Unless it names a cluster or only asks for help, it is aimed at this one. @param {string} text */
+export function command(text) {
+  const isAimed = clusterOption && !/ --(url|access) | --help$/.test(text);
+  const line = isAimed ? text.replace(/^ruvector-cluster /, (program) => `${program}${clusterOption} `) : text;
   // A line may not break after the dashes of an option.
   const parts = line.split(/(--[a-z-]+)/).map((part, index) => (index % 2 ? h("span", "", part) : part));
   return h("div", "command", h("code", "", parts), h("button", { type: "button", class: "copy", "aria-label": `Copy ${line}` }));

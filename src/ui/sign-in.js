@@ -1,7 +1,7 @@
-// The form that asks for a token, and says why.
+// The form that asks for a token, and says why. Without TLS it links to HTTPS instead.
 
 /** @import {Refusal} from "./api.js" */
-import { hasToken, setToken } from "./api.js";
+import { hasTls, hasToken, setToken } from "./api.js";
 import { draw, element, h, input } from "./dom.js";
 import { command, prose } from "./parts.js";
 
@@ -13,14 +13,26 @@ function why(refusal, hadAccess) {
   return ["The cluster does not accept this token", "It is mistyped, revoked, expired, or of another cluster."];
 }
 
+function httpsView() {
+  const url = new URL(location.href);
+  url.protocol = "https:";
+  return [
+    h("h2", "", "This cluster needs HTTPS"),
+    h("p", "", "It needs a token, and this page sends none without TLS. Open ", h("a", { href: url.href }, url.href)),
+    h("p", "muted", "Control nodes serve HTTPS on the same port. A proxy may use another one."),
+  ];
+}
+
 /**
- * Drops the refused token, and resolves once another one is entered.
+ * Drops the refused token, and resolves once another one is entered. Never resolves without TLS.
  * @param {Refusal} refusal @param {boolean} hadAccess @returns {Promise<void>}
  */
 export function signIn(refusal, hadAccess) {
   const [title, text] = why(refusal, hadAccess);
-  draw("refusal", [h("h2", "", title), h("p", "", text), hasToken() && h("p", "muted", "The control node says: ", prose(refusal.message))]);
-  draw("token-command", command("ruvector-cluster tokens create dashboard --role reader | jq -r .token"));
+  const cause = hasToken() && h("p", "muted", "The control node says: ", prose(refusal.message));
+  draw("refusal", hasTls ? [h("h2", "", title), h("p", "", text), cause] : httpsView());
+  draw("token-command", command("ruvector-cluster --access admin.json tokens create dashboard --role reader | jq -r .token"));
+  element("token-entry").hidden = !hasTls;
   setToken(null);
   const form = element("sign-in");
   form.hidden = false;

@@ -1,4 +1,4 @@
-// The fields of the API (docs/api.md) that the page reads. States are plain strings, since a newer server may add some.
+// The fields of the API (docs/reference/api.md) that the page reads. States are plain strings, since a newer server may add some.
 
 /**
  * @typedef {{code: string, detail: string, status?: string, nodes?: string[], advice?: string, remedy?: string}} Reason
@@ -22,7 +22,7 @@
  * @typedef {MapNode & {id: string, revision: number} & Partial<{intent: string, labels: Record<string, string>,
  *   capacity: number, size_bytes: number | null, last_heartbeat: string | null, disk_total_bytes: number | null,
  *   disk_free_bytes: number | null, reads_per_s: number | null, writes_per_s: number | null,
- *   maintenance_until: string | null, drain: Drain | null}>} DataNode
+ *   capacity_bytes: number | null, maintenance_until: string | null, drain: Drain | null}>} DataNode
  *
  * @typedef {{primary: string | null, replicas: string[], in_sync: string[], learners?: string[]}} Shard
  *

@@ -1,8 +1,8 @@
-//! The few operations on files that this crate uses, as a seam: [`RealDisk`] does them, [`SimDisk`] plays a disk that
-//! loses, tears, fails and fills up.
+//! The file system interface of this crate. [`RealDisk`] uses real files. [`SimDisk`] simulates lost and torn writes, I/O errors
+//! and a full disk.
 //!
-//! One flat directory: a file is a plain name in it. A write is durable only after `sync_data`; that a name
-//! exists, is gone or was renamed is durable only after `sync_dir`.
+//! A disk is one flat directory, in which files have plain names. A write is durable only after `sync_data`. A creation, removal
+//! or rename is durable only after `sync_dir`.
 
 use std::io;
 use std::sync::Arc;
@@ -18,34 +18,34 @@ mod tests;
 pub use real::RealDisk;
 pub use sim::{DiskCounts, SimDisk};
 
-/// How [`Disk::open`] treats a file that exists, or does not.
+/// How [`Disk::open`] treats an existing or missing file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
     /// The file must exist.
     Existing,
-    /// Created when absent; kept as it is when present.
+    /// Creates a missing file, and keeps an existing one.
     Create,
-    /// Created when absent, emptied when present.
+    /// Creates a missing file, and truncates an existing one.
     Fresh,
 }
 
 /// One directory of files.
 #[async_trait]
 pub trait Disk: Send + Sync + 'static {
-    /// Creates the directory if it is missing (readable by its owner alone) and locks it against other processes until
-    /// this value is dropped.
+    /// Creates the directory if it is missing, accessible only to its owner. Locks it against other processes until this value is
+    /// dropped.
     ///
     /// # Errors
-    /// `WouldBlock` when another process holds the lock; else the system's error.
+    /// `WouldBlock` if another process holds the lock, or any other I/O error.
     async fn lock(&self) -> io::Result<()>;
 
-    /// Takes all access to the directory from others than its owner.
+    /// Restricts access to the directory to its owner.
     ///
     /// # Errors
     /// The system's error.
     async fn restrict(&self) -> io::Result<()>;
 
-    /// The names in the directory, sorted.
+    /// Returns the sorted file names in the directory.
     ///
     /// # Errors
     /// The system's error.
@@ -54,16 +54,16 @@ pub trait Disk: Send + Sync + 'static {
     /// Opens a file for reading and writing.
     ///
     /// # Errors
-    /// `NotFound` for [`OpenMode::Existing`]; else the system's error.
+    /// `NotFound` for a missing file with [`OpenMode::Existing`], or any other I/O error.
     async fn open(&self, name: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Renames, replacing a file that has the new name.
+    /// Renames a file, replacing any file that has the new name.
     ///
     /// # Errors
     /// The system's error.
     async fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a file's name. Open handles go on reading it.
+    /// Unlinks a file. Open handles can still read it.
     ///
     /// # Errors
     /// The system's error.
@@ -75,14 +75,14 @@ pub trait Disk: Send + Sync + 'static {
     /// The system's error.
     async fn sync_dir(&self) -> io::Result<()>;
 
-    /// How messages call the file `name`; the directory itself for an empty name.
+    /// Returns the display path of the file `name`, or of the directory if `name` is empty.
     fn describe(&self, name: &str) -> String;
 }
 
 /// An open file.
 #[async_trait]
 pub trait DiskFile: Send + Sync + 'static {
-    /// Up to `len` bytes from `offset`; fewer only at the end of the file.
+    /// Reads up to `len` bytes at `offset`. Returns fewer only at the end of the file.
     ///
     /// # Errors
     /// The system's error.
@@ -91,44 +91,44 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Writes all of `bytes` at `offset`, extending the file as needed.
     ///
     /// # Errors
-    /// `StorageFull` when there is no room: the range may then hold a part of the bytes, and writing may be repeated.
+    /// `StorageFull` if the disk is full. The write may then be partial, and can be retried.
     async fn write_at(&self, offset: u64, bytes: Bytes) -> io::Result<()>;
 
-    /// Makes all earlier writes durable, with the length.
+    /// Makes all earlier writes and the file length durable.
     ///
     /// # Errors
-    /// After any error the sync must not be tried again: the system may have dropped pages that it could not write.
+    /// A failed sync must not be retried: the kernel may have dropped the pages that it could not write.
     async fn sync_data(&self) -> io::Result<()>;
 
-    /// `write_at`, then `sync_data`, in one blocking step where that is cheaper.
+    /// Runs `write_at` and then `sync_data`, in one blocking step if that is cheaper.
     ///
     /// # Errors
-    /// [`WriteSyncError`] says which of the two failed, since only the write may be repeated.
+    /// [`WriteSyncError`] tells which step failed, since only the write can be retried.
     async fn write_synced(&self, offset: u64, bytes: Bytes) -> Result<(), WriteSyncError> {
         self.write_at(offset, bytes).await.map_err(WriteSyncError::Write)?;
         self.sync_data().await.map_err(WriteSyncError::Sync)
     }
 
-    /// Length in bytes.
+    /// Returns the file length in bytes.
     ///
     /// # Errors
     /// The system's error.
     async fn size_bytes(&self) -> io::Result<u64>;
 
-    /// Reserves room so that the file has at least `len` bytes, new ones zero.
+    /// Allocates space so that the file has at least `len` bytes. New bytes are zero.
     ///
     /// # Errors
-    /// `StorageFull` when there is no room.
+    /// `StorageFull` if the disk is full.
     async fn preallocate(&self, len: u64) -> io::Result<()>;
 }
 
 /// Which half of [`DiskFile::write_synced`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteSyncError {
-    /// The write: may be repeated.
+    /// The write failed, and can be retried.
     #[error("cannot write")]
     Write(#[source] io::Error),
-    /// The sync: the write may be lost, for good.
+    /// The sync failed, and the write may be permanently lost.
     #[error("cannot sync")]
     Sync(#[source] io::Error),
 }
@@ -147,12 +147,12 @@ pub(crate) async fn read_all(file: &dyn DiskFile) -> io::Result<Bytes> {
     file.read_at(0, len).await
 }
 
-/// Whether the disk, or the quota, is used up.
+/// Returns whether the error means that the disk is full or the quota is exceeded.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Whether another process has the lock.
+/// Returns whether the error means that another process holds the lock.
 pub(crate) fn is_locked(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock
 }

@@ -1,12 +1,12 @@
-//! The error for a damaged file, of all parts of this crate.
+//! The corruption error that all modules of this crate share.
 
-/// A file that is not as it was written, with the place of the damage and a remedy.
+/// A corrupt file, with the location of the corruption and a remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file} is damaged at byte {offset}: {why}; {remedy}")]
 pub struct Damage {
-    /// The file, as a path where there is one.
+    /// The file's path, or its name if it has no path.
     pub file: String,
-    /// Byte offset of the first thing that is wrong.
+    /// The byte offset of the first corruption.
     pub offset: u64,
     /// What is wrong there.
     pub why: String,
@@ -14,7 +14,7 @@ pub struct Damage {
     pub remedy: &'static str,
 }
 
-/// The way out for a control node whose own files are lost: its peers still have everything that was acknowledged.
+/// The remedy for a control node that has lost its files. Its peers still hold every acknowledged write.
 pub const REMEDY_REJOIN: &str = "restore the directory from a copy, or remove this node from its cluster, \
      empty the directory, and let it join again";
 

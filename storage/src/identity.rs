@@ -1,5 +1,5 @@
-//! The node and the cluster that a directory belongs to. The Raft id is drawn with the directory: a wiped disk gets another one,
-//! and can never vote twice under the old.
+//! The node and cluster that a data directory belongs to. The Raft id is generated with the directory, so a node with a wiped
+//! disk gets a new id and can't vote twice under the old one.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,25 +11,25 @@ use crate::error::Damage;
 use crate::open::error::OpenError;
 use crate::vote::{SlotError, Slots, slot_names};
 
-/// The version of a directory's layout that this version writes and reads.
+/// The version of the directory layout that this build reads and writes.
 pub const FORMAT: u32 = 1;
-/// Raft ids have 53 bits, so that they survive any JSON reader.
+/// Raft ids have 53 bits, so that any JSON parser represents them exactly.
 pub const MAX_RAFT_ID: u64 = (1 << 53) - 1;
-/// The name of the identity among the directory's values.
+/// The base name of the identity's slot files.
 pub(crate) const NAME: &str = "identity";
 
 /// The node and the cluster that a directory is bound to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Layout of the directory.
+    /// The version of the directory layout.
     pub format: u32,
     /// The control node's name.
     pub node_id: String,
     /// Random, from 1 to [`MAX_RAFT_ID`].
     pub raft_id: u64,
-    /// The cluster that it belongs to, once it does.
+    /// The cluster id, once the directory is bound to a cluster.
     pub cluster_id: Option<String>,
-    /// It has been a member of that cluster. Versions before this field did not write it.
+    /// Whether the node has been a member of that cluster. Older versions omit this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_member: bool,
 }
@@ -41,18 +41,18 @@ pub struct IdentityFile {
     current: Arc<Mutex<Identity>>,
 }
 
-/// A new Raft id from the system's random source.
+/// Generates a Raft id from the system's random source.
 ///
 /// # Errors
-/// When the system has none.
+/// If the random source is unavailable.
 pub fn draw_raft_id() -> std::io::Result<u64> {
     let random = getrandom::u64().map_err(|e| std::io::Error::other(e.to_string()))?;
     Ok((random & MAX_RAFT_ID).max(1))
 }
 
 impl IdentityFile {
-    /// Reads the identity, or gives the directory the one that `draw` makes, unless there are already `others` than the
-    /// identity's own files, which are only ever made after it.
+    /// Loads the identity, or saves a new one from `draw`. `others` names any other file in the directory. Those are created
+    /// after the identity, so with one present, a missing identity means corruption.
     pub(crate) async fn open(
         disk: &dyn Disk,
         others: Option<&str>,
@@ -74,15 +74,15 @@ impl IdentityFile {
         Ok(Self { slots, current: Arc::new(Mutex::new(identity)) })
     }
 
-    /// The current identity.
+    /// Returns the current identity.
     pub fn get(&self) -> Identity {
         self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Binds the directory to a cluster; durable when this returns. Binding to the same one again does nothing.
+    /// Durably binds the directory to a cluster. Idempotent for the same cluster.
     ///
     /// # Errors
-    /// [`BindError::Bound`] to another cluster; else the disk.
+    /// [`BindError::Bound`] if it is bound to another cluster, or a disk error.
     pub async fn bind(&self, cluster_id: &str) -> Result<(), BindError> {
         let mut identity = self.get();
         match identity.cluster_id {
@@ -94,7 +94,7 @@ impl IdentityFile {
         Ok(self.save(identity).await?)
     }
 
-    /// Remembers that the directory, which is bound, is a member's; durable when this returns. Waits for room.
+    /// Durably records that the bound directory belongs to a member. Waits while the disk is full.
     ///
     /// # Errors
     /// When the disk fails.
@@ -133,14 +133,14 @@ fn decode(bytes: &Bytes, file: &str) -> Result<Identity, OpenError> {
 /// Why a directory was not bound to a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// It belongs to another one.
+    /// The directory belongs to another cluster.
     #[error(
         "this data directory belongs to cluster {bound}, not {asked}; use an empty directory for another cluster"
     )]
     Bound {
         /// The cluster it belongs to.
         bound: String,
-        /// The one that it was to be bound to.
+        /// The requested cluster.
         asked: String,
     },
     /// The disk failed.

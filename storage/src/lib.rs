@@ -1,14 +1,16 @@
 //! Durable files of a control node: the log, the vote, the rows of the state machine, and snapshots.
 //!
-//! **Memory is the state, the log is the truth, the rows trail.** A record of the log ([`wal`]) is acknowledged only
-//! after the `fdatasync` that covers it. The rows ([`rows`]) are a cache of what the log and the newest snapshot
-//! ([`snapshot`]) imply: they shorten a restart, and nothing rests on them alone.
+//! **The state lives in memory, the log is the source of truth, and the rows trail it.** A log record ([`wal`]) is acknowledged
+//! only after the `fdatasync` that covers it. The rows ([`rows`]) cache the state that follows from the log and the latest
+//! snapshot ([`snapshot`]). They shorten a restart, and durability never depends on them alone.
 //!
-//! This crate knows indices, keys, bytes and files. It knows neither Raft nor the domain, and is the only one that
-//! names sled. All of its files but sled's own go through [`disk::Disk`], which a simulation replaces.
+//! This crate deals in indices, keys, bytes and files. It knows neither Raft nor the domain, and is the only crate that uses
+//! sled. All file access except sled's goes through [`disk::Disk`], which a simulation replaces.
 //!
-//! Invariants: nothing is reported durable before it is; a file that can't be what this crate wrote is refused with
-//! its name, the offset and what to do ([`error::Damage`]); only an unfinished write at the very end of the log is cut.
+//! Invariants:
+//! - Nothing is reported as durable before it is.
+//! - A corrupt file is rejected with its name, the offset and a remedy ([`error::Damage`]).
+//! - Only a torn write at the very end of the log is truncated.
 
 pub mod disk;
 pub mod error;

@@ -1,7 +1,7 @@
-//! Opening a data directory, after checks that it is this node's, whole and consistent.
+//! Opens a data directory, after checking that it belongs to this node and is intact and consistent.
 //!
-//! Refused is a directory that another process holds, that another program wrote, that belongs to another node, that a newer version
-//! wrote, that is damaged, or whose log begins after snapshots and rows end.
+//! A directory is rejected if another process has locked it, if it belongs to another program or node, if a newer version wrote
+//! it, if it is corrupt, or if its log starts after the end of the snapshots and rows.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -22,17 +22,17 @@ mod tests;
 
 pub use error::OpenError;
 
-/// Stands in a directory while it is being restored; it is removed last.
+/// A marker file that exists during a restore. Removing it is the last step.
 const RESTORING: &str = "restoring";
 
 /// How to open a directory.
 #[derive(Clone, Debug)]
 pub struct OpenOptions {
-    /// The control node's name; must be the one the directory was made under.
+    /// The control node's name. Must match the name that the directory was created with.
     pub node_id: String,
-    /// The Raft id for a new directory; drawn from the system's random source when absent. For simulations.
+    /// The Raft id for a new directory, for simulations. `None` generates a random one.
     pub raft_id: Option<u64>,
-    /// An index known from elsewhere to have been committed or applied; a log that ends below it is refused.
+    /// An index that the caller knows to be committed or applied. A log that ends below it is rejected.
     pub floor: Option<u64>,
     /// Length of a log segment in bytes.
     pub segment_bytes: u64,
@@ -41,7 +41,7 @@ pub struct OpenOptions {
 }
 
 impl OpenOptions {
-    /// The defaults, for a node of this name.
+    /// Returns the default options for a node with this name.
     pub fn new(node_id: impl Into<String>) -> Self {
         let WalOptions { segment_bytes, cache_bytes, .. } = WalOptions::new(0);
         Self { node_id: node_id.into(), raft_id: None, floor: None, segment_bytes, cache_bytes }
@@ -60,19 +60,19 @@ pub struct Storage {
     pub identity: IdentityFile,
     /// The snapshots.
     pub snapshots: SnapshotStore,
-    /// The rows, loaded, unless there is no room for them: write to them only what the log has synced.
+    /// The row store, loaded unless the disk is full. Write only state that the log has synced.
     pub rows: Arc<dyn Rows>,
-    /// The stored rows, where they can be used: not behind the newest snapshot, nor ahead of the log.
+    /// The stored rows, if they are usable: neither behind the latest snapshot nor ahead of the log.
     pub image: Option<RowsImage>,
     /// Keeps the directory locked.
     pub disk: Arc<dyn Disk>,
 }
 
 impl Storage {
-    /// Opens a directory, or makes an empty or missing one this node's.
+    /// Opens a directory. Initializes it for this node if it is empty or missing.
     ///
     /// # Errors
-    /// [`OpenError`]. A refused directory is left as it was.
+    /// [`OpenError`]. A rejected directory is left unchanged.
     pub async fn open(
         disk: Arc<dyn Disk>,
         rows: Arc<dyn Rows>,
@@ -83,8 +83,8 @@ impl Storage {
         Self::open_locked(disk, rows, options, names).await
     }
 
-    /// Makes an empty or missing directory this node's, to be filled from a backup. Until
-    /// [`Storage::finish_restore`] nothing opens it.
+    /// Initializes an empty or missing directory for a restore from a backup. It can't be reopened until
+    /// [`Storage::finish_restore`].
     ///
     /// # Errors
     /// [`OpenError::NotEmpty`], [`OpenError::Unfinished`], or as [`Storage::open`].
@@ -107,10 +107,10 @@ impl Storage {
         Self::open_locked(disk, rows, options, names).await
     }
 
-    /// Everything is there: from here on the directory can be opened. Durable when this returns.
+    /// Durably marks the restore as complete, so that the directory can be opened.
     ///
     /// # Errors
-    /// When the disk fails; the directory is then still refused, or whole.
+    /// If the disk fails. The directory is then either complete or still marked as unfinished.
     pub async fn finish_restore(&self) -> Result<(), OpenError> {
         let io = |source| OpenError::Io { doing: "finish a restore in", dir: self.disk.describe(""), source };
         self.disk.sync_dir().await.map_err(io)?;
@@ -175,7 +175,7 @@ impl Storage {
     }
 }
 
-/// Takes access from other users. A mounted volume may belong to another user, and give this process access by its group.
+/// Revokes other users' access. Only warns if another user owns the directory, as with a mounted volume that grants group access.
 async fn restrict(disk: &dyn Disk, dir: &str) -> Result<(), OpenError> {
     match disk.restrict().await {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
@@ -187,16 +187,17 @@ async fn restrict(disk: &dyn Disk, dir: &str) -> Result<(), OpenError> {
     }
 }
 
-/// The rows, as far as a start can use them.
+/// The rows that startup can use.
 #[derive(Default)]
 struct LoadedRows {
     image: Option<RowsImage>,
-    /// There was no room to open them.
+    /// Whether opening them failed because the disk is full.
     is_full: bool,
 }
 
 impl LoadedRows {
-    /// Rows older than the newest snapshot are of no use; newer ones were written after the log had synced them.
+    /// Loads the rows, unless they are older than the latest snapshot. Newer rows were written after the log had synced their
+    /// entries.
     async fn load(rows: &dyn Rows, snapshot: Option<u64>) -> Result<Self, RowsError> {
         let image = Self::unless_full(rows.load().await)?;
         let is_full = image.is_none();
@@ -227,7 +228,7 @@ impl LoadedRows {
     }
 }
 
-/// Refuses a log that ends before rows that were loaded after it.
+/// Rejects a log that ends before the rows' position. Needed for rows that are loaded after the log is opened.
 fn check_end(dir: &str, wal: &Wal, applied: Option<u64>) -> Result<(), Damage> {
     let end = wal.last_index().max(wal.purged().map(|(purged, _)| purged));
     match applied {
@@ -239,7 +240,7 @@ fn check_end(dir: &str, wal: &Wal, applied: Option<u64>) -> Result<(), Damage> {
     }
 }
 
-/// The log's first file is made before anything can vote.
+/// Rejects a vote without a log, since the first log segment is created before the node can vote.
 fn check_log_is_there(disk: &dyn Disk, names: &[String]) -> Result<(), Damage> {
     if names.iter().any(|name| is_segment(name)) {
         return Ok(());
@@ -260,12 +261,12 @@ async fn lock_and_list(disk: &dyn Disk) -> Result<Vec<String>, OpenError> {
         false => io("lock")(e),
     })?;
     let mut names = disk.list().await.map_err(io("list"))?;
-    // The root of a mounted file system always holds it.
+    // The root of a mounted file system always contains it.
     names.retain(|name| name != "lost+found");
     Ok(names)
 }
 
-/// Refuses a directory with files in it and no identity. A new directory that lost power has its identity's files alone.
+/// Rejects a non-empty directory without an identity. A new directory that lost power contains only the identity's files.
 fn check_ours(dir: &str, names: &[String]) -> Result<(), OpenError> {
     if names.iter().any(|name| name == RESTORING) {
         return Err(OpenError::Unfinished { dir: dir.to_owned() });

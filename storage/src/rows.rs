@@ -1,8 +1,8 @@
-//! The state machine's rows on disk, trailing the log, so that a restart applies only its end.
+//! The state machine's rows on disk. They trail the log, so that a restart replays only its tail.
 //!
-//! Rows are never the truth. They carry a running checksum (the sum of a hash of each row, so that a batch updates it
-//! from what it changes) and the position that they stand at. Rows that don't match on loading are dropped with a warning;
-//! snapshot and log give the same again. The writer must not go beyond the position that the log has synced.
+//! The rows are never the source of truth. They are stored with their log position and a running checksum. The checksum is the
+//! sum of the rows' hashes, so a batch updates it incrementally. Rows that fail the check on loading are dropped with a warning,
+//! and rebuilt from the snapshot and the log. The writer must not go beyond the position that the log has synced.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -16,12 +16,12 @@ mod tests;
 pub use mem::MemRows;
 pub use sled::SledRows;
 
-/// Changes of rows, taken together or not at all.
+/// An atomic batch of row changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowsBatch {
-    /// Key and new value; `None` removes. Of two changes of a key the later one counts.
+    /// Keys and new values. `None` removes the row. The last change to a key wins.
     pub rows: Vec<(Vec<u8>, Option<Bytes>)>,
-    /// The log index that the rows stand at afterwards.
+    /// The applied log index after this batch.
     pub applied: u64,
     /// The caller's metadata: log id, membership, log time.
     pub position: Bytes,
@@ -32,7 +32,7 @@ pub struct RowsBatch {
 pub struct RowsImage {
     /// Sorted by key.
     pub rows: Vec<(Vec<u8>, Bytes)>,
-    /// The log index that they stand at.
+    /// The applied log index of the rows.
     pub applied: u64,
     /// The caller's metadata.
     pub position: Bytes,
@@ -64,16 +64,16 @@ pub enum RowsError {
         /// The newest format that this version reads.
         supported: u8,
     },
-    /// Written to before [`Rows::load`], or after [`Rows::invalidate`] without [`Rows::replace_all`].
+    /// A write came before [`Rows::load`], or after [`Rows::invalidate`] without [`Rows::replace_all`].
     #[error("the rows have no valid base to change")]
     NoBase,
-    /// There is no room; the earlier rows stay.
+    /// The disk is full. The existing rows are unchanged.
     #[error("there is no room for the rows in {dir}")]
     Full {
         /// Their directory.
         dir: String,
     },
-    /// The files below failed.
+    /// The underlying files failed.
     #[error("the rows in {dir} failed")]
     Failed {
         /// Their directory.
@@ -84,22 +84,23 @@ pub enum RowsError {
     },
 }
 
-/// The longest key, in bytes.
+/// The maximum key length, in bytes.
 pub const MAX_KEY_BYTES: usize = 1_024;
-/// The longest value, in bytes. A longer one could never be stored, so it is above the longest row that the state can have: that
-/// of 10,000 events with texts of which JSON makes six times as much.
+/// The maximum value length, in bytes. A longer value could never be stored, so this exceeds the largest possible row: 10,000
+/// events whose texts grow sixfold through JSON escaping.
 pub const MAX_VALUE_BYTES: usize = 64 << 20;
 
-/// Rows on disk. Calls are made one at a time.
+/// A persistent row store. Callers make one call at a time.
 #[async_trait]
 pub trait Rows: Send + Sync + 'static {
-    /// Why the rows may be damaged so that opening them ends the process, as after a power failure; `None` where they can be
-    /// loaded. Rows in doubt are loaded only where nothing else has the state; else [`Rows::begin_anew`].
+    /// Returns a reason if the files may be so corrupt that opening them aborts the process, as after a power failure. Returns
+    /// `None` if they are safe to load. Load suspect rows only if nothing else holds the state, and otherwise call
+    /// [`Rows::begin_anew`].
     async fn doubt(&self) -> Option<&'static str> {
         None
     }
 
-    /// Instead of [`Rows::load`]: removes all rows without reading them.
+    /// Removes all rows without reading them. An alternative to [`Rows::load`].
     ///
     /// # Errors
     /// As [`Rows::load`].
@@ -109,29 +110,30 @@ pub trait Rows: Send + Sync + 'static {
         self.load().await.map(drop)
     }
 
-    /// All rows; `None` when there are none, or none that can be trusted. Must be called first, unless the rows begin anew.
+    /// Loads all rows, or returns `None` if there are no valid ones. Must be the first call, unless `begin_anew` is used.
     ///
     /// # Errors
-    /// [`RowsError::Newer`]; [`RowsError::Full`] when there is no room to open them, and then until they are loaded anew; or
-    /// [`RowsError::Failed`] when the files can't be used at all.
+    /// - [`RowsError::Newer`].
+    /// - [`RowsError::Full`] if the disk is too full to open them. Writes then fail with it until the next load.
+    /// - [`RowsError::Failed`] if the files are unusable.
     async fn load(&self) -> Result<Option<RowsImage>, RowsError>;
 
-    /// Takes a batch. With none before, and after [`Rows::load`] gave `None`, it begins from no rows.
+    /// Applies a batch. If [`Rows::load`] returned `None`, the first batch starts from an empty store.
     ///
     /// # Errors
-    /// [`RowsError`]; nothing of the batch is then taken.
+    /// [`RowsError`]. No part of the batch is applied.
     async fn write(&self, batch: RowsBatch) -> Result<(), RowsError>;
 
-    /// Marks the rows as not to be trusted, until they are replaced.
+    /// Marks the rows as invalid until they are replaced.
     ///
     /// # Errors
-    /// [`RowsError::Full`], [`RowsError::Failed`]: they are then as they were.
+    /// [`RowsError::Full`] or [`RowsError::Failed`]. The rows are unchanged.
     async fn invalidate(&self) -> Result<(), RowsError>;
 
-    /// Replaces everything: marks invalid first, valid last.
+    /// Replaces all rows. Marks them invalid first, and valid last.
     ///
     /// # Errors
-    /// [`RowsError`]; the rows are then invalid, or where not even that could be marked, as they were.
+    /// [`RowsError`]. The rows are then invalid, or unchanged if even marking them failed.
     async fn replace_all(&self, rows: RowsIter, applied: u64, position: Bytes) -> Result<(), RowsError>;
 }
 

@@ -1,4 +1,5 @@
-//! Snapshot files: written under a temporary name, synced, renamed, the directory synced; checked before use.
+//! Snapshot files. Each is written under a temporary name, synced and renamed, followed by a directory sync. It is verified
+//! before use.
 //!
 //! ```text
 //! file:  magic "ruvcsnp" | format u8 | index u64 | meta length u32 | meta | crc32 u32 of all before | part* | end
@@ -6,8 +7,8 @@
 //! end:   0 u32 | crc32 u32 of what follows | parts u64 | bytes of all parts u64                (little-endian)
 //! ```
 //!
-//! The two newest are kept. One that can't be read in whole is never used, nor sent: the older one is, and where that
-//! does not do, opening the directory fails. The bytes sent to another control node are those of the file.
+//! The two latest snapshots are retained. A corrupt snapshot is never used or sent. The older one is used instead, and if that is
+//! not sufficient, opening the directory fails. A snapshot is sent to another control node as the raw file.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,15 +30,15 @@ pub use write::{SnapshotReceiver, SnapshotWriter};
 
 /// How many snapshots are kept.
 const KEEP: usize = 2;
-/// How much is read at once, in bytes.
+/// The size of one read, in bytes.
 const READ_BYTES: usize = 1 << 20;
-/// Where files are written until they are whole.
+/// The suffix of a file that is still being written.
 const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// Why a snapshot was not written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// Not as it was written.
+    /// The file is corrupt.
     #[error(transparent)]
     Damaged(#[from] Damage),
     /// Written by a newer version.
@@ -71,10 +72,10 @@ impl SnapshotError {
     }
 }
 
-/// A whole, checked snapshot. It stays readable when newer ones push it out.
+/// A complete, verified snapshot. It stays readable after newer snapshots replace it.
 #[derive(Clone)]
 pub struct SnapshotFile {
-    /// The log index that it stands at.
+    /// The last log index that it covers.
     pub index: u64,
     /// The writer's metadata.
     pub meta: Bytes,
@@ -96,7 +97,7 @@ impl std::fmt::Debug for SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// The file's own bytes from `offset`, to send it: up to `max` of them, none at the end.
+    /// Reads up to `max` raw bytes of the file at `offset`, for sending. The result is empty at the end of the file.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -104,12 +105,12 @@ impl SnapshotFile {
         self.file.read_at(offset, max).await.map_err(SnapshotError::io("read", &self.path))
     }
 
-    /// The content from its beginning.
+    /// Returns a reader positioned at the start of the content.
     pub fn reader(&self) -> SnapshotReader {
         SnapshotReader { snapshot: self.clone(), at: self.content_at }
     }
 
-    /// Its path, for messages.
+    /// Returns the file's path, for messages.
     pub fn path(&self) -> &str {
         &self.path
     }
@@ -122,7 +123,7 @@ pub struct SnapshotReader {
 }
 
 impl SnapshotReader {
-    /// The next bytes, of any length but none; `None` at the end.
+    /// Returns the next non-empty part, or `None` at the end.
     ///
     /// # Errors
     /// [`SnapshotError::Damaged`] when the file changed since it was checked; [`SnapshotError::Io`].
@@ -133,7 +134,7 @@ impl SnapshotReader {
         Ok(Some(part))
     }
 
-    /// All the rest in one piece.
+    /// Reads the remaining content into one buffer.
     ///
     /// # Errors
     /// As [`SnapshotReader::next`].
@@ -164,7 +165,7 @@ struct State {
     next_number: u64,
 }
 
-/// Index and number in the name of a snapshot. The number distinguishes two of the same index; the higher is newer.
+/// Parses the index and sequence number from a snapshot's file name. Of two with the same index, the higher number is newer.
 pub(crate) fn parse_name(name: &str) -> Option<(u64, u64)> {
     let (index, number) = name.strip_prefix("snapshot-")?.strip_suffix(".snap")?.split_once('-')?;
     if index.len() != 16 || number.len() != 16 {
@@ -173,20 +174,19 @@ pub(crate) fn parse_name(name: &str) -> Option<(u64, u64)> {
     Some((u64::from_str_radix(index, 16).ok()?, u64::from_str_radix(number, 16).ok()?))
 }
 
-/// Whether a name is that of a file that was never finished.
+/// Returns whether `name` is that of an unfinished snapshot file.
 pub(crate) fn is_temporary(name: &str) -> bool {
     name.starts_with("snapshot-") && name.ends_with(TEMPORARY_SUFFIX)
 }
 
 impl SnapshotStore {
-    /// Checks the snapshots, and removes unfinished files and all but the two newest whole snapshots.
+    /// Verifies the snapshots. Removes unfinished files, and all but the two latest intact snapshots.
     ///
     /// # Errors
-    /// [`SnapshotError::Damaged`] when there are snapshots and none is whole; [`SnapshotError::Newer`];
-    /// [`SnapshotError::Io`].
+    /// [`SnapshotError::Damaged`] if snapshots exist but none is intact; [`SnapshotError::Newer`]; [`SnapshotError::Io`].
     pub async fn open(disk: Arc<dyn Disk>) -> Result<Self, SnapshotError> {
         let dir = disk.describe("");
-        // A process that was killed may have left a rename that only memory knows; the log must not rest on that.
+        // A killed process may have left an unsynced rename. Make it durable before the log depends on it.
         disk.sync_dir().await.map_err(SnapshotError::io("sync", &dir))?;
         let listed = disk.list().await.map_err(SnapshotError::io("list", &dir))?;
         for name in listed.iter().filter(|n| is_temporary(n)) {
@@ -219,12 +219,12 @@ impl SnapshotStore {
         Ok(Self { inner: Arc::new(Inner { disk, state }) })
     }
 
-    /// The newest snapshot.
+    /// Returns the latest snapshot.
     pub fn latest(&self) -> Option<SnapshotFile> {
         self.inner.state.lock().unwrap_or_else(PoisonError::into_inner).kept.first().cloned()
     }
 
-    /// Begins a snapshot that stands at `index`.
+    /// Starts writing a snapshot at `index`.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -232,7 +232,7 @@ impl SnapshotStore {
         SnapshotWriter::begin(self.clone(), index, meta).await
     }
 
-    /// Begins to take a snapshot file that another node sends.
+    /// Starts receiving a snapshot file from another node.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -253,8 +253,8 @@ impl SnapshotStore {
         Ok((name, file))
     }
 
-    /// Makes a whole, synced temporary file a snapshot, and removes the oldest one beyond two. One that is older than the newest is
-    /// kept behind that.
+    /// Renames a complete, synced temporary file into place, and removes all but the two latest snapshots. An older snapshot
+    /// doesn't displace the latest.
     async fn adopt(&self, temporary: &str, number: u64, index: u64) -> Result<SnapshotFile, SnapshotError> {
         let disk = &self.inner.disk;
         let name = format!("snapshot-{index:016x}-{number:016x}.snap");
@@ -275,7 +275,7 @@ impl SnapshotStore {
     }
 }
 
-/// Reads a whole file and compares every checksum.
+/// Reads a whole file and verifies every checksum.
 async fn check(disk: &dyn Disk, name: &str, index: u64) -> Result<SnapshotFile, SnapshotError> {
     let path = disk.describe(name);
     let file = disk.open(name, OpenMode::Existing).await.map_err(SnapshotError::io("open", &path))?;

@@ -1,9 +1,9 @@
-//! Small values that must never be lost or go back once saved: Raft's vote, a promise, the directory's identity.
+//! Small values that must never be lost or rolled back once saved: the Raft vote, the bootstrap promise, and the directory's
+//! identity.
 //!
-//! Each has two files with the same value, written and synced one after the other. Whatever single write is torn or
-//! single file is damaged, the other one has the last value that was acknowledged, or the newer one being saved. (One
-//! write to alternating slots would not do: damage to the newer slot would look like an unfinished write, and a vote
-//! would be forgotten.)
+//! Each value is stored in two files, which are written and synced one after the other. After one torn write or one corrupt file,
+//! the other file holds the last acknowledged value or the newer one being saved. A single write to alternating slots would not
+//! be safe: corruption of the newer slot would look like a torn write, and a vote would be lost.
 //!
 //! ```text
 //! file: magic "ruvcslt" | format u8 | sequence u64 | length u32 | crc32 u32 of all else | value     (little-endian)
@@ -25,11 +25,11 @@ mod tests;
 const MAGIC: &[u8; 7] = b"ruvcslt";
 const FORMAT: u8 = 1;
 const HEAD_BYTES: usize = 24;
-/// How often a full disk is tried again.
+/// The retry interval on a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(500);
-/// The name of Raft's vote among the directory's values.
+/// The base name of the vote's slot files.
 pub const VOTE: &str = "vote";
-/// The largest value, in bytes. The values kept here have some hundred.
+/// The maximum value size, in bytes. Actual values have a few hundred.
 pub const MAX_VALUE_BYTES: usize = 1 << 20;
 
 /// Why a value was not read or saved.
@@ -54,13 +54,13 @@ pub enum SlotError {
         /// Its length.
         bytes: usize,
     },
-    /// An earlier save failed, so the value on disk is unknown. Final.
+    /// An earlier save failed, so the value on disk is unknown. This error is permanent.
     #[error("an earlier save of {file} failed; the process must stop")]
     Failed {
         /// The file.
         file: String,
     },
-    /// There was no room for it, and `Slots::save_once` doesn't wait. The value on disk is unknown. Final.
+    /// The disk is full, and `Slots::save_once` doesn't wait. The value on disk is unknown. This error is permanent.
     #[error("there is no room to write {file}")]
     Full {
         /// The file.
@@ -109,13 +109,13 @@ enum OnFull {
     Fail,
 }
 
-/// The names of the two files of the value `name`.
+/// Returns the names of the two files that store the value `name`.
 pub fn slot_names(name: &str) -> [String; 2] {
     [format!("{name}-0.slot"), format!("{name}-1.slot")]
 }
 
 impl Slots {
-    /// Opens the value `name`, creating its files when they are missing, and repairing one from the other.
+    /// Opens the value `name`. Creates missing files, and repairs one file from the other.
     ///
     /// # Errors
     /// [`SlotError::Damaged`] when neither file can be read, [`SlotError::Newer`], [`SlotError::Io`].
@@ -139,12 +139,12 @@ impl Slots {
         Ok(Self { inner: Arc::new(Mutex::new(inner)) })
     }
 
-    /// The value that was saved last.
+    /// Returns the last saved value.
     pub async fn load(&self) -> Option<Bytes> {
         self.inner.lock().await.value.clone()
     }
 
-    /// Saves; durable when this returns.
+    /// Saves a value durably. Waits while the disk is full.
     ///
     /// # Errors
     /// After any failure every later save fails too, since the value on disk is not known.
@@ -152,7 +152,7 @@ impl Slots {
         self.save_with(value, OnFull::Wait).await
     }
 
-    /// As [`Slots::save`], but a full disk is a failure: for a value that may be left as it was.
+    /// Like [`Slots::save`], but fails on a full disk. Use it for a value that may stay outdated.
     ///
     /// # Errors
     /// [`SlotError::Full`], and as [`Slots::save`]: no later save succeeds.
@@ -169,7 +169,7 @@ impl Slots {
         if value.len() > MAX_VALUE_BYTES {
             return Err(SlotError::TooLarge { file: file(), bytes: value.len() });
         }
-        // Also true when this future is dropped half way.
+        // Set before writing, so that a cancelled save also counts as failed.
         inner.failed = true;
         let sequence = inner.sequence + 1;
         let bytes = encode(sequence, &value);
@@ -182,7 +182,8 @@ impl Slots {
 }
 
 impl Inner {
-    /// May wait while the disk is full: a longer value may need room, and a node that can't vote for a while must not end for it.
+    /// Writes and syncs one file. May wait on a full disk: a longer value needs more space, and a node that briefly can't vote
+    /// must not exit.
     async fn write(&self, at: usize, bytes: Bytes, on_full: OnFull) -> Result<(), SlotError> {
         let (name, file) = &self.files[at];
         let mut is_logged = false;
@@ -216,7 +217,7 @@ impl Inner {
         }
     }
 
-    /// Takes the newest value of the two files, and makes both durable with it.
+    /// Picks the newest value of the two files, and durably writes it to both.
     async fn recover(&mut self, contents: &[Content]) -> Result<(), SlotError> {
         for (content, (file, _)) in contents.iter().zip(&self.files) {
             if let Content::Newer(found) = content {
@@ -228,7 +229,7 @@ impl Inner {
             Content::Empty | Content::Unreadable(_) | Content::Newer(_) => None,
         });
         if let Some((sequence, value)) = newest.max_by_key(|n| n.0) {
-            // In the order of a save, unless that would put the only readable file at risk.
+            // Use the same order as a save, unless that would overwrite the only readable file first.
             let order = if matches!(contents[1], Content::Unreadable(_)) { [1, 0] } else { [0, 1] };
             for at in order {
                 if !matches!(contents[at], Content::Value(s, _) if s == sequence) {
@@ -237,14 +238,14 @@ impl Inner {
                         "repaired from its twin after an unfinished write"
                     );
                 }
-                // Also where both agree: a process that was killed, or whose sync failed, leaves its write in the page cache alone.
+                // Rewrite even if both files agree. After a kill or a failed sync, the value may exist only in the page cache.
                 self.write(at, encode(sequence, &value), OnFull::Wait).await?;
             }
             (self.sequence, self.value) = (sequence, Some(value));
             return Ok(());
         }
         match (&contents[0], &contents[1]) {
-            // The second is written after the first was synced: with nothing in it, nothing was ever acknowledged.
+            // The second file is written after the first is synced. If it is empty, no save was ever acknowledged.
             (_, Content::Empty) => Ok(()),
             (_, Content::Unreadable(why)) => Err(Damage::new(&self.files[1].0, 0, *why).into()),
             (_, Content::Value(..) | Content::Newer(_)) => Ok(()),

@@ -1,19 +1,19 @@
-//! The log: opaque records under contiguous indices, in segment files.
+//! The write-ahead log: opaque records with contiguous indices, stored in segment files.
 //!
-//! One task writes. Whatever was appended while it was busy becomes one frame: one write, one `fdatasync`, then every
-//! `done` of it is called (group commit). A record is readable as soon as [`Wal::append`] returns; the newest ones are
-//! answered from memory without a copy. Truncation, purging and resetting are records too, so that nothing is ever
-//! overwritten, and all changes are on disk in the order of the calls.
+//! A single task writes, with group commit. All appends queued while it was busy form one frame, which takes one write and one
+//! `fdatasync`. The task then calls each append's `done`. A record is readable as soon as [`Wal::append`] returns, and recent
+//! records are served from memory without copying. Truncations, purges and resets are records too, so nothing is overwritten and
+//! changes reach the disk in call order.
 //!
-//! - A failed sync is final: every later call errs, and the process must stop, since the system may have dropped pages
-//!   that it could not write, and a second sync would lie about them.
-//! - A full disk is not an error: appends are held, unacknowledged, and [`Wal::space`] reports it; they go on when there
-//!   is room. The next segment is preallocated, so that this is known before the log itself is stuck.
-//! - Opening cuts an unfinished last write. Damage anywhere else, or a log that ends below an entry that the caller knows to have
-//!   been committed or applied, or with fewer parts than when it was last closed, is refused.
+//! - A failed sync is fatal: every later call fails, and the process must stop. The kernel may have dropped the pages that it
+//!   could not write, and a second sync would succeed without them.
+//! - A full disk is not an error. Appends stay unacknowledged until space is free, and [`Wal::space`] reports the condition. The
+//!   next segment is preallocated, so a full disk is detected before the log blocks.
+//! - Opening truncates a torn last write. It rejects a log that is corrupt elsewhere, that ends below an entry known to be
+//!   committed or applied (the floor), or that has fewer frames than at its last close.
 //!
-//! Caveat: after a kill or a power failure, above that floor, damage to the very last frame looks like an unfinished write, and a log
-//! that was cut between two frames looks whole.
+//! Caveat: after a kill or a power failure, some damage above the floor is undetectable. Corruption of the last frame looks like
+//! a torn write, and a log truncated at a frame boundary looks complete.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -43,13 +43,13 @@ use index::Index;
 
 pub(crate) use recover::{first_segment_name, is_segment};
 
-/// Called once: `Ok` after the sync that covers the append, `Err` when that will never be known.
+/// The completion callback of an append. Receives `Ok` after the covering sync, or `Err` if durability will never be confirmed.
 pub type AppendDone = Box<dyn FnOnce(Result<(), WalError>) + Send>;
 
 /// Why an operation on the log failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum WalError {
-    /// A file is not as it was written.
+    /// A file is corrupt.
     #[error(transparent)]
     Damaged(#[from] Damage),
     /// A file was written by a newer version.
@@ -66,10 +66,10 @@ pub enum WalError {
         /// The newest format that this version reads.
         supported: u8,
     },
-    /// The records don't follow the last one.
+    /// The append is not contiguous with the end of the log.
     #[error("an append at index {found} does not continue a log that ends before {expected}")]
     Gap {
-        /// The index that comes next.
+        /// The next index of the log.
         expected: u64,
         /// The first index of the append.
         found: u64,
@@ -82,7 +82,7 @@ pub enum WalError {
         /// Its length.
         bytes: usize,
     },
-    /// The disk failed, now or earlier. Final.
+    /// The disk failed, now or earlier. This error is permanent.
     #[error("{what}; the process must stop")]
     Failed {
         /// The operation that failed, with its file.
@@ -96,35 +96,36 @@ pub enum WalError {
     Closed,
 }
 
-/// The largest record, in bytes: far above any command, far below a segment's frame limit.
+/// The maximum record size, in bytes. It is far above any command, and far below a segment's frame limit.
 pub const MAX_RECORD_BYTES: usize = 64 << 20;
 
-/// Whether there is room for the log to grow.
+/// Whether the disk has free space for the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Space {
-    /// There is.
+    /// The log can grow.
     Ok,
-    /// The disk is full: further appends may be held, unacknowledged, until there is room.
+    /// The disk is full. Further appends may stay unacknowledged until space is free.
     Full,
 }
 
 /// Counts of what was written since the log was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Written {
-    /// Frames, each made durable by one sync.
+    /// The number of frames, each made durable by one sync.
     pub syncs: u64,
-    /// Entries in them.
+    /// The number of entries in those frames.
     pub entries: u64,
 }
 
 /// How to open a log.
 #[derive(Clone, Debug)]
 pub struct WalOptions {
-    /// Goes into every checksum, so that segments of another directory are refused: the directory's Raft id.
+    /// The directory's Raft id. It salts every checksum, so that segments from another directory are rejected.
     pub salt: u64,
-    /// An index known to have been committed or applied. A log that ends below it is refused.
+    /// An index known to be committed or applied. A log that ends below it is rejected.
     pub floor: Option<u64>,
-    /// Length of a segment in bytes. 64 MiB: a few seconds of the fastest disk, little to read again at a restart.
+    /// The segment size in bytes. The default of 64 MiB takes the fastest disk a few seconds to fill, and is quick to read at a
+    /// restart.
     pub segment_bytes: u64,
     /// How many bytes of recent records are kept in memory. 32 MiB: enough for followers that keep up.
     pub cache_bytes: u64,
@@ -133,14 +134,14 @@ pub struct WalOptions {
 }
 
 impl WalOptions {
-    /// The defaults, for a directory with this salt.
+    /// Returns the default options for a directory with this salt.
     pub fn new(salt: u64) -> Self {
         Self { salt, floor: None, segment_bytes: 64 << 20, cache_bytes: 32 << 20, queue_bytes: 256 << 20 }
     }
 }
 
-/// Handle to an open log; clones share it. The writing task ends when the last is dropped, after it has written all
-/// appends for which there is room.
+/// A handle to an open log. Clones share the log. When the last handle is dropped, the writer task writes all appends that fit on
+/// the disk, and exits.
 #[derive(Clone)]
 pub struct Wal {
     handle: Arc<Handle>,
@@ -157,7 +158,7 @@ impl Drop for Handle {
     }
 }
 
-/// The state that handles and the writing task share.
+/// The state that the handles and the writer task share.
 struct Shared {
     state: Mutex<State>,
     wake: Notify,
@@ -181,7 +182,7 @@ struct State {
     closing: bool,
 }
 
-/// A file of the log.
+/// A segment file.
 #[derive(Clone)]
 struct Segment {
     name: String,
@@ -190,7 +191,7 @@ struct Segment {
     max_index: Option<u64>,
 }
 
-/// An operation for the writing task.
+/// An operation for the writer task.
 enum Op {
     Append { serial: u64, first_index: u64, records: Vec<Bytes>, done: AppendDone },
     Change { record: Record, done: oneshot::Sender<Result<(), WalError>> },
@@ -213,7 +214,7 @@ impl State {
 }
 
 impl Wal {
-    /// Opens the log on `disk`, or begins one, and starts its writing task.
+    /// Opens or creates the log on `disk`, and starts its writer task.
     ///
     /// # Errors
     /// [`WalError::Damaged`], [`WalError::Newer`], or [`WalError::Failed`] when files can't be read or created.
@@ -251,13 +252,15 @@ impl Wal {
         &self.handle.shared
     }
 
-    /// Appends records at `first_index`, which must follow the last one (an empty log that was never purged begins
-    /// anywhere). They are readable when this returns; `done` is called after the sync that covers them. Waits only
-    /// while [`WalOptions::queue_bytes`] are unsynced.
+    /// Appends records at `first_index`, which must follow the last entry. An empty log that was never purged can start at any
+    /// index.
+    ///
+    /// The records are readable on return, and `done` is called after the sync that covers them. The call waits only while
+    /// [`WalOptions::queue_bytes`] are unsynced.
     ///
     /// # Errors
-    /// [`WalError::Gap`] and [`WalError::TooLarge`] change nothing; else the log failed or is closed. `done` is then
-    /// dropped without being called.
+    /// [`WalError::Gap`] and [`WalError::TooLarge`] leave the log unchanged. Other errors mean that it has failed or is closed.
+    /// On any error, `done` is dropped without being called.
     pub async fn append(
         &self,
         first_index: u64,
@@ -288,7 +291,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Removes every entry above `keep_upto`; all of them for `None`. Durable when this returns.
+    /// Removes every entry above `keep_upto`, or all entries for `None`. The change is durable on return.
     ///
     /// # Errors
     /// When the log failed or is closed.
@@ -297,8 +300,8 @@ impl Wal {
         self.change(Record::Truncate { next }).await
     }
 
-    /// Removes the entries up to `upto`, and remembers it with `meta`. Durable when this returns; files that hold
-    /// nothing else are removed. Where all entries are gone, the next index is `upto + 1`. Below an earlier purge: nothing.
+    /// Durably removes the entries up to `upto`, and records that index with `meta`. Deletes segments that hold only purged
+    /// entries. If no entries remain, the next index is `upto + 1`. Does nothing if `upto` is below an earlier purge.
     ///
     /// # Errors
     /// When the log failed or is closed.
@@ -306,8 +309,8 @@ impl Wal {
         self.change(Record::Purge { upto, meta }).await
     }
 
-    /// Drops all entries, also those above `upto`: the next is `upto + 1`. For a log that an installed snapshot
-    /// replaces. Durable when this returns.
+    /// Durably removes all entries, including those above `upto`, when an installed snapshot replaces the log. The next index is
+    /// `upto + 1`.
     ///
     /// # Errors
     /// When the log failed or is closed.
@@ -324,7 +327,7 @@ impl Wal {
                 return Err(WalError::Gap { expected: state.index.extent.next, found: u64::MAX });
             }
             let durable = state.index.durable();
-            // Removed entries are no longer durable, and a new one at the same index is so only when it is written.
+            // Lower the durable index: a new entry at a removed index is durable only once it is written.
             self.shared().durable.send_if_modified(|d| std::mem::replace(d, (*d).min(durable)) > durable);
             state.queue.push_back(Op::Change { record, done });
         }
@@ -332,18 +335,18 @@ impl Wal {
         outcome.await.unwrap_or(Err(WalError::Closed))
     }
 
-    /// Counts of what was written since it was opened.
+    /// Returns the write counters since the log was opened.
     pub fn written(&self) -> Written {
         self.shared().lock().written
     }
 
-    /// Has `observer` called with the time that each frame takes to be written and synced. The first observer stays.
+    /// Registers `observer` to receive each frame's write and sync latency. Only the first registration takes effect.
     pub fn observe_syncs(&self, observer: impl Fn(Duration) + Send + Sync + 'static) {
         self.shared().sync_observer.get_or_init(|| Box::new(observer));
     }
 
-    /// Remembers that entries up to `index` are committed, with `meta`. Written with a later append, when the log is
-    /// idle for a moment, or at [`Wal::close`]; waits for no disk, and a crash may lose it.
+    /// Records the commit index with `meta`, without waiting for the disk. It is written with a later append, when the log is
+    /// briefly idle, or on [`Wal::close`]. A crash may lose it.
     pub fn save_committed(&self, index: u64, meta: Bytes) {
         let mut state = self.shared().lock();
         state.index.extent.committed = Some((index, meta));
@@ -352,32 +355,32 @@ impl Wal {
         self.shared().wake.notify_one();
     }
 
-    /// The last arguments of [`Wal::save_committed`].
+    /// Returns the last arguments of [`Wal::save_committed`].
     pub fn committed(&self) -> Option<(u64, Bytes)> {
         self.shared().lock().index.extent.committed.clone()
     }
 
-    /// The highest purged index with its meta.
+    /// Returns the highest purged index and its metadata.
     pub fn purged(&self) -> Option<(u64, Bytes)> {
         self.shared().lock().index.extent.purged.clone()
     }
 
-    /// The first index; `None` when there are no entries.
+    /// Returns the first index, or `None` if the log is empty.
     pub fn first_index(&self) -> Option<u64> {
         self.shared().lock().index.first()
     }
 
-    /// The last index, synced or not; `None` when there are no entries.
+    /// Returns the last index, synced or not, or `None` if the log is empty.
     pub fn last_index(&self) -> Option<u64> {
         self.shared().lock().index.last()
     }
 
-    /// The bytes of all entries above `index`.
+    /// Returns the total size of the entries above `index`, in bytes.
     pub fn bytes_above(&self, index: u64) -> u64 {
         self.shared().lock().index.bytes_above(index)
     }
 
-    /// The highest index such that it and all before it are synced, or purged.
+    /// Returns the highest index up to which all entries are synced or purged.
     pub fn durable_index(&self) -> Option<u64> {
         *self.shared().durable.borrow()
     }
@@ -385,7 +388,7 @@ impl Wal {
     /// Waits until [`Wal::durable_index`] is at least `index`.
     ///
     /// # Errors
-    /// When the log fails or is closed before.
+    /// If the log fails or is closed first.
     pub async fn wait_durable(&self, index: u64) -> Result<(), WalError> {
         let mut durable = self.shared().durable.subscribe();
         let mut ended = self.shared().ended.subscribe();
@@ -397,12 +400,12 @@ impl Wal {
         }
     }
 
-    /// Whether the disk has room for the log.
+    /// Subscribes to whether the disk has free space for the log.
     pub fn space(&self) -> watch::Receiver<Space> {
         self.shared().space.subscribe()
     }
 
-    /// Resolves when the log has ended: with the failure, or with `None` after it was closed.
+    /// Waits until the writer task exits. Returns the failure, or `None` after a clean close.
     pub async fn ended(&self) -> Option<WalError> {
         let mut ended = self.shared().ended.subscribe();
         // The sender lives as long as this handle, so the wait can't fail.
@@ -412,8 +415,8 @@ impl Wal {
         self.shared().lock().failed.clone()
     }
 
-    /// Writes all appends and the commit index, and ends the log. Later calls err. On a full disk appends that wait for
-    /// room are answered [`WalError::Closed`].
+    /// Writes all appends and the commit index, and closes the log. Later calls fail. Appends that are blocked on a full disk
+    /// fail with [`WalError::Closed`].
     ///
     /// # Errors
     /// When the log failed.
@@ -423,7 +426,8 @@ impl Wal {
         self.ended().await.map_or(Ok(()), Err)
     }
 
-    /// Entries with an index in `range`, from the first that exists, contiguous, up to about `max_bytes` but at least one.
+    /// Reads contiguous entries in `range`, starting at the first that exists. Stops at about `max_bytes`, but reads at least
+    /// one.
     ///
     /// # Errors
     /// [`WalError::Damaged`] when a record on disk has a wrong checksum; [`WalError::Failed`] when it can't be read.

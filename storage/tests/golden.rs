@@ -1,5 +1,5 @@
-//! The files of each released format, byte for byte: this version writes the same bytes, and still reads those written
-//! then. `UPDATE_GOLDEN=1` rewrites them, which only a new format may need.
+//! Golden files of each released format. This version must write the same bytes, and read the released ones. `UPDATE_GOLDEN=1`
+//! rewrites the files, which only a new format should require.
 
 #![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
 
@@ -13,7 +13,7 @@ use ruvector_cluster_storage::{
     MemRows, OpenOptions, RealDisk, Rows, RowsBatch, RowsImage, SledRows, Storage,
 };
 
-/// Small, so that the golden file is; the raft id is part of the bytes.
+/// Uses small segments to keep the golden files small, and a fixed Raft id because it is part of the bytes.
 fn options() -> OpenOptions {
     OpenOptions { raft_id: Some(4_242), segment_bytes: 2_048, ..OpenOptions::new("n1") }
 }
@@ -58,7 +58,7 @@ async fn write_directory(dir: &Path) {
     storage.wal.close().await.unwrap();
 }
 
-/// Names and contents; zeros at the end of a log segment are room, not content.
+/// Reads all files by name. Strips the trailing zeros of log segments, which are preallocated space.
 fn read_files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -80,7 +80,7 @@ fn updating() -> bool {
 }
 
 #[tokio::test]
-async fn files_are_written_as_the_format_says() {
+async fn written_files_match_golden_files() {
     let dir = tempfile::tempdir().unwrap();
     write_directory(dir.path()).await;
     let written = read_files(dir.path());
@@ -139,9 +139,9 @@ fn let_go_and_open(dir: &Path) -> sled::Db {
     panic!("sled does not let go of {}", dir.display());
 }
 
-/// The files' format is sled's own; this crate's is that of the keys and values in the tree.
+/// sled owns the file format, so this compares the keys and values in the tree.
 #[tokio::test]
-async fn rows_are_stored_and_read_as_the_format_says() {
+async fn rows_match_golden_file() {
     let dir = tempfile::tempdir().unwrap();
     let rows = SledRows::new(dir.path().join("written"));
     rows.load().await.unwrap();

@@ -1,4 +1,4 @@
-//! Calls the endpoints of docs/api.md, and fails if a field that it names is missing.
+//! Calls the endpoints of docs/reference/api.md, and fails if a field that it names is missing.
 
 use serde_json::{Value, json};
 
@@ -85,14 +85,16 @@ async fn data_nodes(served: &Served) {
             "writes_per_s": 0.25, "newer_field": 1}],
     });
     let beaten = call(api, "POST", "/v1/nodes/x1/heartbeat", Some(beat), 200).await;
-    has(&beaten, "", "lease_ms assigned_revision generation revision want_all");
+    has(&beaten, "", "lease_ms assigned_revision generation revision want_all ignored");
 
     let report = json!({"shard": 0, "epoch": 999, "lost": true, "newer_field": 1});
     let reports = json!({"incarnation": run, "reports": [report]});
     let reported = call(api, "POST", "/v1/nodes/x1/reports", Some(reports), 200).await;
     has(&reported, "", "revision results");
-    has(&reported, "results[]", "accepted code");
-    assert_eq!(reported.body["results"][0], json!({"accepted": false, "code": "stale_epoch"}));
+    has(&reported, "results[]", "accepted code detail ignored");
+    let result = &reported.body["results"][0];
+    assert_eq!((&result["accepted"], &result["code"]), (&json!(false), &json!("stale_epoch")));
+    assert_eq!(result["ignored"], json!(["newer_field"]));
 
     let assigned = get(served, "/v1/nodes/d1/assignments?since=0&wait_ms=0").await;
     has(&assigned, "", "generation revision node incarnation full assignments removed");

@@ -149,7 +149,7 @@ async fn a_full_node(served: &Served, shard: u64) {
     .await;
     let full = item(&told, "nodes", "node", "full");
     assert_eq!(full["may_take"], false);
-    assert_says(&full["detail"], &["full holds 950 of its 1000 bytes", "disk_watermark"]);
+    assert_says(&full["detail"], &["full is at 95% of 1000 B capacity_bytes", "disk_watermark"]);
     wait_for("the full node to go", DEADLINE, async || {
         let retired =
             json!({"incarnation": run, "reports": [{"shard": other, "epoch": 999, "retired": true}]});

@@ -8,10 +8,12 @@ mod support;
 mod addresses;
 mod backups;
 mod bad_input;
+mod bodies;
 mod contract;
 mod drains;
 mod explain;
 mod hotspots;
+mod http_data_nodes;
 mod leader_reads;
 mod log_reader;
 mod operating;
@@ -84,7 +86,7 @@ pub async fn call_with(
     answer
 }
 
-/// Every field of a problem, as RFC 9457 and docs/errors.md have it.
+/// Every field of a problem, as RFC 9457 and docs/reference/errors.md have it.
 pub fn check_problem(answer: &Answer, status: u16) {
     let body = &answer.body;
     assert_eq!(answer.header("content-type"), Some("application/problem+json"), "{body}");

@@ -111,7 +111,7 @@ async fn a_full_node(asked: &Move<'_>) {
         "shards": [{"id": 7, "epoch": 0, "position": 0, "size_bytes": 950, "vectors": 1, "reads_per_s": 0, "writes_per_s": 0}]});
     call(api, "POST", "/v1/nodes/full/heartbeat", Some(held), 200).await;
     let could = format!("what could take it: {}", asked.free);
-    let says = ["full holds 950 of its 1000 bytes", "disk_watermark", &could];
+    let says = ["full is at 95% of 1000 B capacity_bytes", "disk_watermark", &could];
     asked.is_refused("full", 422, "invalid", &says).await;
     wait_for("the full node to go", DEADLINE, async || {
         let retired = json!({"incarnation": run, "reports": [{"shard": 7, "epoch": 999, "retired": true}]});
@@ -152,11 +152,12 @@ async fn a_move_inside_a_crowded_rack(asked: &Move<'_>, replica: &str, run: &Val
         call(api, "PATCH", &format!("/v1/nodes/{node}"), Some(json!({"rack": "shared"})), 200).await;
     }
     let body = json!({"shard": asked.shard, "to": "same"});
-    let beat = json!({"incarnation": run, "installed_revision": 1_000_000, "shards": []});
     let gone =
         json!({"incarnation": run, "reports": [{"shard": asked.shard, "epoch": 999, "retired": true}]});
     let moved = async || {
-        call(api, "POST", "/v1/nodes/same/heartbeat", Some(beat.clone()), 200).await;
+        let beat =
+            json!({"incarnation": run, "installed_revision": asked.served.revision().await, "shards": []});
+        call(api, "POST", "/v1/nodes/same/heartbeat", Some(beat), 200).await;
         call(api, "POST", "/v1/nodes/same/reports", Some(gone.clone()), 200).await;
         let asked = api.send("POST", "/v1/migrations", &[], Some(&body)).await?;
         if asked.status == 202 { Ok(asked.body["id"].clone()) } else { Err(asked.body.to_string()) }
@@ -193,12 +194,11 @@ async fn a_cancelled_move_is_refused_as_retryable_until_its_target_has_deleted_t
     let node = json!({"addr": "y.invalid:1", "store_id": "s-slow", "rack": "r5"});
     let run = call(api, "PUT", "/v1/nodes/slow", Some(node), 200).await.body["incarnation"].clone();
     let beating = async {
-        let beat =
-            json!({"incarnation": run, "installed_revision": 1_000_000, "partial": true, "shards": []});
         let mut beats = tokio::time::interval(std::time::Duration::from_millis(100));
         loop {
             beats.tick().await;
-            call(api, "POST", "/v1/nodes/slow/heartbeat", Some(beat.clone()), 200).await;
+            let beat = json!({"incarnation": run, "installed_revision": served.revision().await, "partial": true, "shards": []});
+            call(api, "POST", "/v1/nodes/slow/heartbeat", Some(beat), 200).await;
         }
     };
     let start = async |status| {

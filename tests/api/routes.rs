@@ -1,4 +1,4 @@
-//! The table of routes against the running server, and against docs/api.md.
+//! The table of routes against the running server, and against docs/reference/api.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +9,9 @@ use tokio::net::TcpStream;
 
 use crate::{Served, call};
 
-/// Bodies of data nodes: what a newer one adds to them is passed over (docs/api.md, "Conventions").
-const LENIENT: [&str; 5] =
-    ["CertificateRequest", "SecurityReport", "RegisterRequest", "Heartbeat", "ReportsRequest"];
+/// Bodies of data nodes: what a newer one adds to them is passed over (docs/reference/api.md, "Conventions").
+const LENIENT: [&str; 6] =
+    ["CertificateRequest", "SecurityReport", "RegisterRequest", "Heartbeat", "ReportsRequest", "NodeHistory"];
 
 /// The route's path with a name that nothing bears.
 fn path(route: &Route) -> String {
@@ -93,12 +93,12 @@ async fn a_client_that_sends_a_long_body_reads_why_it_is_refused() {
 
 #[test]
 fn each_route_for_clients_stands_in_the_manual() {
-    let manual = include_str!("../../docs/api.md");
+    let manual = include_str!("../../docs/reference/api.md");
     let missing: Vec<_> = clients()
         .filter(|route| !manual.contains(&format!("`{} {}", route.method, route.path)))
         .map(|route| format!("{} {}", route.method, route.path))
         .collect();
-    assert!(missing.is_empty(), "docs/api.md lacks {missing:#?}");
+    assert!(missing.is_empty(), "docs/reference/api.md lacks {missing:#?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

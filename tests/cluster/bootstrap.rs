@@ -74,7 +74,7 @@ async fn founders_whose_settings_differ_form_no_cluster_and_say_which() {
     }
 }
 
-/// They hold once all control nodes were heard (docs/operations.md, "Upgrade").
+/// They hold once all control nodes were heard (docs/operating/upgrading.md).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_goes_by_the_rules_of_its_build() {
     let cluster = ControlCluster::start(3).await;

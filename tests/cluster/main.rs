@@ -26,6 +26,7 @@ mod restart;
 mod restored;
 mod rolling_data_nodes;
 mod rolling_restart;
+mod set_back;
 mod state_hash;
 mod unfit;
 mod wiped_node;

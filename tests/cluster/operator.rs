@@ -3,6 +3,8 @@
 mod commands;
 mod control_nodes;
 mod data_nodes;
+mod member_events;
+mod remedies;
 
 use std::process::Stdio;
 

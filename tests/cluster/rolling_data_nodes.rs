@@ -80,14 +80,48 @@ async fn has_left(cluster: &ControlCluster, name: &str) -> Result<(), String> {
     }
 }
 
-/// Writes stalled for a second, and health was `healthy` until the lease had run out: the script stopped the next node too early. A new
-/// leader of the control nodes does not know what a node said as it stopped; where a busy machine brings one about, only failures count.
+/// `count` control nodes and three data nodes. No lease ends during a test.
+async fn start_with_long_lease(count: usize, shards: u32) -> (ControlCluster, [DataNode; 3]) {
+    let flags = "--failure-timeout 10m --heartbeat-interval 300ms --election-timeout 3s";
+    let flags = flags.split(' ').map(str::to_owned).collect();
+    let cluster =
+        ControlCluster::start_with(Options { count, flags, ..Options::default().shards(shards) }).await;
+    let nodes = ["d1", "d2", "d3"].map(|name| DataNode::start(&cluster, name, None));
+    cluster.wait_for_healthy(3).await;
+    (cluster, nodes)
+}
+
+/// The gateway gave up a forwarded write 300 ms after the hand-over, and returned 504 although the old primary was alive.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_primary_that_stalls_while_it_hands_over_fails_no_write() {
+    let (cluster, [slow, gateway, _third]) = start_with_long_lease(1, 24).await;
+    let seen = Arc::new(Mutex::new(Seen::default()));
+    let mut writers = JoinSet::new();
+    for writer in 0..3 * WRITERS {
+        writers.spawn(write_on(writer, vec![gateway.api()], Arc::clone(&seen)));
+    }
+    wait_for_writes(&seen).await;
+    let maintenance = json!({"duration_ms": 600_000});
+    cluster.any().post_as::<Value>("/v1/nodes/d1/maintenance", &maintenance).await.unwrap();
+    wait_for("d1 to hand over", DEADLINE * 2, async || {
+        slow.process().pause();
+        tokio::time::sleep(Duration::from_millis(450)).await;
+        slow.process().resume();
+        tokio::time::sleep(Duration::from_millis(75)).await;
+        let node: Value = cluster.any().get_as("/v1/nodes/d1").await?;
+        if node["primaries"] == 0 { Ok(()) } else { Err(node.to_string()) }
+    })
+    .await;
+    wait_for_writes(&seen).await;
+    writers.shutdown().await;
+    assert_eq!(seen.lock().unwrap().repeated, Vec::<String>::new());
+}
+
+/// Writes stalled, and health was `healthy` until the lease had run out: the script stopped the next node too early. The lease outlasts
+/// this test, so a write that waits for its end fails. tests/upgrade bounds the time of each write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_of_data_nodes_by_health_fails_and_stalls_no_write() {
-    let cluster = ControlCluster::start_with(Options::default().shards(12)).await;
-    let mut nodes: Vec<DataNode> =
-        ["d1", "d2", "d3"].map(|name| DataNode::start(&cluster, name, None)).into();
-    cluster.wait_for_healthy(3).await;
+    let (cluster, mut nodes) = start_with_long_lease(3, 12).await;
     let apis: Vec<Api> = nodes.iter().map(DataNode::api).collect();
     let seen = Arc::new(Mutex::new(Seen::default()));
     let mut writers = JoinSet::new();
@@ -96,12 +130,11 @@ async fn a_rolling_restart_of_data_nodes_by_health_fails_and_stalls_no_write() {
     }
     for node in &mut nodes {
         wait_for_writes(&seen).await;
-        let leader = cluster.wait_for_leader().await;
         seen.lock().unwrap().slowest = Duration::ZERO;
         let begun = Instant::now();
         node.stop().await;
         let stopped = begun.elapsed();
-        let left = has_left(&cluster, node.name()).await;
+        has_left(&cluster, node.name()).await.unwrap();
         node.spawn();
         let healthy: Health =
             cluster.any().get_as("/v1/health?wait_for=healthy&wait_ms=30000").await.unwrap();
@@ -115,10 +148,6 @@ async fn a_rolling_restart_of_data_nodes_by_health_fails_and_stalls_no_write() {
             node.name(),
             begun.elapsed()
         );
-        if cluster.wait_for_leader().await == leader {
-            left.unwrap();
-            assert!(slowest < Duration::from_secs(2), "{slowest:?}");
-        }
     }
     writers.shutdown().await;
     let seen = seen.lock().unwrap();

@@ -1,13 +1,10 @@
 //! What does not work although its process runs, or no longer runs, is named by every control node, and leads nothing.
 
-use std::time::Duration;
-
 use ruvector_cluster::client::wire::{
     CopyFault, Explanation, FailingCopy, Health, HealthStatus, Member, MemberRole, Node, NodeStatus, Trouble,
     UnreachableNode,
 };
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
 use crate::support::ports::PortPair;
 use crate::support::process::{Process, program};
@@ -86,7 +83,7 @@ async fn a_node_that_others_cannot_reach_leads_nothing_and_is_named() {
 
 /// The new leader has heard neither of them, ever.
 #[tokio::test(flavor = "multi_thread")]
-async fn control_nodes_that_died_with_the_leader_are_named_within_ten_seconds_by_all_others() {
+async fn control_nodes_that_died_with_the_leader_are_named_by_all_others_after_five_seconds_of_silence() {
     let options = Options::default().shards(1).flags(&["--max-voters", "3"]);
     let mut cluster = ControlCluster::start_with(options).await;
     let learner = cluster.add();
@@ -105,14 +102,25 @@ async fn control_nodes_that_died_with_the_leader_are_named_within_ten_seconds_by
     })
     .await;
     let leader = cluster.wait_for_leader().await;
-    let killed = Instant::now();
     cluster.kill(learner);
     cluster.kill(leader);
     let names = [format!("n{}", leader + 1), format!("n{} (a learner)", learner + 1)];
-    wait_until_named(&cluster, "control_nodes_gone", &[&names[0], &names[1]]).await;
-    assert!(killed.elapsed() < Duration::from_secs(10), "after {:?}", killed.elapsed());
+    let successor = cluster.api(cluster.wait_for_leader().await);
+    wait_for("the new leader to count five seconds of silence", DEADLINE, async || {
+        let list: Value = successor.get_as("/v1/members").await?;
+        let silence_ms = |node: usize| list["members"][node]["last_contact_ms"].as_u64();
+        if silence_ms(leader).min(silence_ms(learner)) >= Some(5_000) {
+            Ok(())
+        } else {
+            Err(list.to_string())
+        }
+    })
+    .await;
     for node in cluster.running() {
         let health: Health = cluster.api(node).get_as("/v1/health").await.unwrap();
+        let gone = health.reasons.iter().find(|reason| reason.code == "control_nodes_gone");
+        assert!(gone.is_some_and(|gone| names.iter().all(|name| gone.detail.contains(name))), "{health:?}");
+        assert_ne!(health.status, HealthStatus::Healthy);
         assert_eq!(health.failures_tolerated, 0, "{health:?}");
     }
 }

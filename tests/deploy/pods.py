@@ -18,7 +18,7 @@ FOLDER = DEPLOY / "kubernetes"
 KUSTOMIZATION = yaml.safe_load((FOLDER / "kustomization.yaml").read_text())
 MANIFESTS = [each for name in KUSTOMIZATION["resources"] for each in yaml.safe_load_all((FOLDER / name).read_text())]
 NAMESPACE = "vectors"
-# As docs/deploy.md creates them.
+# As docs/operating/deploy.md creates them.
 SECRETS = {"ruvector-cluster-control": "sec/control/*", "ruvector-cluster-join": "sec/join.json"}
 
 

@@ -14,6 +14,14 @@ from harness import CLI, DEPLOY, ROOT, Case, run
 CONTAINERFILE = (DEPLOY / "Containerfile").read_text()
 
 
+def kustomized(image, entries):
+    """Applies the `images` of a kustomization in their order, as kustomize does."""
+    for entry in entries:
+        if image.split(":")[0] == entry["name"]:
+            image = f"{entry['newName']}:{entry['newTag']}"
+    return image
+
+
 class Image(Case):
     def test_the_build_context_has_what_cargo_builds(self):
         for name in re.findall(r"^!(.*)", (ROOT / ".dockerignore").read_text(), re.M):
@@ -33,11 +41,11 @@ class Image(Case):
 
     def test_the_manifests_name_its_version_user_and_ports(self):
         version = run(CLI, "--version").split()[1]
-        self.assertEqual(pods.KUSTOMIZATION["images"][0]["newTag"], version)
         for stateful_set in pods.of_kind("StatefulSet"):
             spec = stateful_set["spec"]["template"]["spec"]
             (container,) = spec["containers"]
-            self.assertEqual(container["image"], f"ruvector-cluster:{version}")
+            self.assertEqual(container["image"].split(":")[1], version)
+            self.assertEqual(kustomized(container["image"], pods.KUSTOMIZATION["images"]), f"ruvector-cluster:{version}")
             self.assertIn("USER {runAsUser}:{runAsGroup}".format(**spec["securityContext"]), CONTAINERFILE)
             for port in container["ports"]:
                 self.assertIn(f" {port['containerPort']}/{port.get('protocol', 'TCP').lower()}", CONTAINERFILE)
@@ -49,6 +57,12 @@ class Kubernetes(Case):
             kubernetes_validate.validate(manifest, "1.31", strict=True)
         with self.assertRaises(kubernetes_validate.ValidationError):
             kubernetes_validate.validate({**pods.MANIFESTS[0], "spec": {"clusterIp": "None"}}, "1.31", strict=True)
+
+    def test_each_stateful_set_is_upgraded_by_a_tag_of_its_own(self):
+        entries = [{**entry, "newTag": entry["name"]} for entry in pods.KUSTOMIZATION["images"]]
+        for stateful_set in pods.of_kind("StatefulSet"):
+            (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
+            self.assertEqual(kustomized(container["image"], entries), f"ruvector-cluster:{stateful_set['metadata']['name']}")
 
     def test_services_and_budgets_select_their_pods(self):
         services = {service["metadata"]["name"]: service["spec"] for service in pods.of_kind("Service")}

@@ -10,7 +10,7 @@ from harness import CLI, DEPLOY, ROOT, Case, Cluster, Endpoint, kill, replaced, 
 
 ALERTS = (DEPLOY / "prometheus/alerts.yml").read_text()
 RULES = [rule for group in yaml.safe_load(ALERTS)["groups"] for rule in group["rules"]]
-MANUAL = (ROOT / "docs/monitoring.md").read_text()
+MANUAL = (ROOT / "docs/operating/monitoring.md").read_text()
 # A metric with its matchers.
 SELECTOR = r"\b(?:ruvector_cluster_\w+|process_\w+|up\b)(?:\{[^}]*\})?"
 
@@ -28,7 +28,7 @@ class Rules(Case):
     def test_each_alert_links_to_its_row_of_the_runbook(self):
         for rule in RULES:
             page, anchor = rule["annotations"]["runbook_url"].split("#")
-            self.assertEqual(page, "file:///usr/share/doc/ruvector-cluster/docs/monitoring.md")
+            self.assertEqual(page, "file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md")
             self.assertIn(f'| <a id="{anchor}"></a>`{rule["alert"]}` | {rule["for"]} |', MANUAL)
 
     def test_remedies_are_commands_of_the_binary(self):

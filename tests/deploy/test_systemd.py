@@ -7,7 +7,7 @@ import shutil
 import socket
 import subprocess
 
-from harness import BIN, CLI, DEADLINE_S, DEPLOY, Case, endpoint, replaced, run
+from harness import BIN, CLI, DEADLINE_S, DEPLOY, ROOT, Case, endpoint, replaced, run
 
 UNITS = DEPLOY / "systemd"
 
@@ -30,6 +30,7 @@ class Service:
             with open(path) as file:
                 self.env.update(word.split("=", 1) for word in shlex.split(file.read(), comments=True))
         credentials = root / f"run/credentials/{name}.service"
+        self.env["CREDENTIALS_DIRECTORY"] = str(credentials)
         shutil.rmtree(credentials, ignore_errors=True)
         for target, source in (value.split(":") for value in self.values("LoadCredential")):
             if (root / "etc/credstore" / source).exists():
@@ -63,6 +64,39 @@ class Units(Case):
             service = Service(name, self.dir)
             run(*service.commands[0], env=service.env, code=int(service.values("RestartPreventExitStatus")[0]))
 
+    def test_a_data_node_that_cannot_start_does_not_notify_and_is_not_restarted(self):
+        self.configure({})
+        self.stop_unit(self.start_unit("vector-node"))
+        service = Service("vector-node", self.dir)
+        for options, named in [
+            (service.env["NODE_OPTIONS"].replace("384", "3"), "384 dimensions"),
+            (service.env["NODE_OPTIONS"].replace("d1", "d2"), "belongs to node d1"),
+            (service.env["NODE_OPTIONS"].replace("127.0.0.1", "0.0.0.0"), "--advertise"),
+            (f"{service.env['NODE_OPTIONS']} --access missing.json", "missing.json"),
+        ]:
+            service.env["WRONG"] = options
+            command = service.expand(service.values("ExecStart")[0].replace("$NODE_OPTIONS", "$WRONG"))
+            with self.notifications() as notifications:
+                env = {**service.env, "NOTIFY_SOCKET": notifications.getsockname()}
+                self.assertIn(named, run(*command, env=env, code=2, stderr=subprocess.STDOUT))
+                notifications.setblocking(False)
+                self.assertRaises(BlockingIOError, notifications.recv, 4096)
+
+    def test_a_data_node_that_waits_to_join_is_live_and_not_ready(self):
+        self.configure({"vector-node.env": {"#CLUSTER_OPTIONS": "CLUSTER_OPTIONS"}})
+        self.init_security(self.addr)
+        self.write("etc/credstore/vector-node.join.json", (self.dir / "sec/join.json").read_text())
+        process, node = self.start_unit("vector-node"), endpoint(self.data_addr, "data", None)
+        node.text("/livez")
+        self.assertIn("joining", node.text("/readyz", status=503))
+        self.stop_unit(process)
+        self.assertIn("restart the unit", (self.dir / "vector-node.log").read_text())
+
+    def test_the_manual_never_waits_out_the_retry_delay_of_the_backup(self):
+        # After a failure, a start job waits for RestartSec. A restart job does not.
+        verbs = re.findall(r"systemctl (\w+) ruvector-cluster-backup(?!\.timer)", (ROOT / "docs/operating/deploy.md").read_text())
+        self.assertEqual(set(verbs), {"restart"})
+
     def test_an_open_cluster_starts_and_is_backed_up(self):
         self.configure({})
         self.check(None)
@@ -79,21 +113,26 @@ class Units(Case):
         self.check(access)
 
     def configure(self, edits):
-        self.addr = self.free_addr()
+        self.addr, self.data_addr = self.free_addr(), self.free_addr()
         small = {"num_shards = 64": "num_shards = 4", "replication_factor = 3": "replication_factor = 1"}
-        files = {"server.toml": small, "vector-node.env": {"127.0.0.1:7100": self.free_addr()}, "backup.env": {}}
+        files = {"server.toml": small, "vector-node.env": {"127.0.0.1:7100": self.data_addr}, "backup.env": {}}
         for name, own in files.items():
             text = replaced((UNITS / name).read_text(), {"127.0.0.1:7000": self.addr, **own, **edits.get(name, {})})
             self.write(f"etc/ruvector-cluster/{name}", relocated(text, self.dir))
 
-    def start_unit(self, name):
-        service, path = Service(name, self.dir), self.dir / "notify"
-        self.assertEqual(service.values("Type"), ["notify"])
+    def notifications(self):
+        path = self.dir / "notify"
         path.unlink(missing_ok=True)
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications:
-            notifications.bind(str(path))
-            notifications.settimeout(DEADLINE_S)
-            process = self.start(name, *service.commands[0], env={**service.env, "NOTIFY_SOCKET": str(path)})
+        notifications = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        notifications.bind(str(path))
+        notifications.settimeout(DEADLINE_S)
+        return notifications
+
+    def start_unit(self, name):
+        service = Service(name, self.dir)
+        self.assertEqual(service.values("Type"), ["notify"])
+        with self.notifications() as notifications:
+            process = self.start(name, *service.commands[0], env={**service.env, "NOTIFY_SOCKET": notifications.getsockname()})
             self.assertIn(b"READY=1", notifications.recv(4096).splitlines())
         return process
 

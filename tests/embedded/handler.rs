@@ -98,11 +98,12 @@ async fn a_handler_that_panics_is_told_of() {
     cluster.stop().await.unwrap();
 }
 
-/// The old copy was kept for the failure timeout of 5 s, since nothing said that the new primary has one.
+/// The old copy was kept for the failure timeout, since nothing said that the new primary has one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_move_to_a_node_whose_handler_lists_no_copies_does_not_wait_for_the_failure_timeout() {
     let places = Places::new(3);
-    let config = |node| ClusterConfig { replication_factor: 2, ..places.config(node) };
+    let failure_timeout = DEADLINE * 10;
+    let config = |node| ClusterConfig { replication_factor: 2, failure_timeout, ..places.config(node) };
     let clusters = settled((0..3).map(config)).await;
     let mut shard = ShardId(0);
     loop {
@@ -112,11 +113,8 @@ async fn a_move_to_a_node_whose_handler_lists_no_copies_does_not_wait_for_the_fa
         }
         shard = ShardId(shard.0 + 1);
     }
-    let begun = tokio::time::Instant::now();
-    clusters[0].migrate_shard(shard, &"node-3".to_owned()).await.unwrap();
-    let took = begun.elapsed();
-    println!("moved in {took:?}");
-    assert!(took < std::time::Duration::from_secs(4), "{took:?}");
+    let moved = tokio::time::timeout(DEADLINE, clusters[0].migrate_shard(shard, &"node-3".to_owned())).await;
+    moved.expect("the move waits for the failure timeout").unwrap();
     for cluster in &clusters {
         cluster.stop().await.unwrap();
     }

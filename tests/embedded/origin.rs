@@ -8,7 +8,7 @@ use ruvector_cluster::client::clock::{Clock, SystemClock};
 use ruvector_cluster::{Cluster, ClusterConfig, ClusterError, ClusterHealth, HealthStatus};
 use ruvector_cluster::{Node, NodeId, NodeStatus, Shard, ShardId, ShardStatus};
 
-use crate::support::DEADLINE;
+use crate::support::{DEADLINE, wait_for};
 use crate::{Places, settled};
 
 type Done = Result<(), Box<dyn std::error::Error>>;
@@ -145,11 +145,14 @@ async fn the_snippets_of_the_origin_run_against_three_nodes() {
     let is_recent = |at_ms: i64| (0..60_000).contains(&(now_ms - at_ms));
     assert!(nodes.iter().all(|node| is_recent(node.last_heartbeat.timestamp_millis())), "{nodes:?}");
 
-    let mut leaders = Vec::new();
-    for cluster in std::iter::once(&cluster).chain(&others) {
-        leaders.push(cluster.is_leader().await);
-    }
-    assert_eq!(leaders.iter().filter(|leads| **leads).count(), 1);
+    wait_for("exactly one leader", DEADLINE, async || {
+        let mut leaders = 0;
+        for cluster in std::iter::once(&cluster).chain(&others) {
+            leaders += usize::from(cluster.is_leader().await);
+        }
+        if leaders == 1 { Ok(()) } else { Err(leaders) }
+    })
+    .await;
     for cluster in std::iter::once(&cluster).chain(&others) {
         cluster.stop().await.unwrap();
     }

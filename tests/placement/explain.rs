@@ -154,7 +154,7 @@ fn a_drain_without_a_way_out_names_what_each_other_node_lacks() {
         &c.detail,
         &["c is being drained, but the copy has no other place", "f is in maintenance until"],
     );
-    assert_says(&c.detail, &["d has 90 bytes left and the copy needs 500", "e has capacity 0"]);
+    assert_says(&c.detail, &["d has 90 B left and the copy needs 500 B", "e has capacity 0"]);
     assert_eq!(wait(&told, "no_room"), c.detail);
     let codes: Vec<_> = told.nodes.iter().map(|node| node.code.as_str()).collect();
     assert_eq!(codes, ["holds_copy", "holds_copy", "holds_copy", "no_room", "no_capacity", "away"]);
@@ -173,9 +173,9 @@ fn a_full_node_says_how_full_it_is() {
     assert_eq!(of(&told, "b").code, "full");
     assert_says(
         &of(&told, "b").detail,
-        &["b holds 950 of its 1000 bytes", "0.900 of them", "disk_watermark"],
+        &["b is at 95% of 1000 B capacity_bytes", "from 90% on", "disk_watermark"],
     );
-    assert_says(wait(&told, "no_room"), &["b holds 950 of its 1000 bytes"]);
+    assert_says(wait(&told, "no_room"), &["b is at 95% of 1000 B capacity_bytes"]);
 }
 
 #[test]
@@ -249,8 +249,8 @@ fn a_copy_that_waits_for_the_throttle_says_until_about_when() {
     assert_eq!(world.at(NOW_MS, 1).waits, [], "one waits in the queue");
     world.queue_next(1);
     let told = world.at(NOW_MS, 1);
-    assert_says(wait(&told, "throttled"), &["1000 bytes a second", "at about 1970-01-12T13:46:49Z"]);
-    assert_says(&told.summary, &["What waits: copies begin at 1000 bytes a second"]);
+    assert_says(wait(&told, "throttled"), &["1000 B/s", "at about 1970-01-12T13:46:49Z"]);
+    assert_says(&told.summary, &["What waits: copies begin at 1000 B/s"]);
     let told = world.at(NOW_MS, 2);
     assert_says(wait(&told, "throttled"), &["max_bytes_per_s", "at about 1970-01-12T13:46:59Z"]);
     world.soft = Soft::default();
@@ -293,6 +293,59 @@ fn nodes_that_are_down_say_from_when_on_they_are_replaced() {
     assert_says(wait(&told, "mass_failure"), &["rebuilding waits until 1970-01-12T13:51:40Z"]);
     assert_eq!((of(&told, "d").code.as_str(), of(&told, "d").may_take), ("down", false));
     assert!(!World::of(&cluster).at(NOW_MS + 300_000, 0).next.is_empty());
+}
+
+#[test]
+fn a_rebuild_is_not_promised_while_rebalancing_is_paused() {
+    let mut cluster = cluster(&["", "", "", ""], &[&[0, 1, 2]]);
+    cluster.set_condition(1, Condition::Down);
+    let mut world = World::of(&cluster);
+    world.apply(Command::SetPaused { paused: true });
+    for explained in [world.at(NOW_MS + 1, 0), world.later(0)] {
+        assert_eq!(explained.waits[0].code, "paused");
+        assert_says(&explained.summary, &["a leads, c follows, b is down.", "`rebalance resume`"]);
+        assert!(!explained.summary.contains("are rebuilt"), "{}", explained.summary);
+    }
+}
+
+#[test]
+fn a_rebuild_is_promised_only_if_a_node_will_take_the_copy() {
+    type Edit = fn(&mut Cluster);
+    let cases: [(Edit, &str, &str); 5] = [
+        (|cluster| cluster.nodes.truncate(3), "too_few_nodes", "2 of 3 nodes can hold one"),
+        (|cluster| cluster.set_condition(3, Condition::Draining), "too_few_nodes", "d is being drained"),
+        (
+            |cluster| cluster.set_condition(3, Condition::Maintenance),
+            "too_few_nodes",
+            "2 of 4 nodes can hold one",
+        ),
+        (|cluster| cluster.nodes[3].capacity = Thousandths(0), "too_few_nodes", "d has capacity 0"),
+        (|cluster| cluster.nodes[3].capacity_bytes = Some(100), "no_room", "d has 90 B left"),
+    ];
+    for (edit, code, cause) in cases {
+        let mut cluster = cluster(&["", "", "", ""], &[&[0, 1, 2]]);
+        cluster.shards[0].size_bytes = 500;
+        cluster.set_condition(1, Condition::Down);
+        edit(&mut cluster);
+        let explained = World::of(&cluster).at(NOW_MS + 1, 0);
+        assert_says(&copy(&explained, "b").detail, &["no other node can take its copy"]);
+        assert_says(wait(&explained, code), &[cause]);
+        assert!(
+            !explained.summary.contains("rebuilt") && !explained.summary.contains("for good"),
+            "{}",
+            explained.summary
+        );
+    }
+}
+
+#[test]
+fn a_rebuild_is_promised_where_it_needs_a_shared_rack_or_balancing_is_off() {
+    let mut cluster = cluster(&["r1", "r2", "r3", "r3"], &[&[0, 1, 2]]);
+    cluster.set_condition(1, Condition::Down);
+    let mut world = World::of(&cluster);
+    world.policy(|policy| policy.enabled = false);
+    assert_says(&world.at(NOW_MS + 1, 0).summary, &["are rebuilt from"]);
+    assert_eq!(world.later(0).next[0].to, Some(id("d")));
 }
 
 #[test]
@@ -469,10 +522,7 @@ fn a_copy_waits_for_the_room_that_others_leave() {
     world.apply(Command::Coordinate { changes: vec![retire] });
     let told = world.later(8);
     assert_eq!(told.next[0].to, Some(id("a")));
-    assert_says(
-        wait(&told, "room_first"),
-        &["a has no room for its 350 bytes before other copies have left"],
-    );
+    assert_says(wait(&told, "room_first"), &["a has no room for its 350 B before other copies have left"]);
     assert!((0..8).any(|shard| !world.later(shard).next.is_empty() && world.later(shard).waits.is_empty()));
 }
 
@@ -487,5 +537,5 @@ fn what_is_on_its_way_to_a_node_takes_its_room() {
     world.queue_next(0);
     let told = world.later(1);
     assert_eq!((copy(&told, "a").code.as_str(), &told.next[..]), ("stuck", &[][..]));
-    assert_says(wait(&told, "no_room"), &["b has 400 bytes left and the copy needs 500"]);
+    assert_says(wait(&told, "no_room"), &["b has 400 B left and the copy needs 500 B"]);
 }

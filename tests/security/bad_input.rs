@@ -60,6 +60,8 @@ async fn each_mistake_of_a_command_has_its_exit_code() {
     for _ in 0..2 {
         world.run("tokens revoke join --idempotency-key once").await.ok();
     }
+    world.run("tokens revoke join").await.ok();
+    world.run("tokens revoke token").await.fails(1, &["no token token"]);
     world.cluster.kill(0);
     world.run("tokens revoke admin").await.fails(4, &[&addr, "nothing was done"]);
 }

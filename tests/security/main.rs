@@ -7,6 +7,7 @@ mod support;
 
 mod bad_input;
 mod certificates;
+mod clocks;
 mod embedded;
 mod load;
 mod restored;

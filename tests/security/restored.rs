@@ -2,7 +2,9 @@
 
 use ruvector_cluster::client::security::send;
 
-use crate::support::Api;
+use serde_json::json;
+
+use crate::support::{Api, DEADLINE, DataNode, wait_for};
 use crate::world::{World, wait_for_status};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -16,7 +18,8 @@ async fn a_restored_cluster_is_enforced_and_its_commanding_tokens_are_void() {
     world.cluster.kill(0);
     std::fs::remove_dir_all(world.cluster.data_dir(0)).unwrap();
     let flags = world.cluster.server_flags(0).join(" ");
-    world.run(&format!("snapshot restore --from backup {flags}")).await.ok();
+    let printed = world.run(&format!("snapshot restore --from backup {flags}")).await.ok();
+    assert!(printed.contains("tokens create admin --role admin --security-dir DIR --url"), "{printed}");
     world.run(&format!("server {flags}")).await.fails(1, &["enforces security"]);
     world.spawn_control(0, &[]);
 
@@ -32,6 +35,61 @@ async fn a_restored_cluster_is_enforced_and_its_commanding_tokens_are_void() {
     world.insist("cluster resume").await;
     world.wait_until_served().await;
     wait_for_status(&world.data(0, &operator), "/v1/stats", 401).await;
+}
+
+/// The only control node loses its disk, and starts from the file `backup`.
+async fn lose_and_restore(world: &mut World) {
+    world.cluster.kill(0);
+    std::fs::remove_dir_all(world.cluster.data_dir(0)).unwrap();
+    let flags = world.cluster.server_flags(0).join(" ");
+    let printed = world.run(&format!("snapshot restore backup {flags} --security-dir control")).await.ok();
+    assert!(printed.contains("tokens create admin --role admin --security-dir control"), "{printed}");
+    world.run(&format!("server {flags}")).await.fails(1, &["enforces security"]);
+    world.spawn_control(0, &[]);
+    let refusal = wait_for_status(&world.cluster.any(), "/v1/map", 401).await;
+    assert!(refusal.contains("restored") && refusal.contains("--security-dir"), "{refusal}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_keeps_later_revocations_and_waits_for_a_refused_node() {
+    let mut world = World::start(1, 1).await;
+    let (kept, leaked) = (world.create("app", "reader").await, world.create("leaked", "reader").await);
+    world.run("snapshot save backup").await.ok();
+    world.run("tokens revoke leaked").await.ok();
+    wait_for_status(&world.data(0, &leaked), "/v1/stats", 401).await;
+    world.create("later", "join").await;
+    world.nodes.push(DataNode::prepare(&world.cluster, "d2"));
+    world.spawn_data(1, "later");
+    world.wait_until_served().await;
+
+    lose_and_restore(&mut world).await;
+    let refusal = wait_for("d2 to be named", DEADLINE, async || {
+        let ran = world.run("cluster resume --dry-run --security-dir control").await;
+        if ran.stdout.contains("are refused: d2") { Ok(ran.stdout) } else { Err(format!("{ran:?}")) }
+    })
+    .await;
+    world.run("cluster resume --security-dir control").await.fails(1, &["d2", "--role join"]);
+    let remedy = refusal.lines().find_map(|line| line.strip_prefix("  ruvector-cluster ")).unwrap();
+    std::fs::write(world.file("later.json"), world.run(remedy).await.ok()).unwrap();
+    world.insist("cluster resume --security-dir control").await;
+    wait_for_status(&world.control(0, &leaked), "/v1/map", 401).await;
+    wait_for_status(&world.data(0, &leaked), "/v1/stats", 401).await;
+    wait_for_status(&world.data(1, &kept), "/v1/stats", 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_from_before_security_does_not_open_the_cluster() {
+    let mut world = World::prepare(1).await;
+    world.cluster.spawn(0);
+    world.cluster.wait_for_leader().await;
+    world.run_with(&format!("snapshot save backup --url {}", world.cluster.addrs()), &[]).await.ok();
+    world.ask_as("admin");
+    lose_and_restore(&mut world).await;
+    let anonymous = Api::new(&world.cluster.addr(0)).post("/v1/cluster/resume", &json!({})).await.unwrap();
+    assert_eq!(anonymous.status, 401);
+    world.insist("security enforce --off --security-dir control").await;
+    wait_for_status(&Api::new(&world.cluster.addr(0)), "/v1/map", 200).await;
+    wait_for_status(&world.cluster.any(), "/v1/tokens", 401).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -45,6 +45,7 @@ const CONTROL_NODE: &str = "
     POST   /v1/nodes/{id}/heartbeat       own admin control
     GET    /v1/nodes/{id}/assignments     own admin control
     POST   /v1/nodes/{id}/reports         own admin control
+    POST   /v1/nodes/{id}/history         own admin control
     POST   /v1/nodes/{id}/roster          own admin control
     POST   /v1/nodes/{id}/certificate     join own admin control
     PATCH  /v1/nodes/{id}                 operator admin control
@@ -62,6 +63,7 @@ const CONTROL_NODE: &str = "
     POST   /v1/leader/transfer            operator admin control
     POST   /v1/shards/{id}/force-primary  admin control
     POST   /v1/cluster/resume             admin control
+    POST   /v1/cluster/adopt              admin control
     GET    /v1/snapshot                   admin control
     POST   /v1/members                    admin control
     DELETE /v1/members/{id}               admin control
@@ -141,7 +143,8 @@ async fn try_all(table: &str, api: &Api, caller: &str) {
                     matches!(answer.status, 200 | 204 | 307 | 400 | 404 | 410 | 421)
                 }
                 "plain" | "nobody" => {
-                    answer.status == 401 && answer.header("www-authenticate") == Some("Bearer")
+                    answer.status == 401
+                        && answer.header("www-authenticate") == Some(r#"Bearer realm="ruvector-cluster""#)
                 }
                 _ => answer.status == 403 && (method == "HEAD" || answer.body["code"] == "forbidden"),
             };

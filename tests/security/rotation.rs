@@ -86,9 +86,42 @@ async fn after_a_missed_rotation_a_data_node_needs_its_access_file_refreshed_and
     world.run("security refresh join.json --security-dir control").await.ok();
     world.wait_until_served().await;
 
+    let back = "security refresh join.json --anyway --security-dir old";
+    world.run(back).await.fails(1, &["newer CA", "--older-ca"]);
+    world.run(&format!("{back} --older-ca")).await.ok();
+    assert_eq!(world.access("join").generation(), Some(1));
+
     world.wait_for_page("/v1/events", &["ca_retired"]).await;
     world.cluster.kill(0);
     world.cluster.spawn_with(0, &["--security-dir", world.file("old").to_str().unwrap()]);
     world.wait_for_log("n1", &["has CA 1, which a rotation has replaced by CA 2"]).await;
     assert_eq!(world.run("tokens list --security-dir old").await.code, 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_data_node_with_a_certificate_of_an_abandoned_ca_returns_with_a_refreshed_access_file() {
+    let mut world = World::prepare(1).await;
+    let live = world.copy_directory("live");
+    world.cluster.spawn_with(0, &["--security-dir", live.to_str().unwrap()]);
+    world.add_data_nodes(1).await;
+    world.run("tokens revoke join").await.ok();
+    // Two copies are rotated, so there are two CAs with the number 2. The data node gets a certificate of the one in `live`.
+    for dir in ["live", "control"] {
+        world.run(&format!("security rotate --security-dir {dir}")).await.ok();
+    }
+    let repeated = world.run("security rotate --security-dir control").await.ok();
+    assert!(repeated.contains("has CA 2 already"), "{repeated}");
+    world.wait_for_all("CA 2", |report| report.stage.generation == 2).await;
+    // A certificate that the node has reported survives a crash.
+    world.nodes[0].kill();
+
+    for command in ["rotate --finish --anyway", "rotate --finish", "refresh admin.json --anyway"] {
+        world.run(&format!("security {command} --security-dir control")).await.ok();
+    }
+    world.copy_directory("live");
+    world.wait_for_log("n1", &["a new certificate", "ca=2"]).await;
+    world.spawn_data(0, "join");
+    world.wait_for_log("d1", &["different CAs of one name", "security refresh"]).await;
+    world.run("security refresh join.json --security-dir control").await.ok();
+    world.wait_until_served().await;
 }

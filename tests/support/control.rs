@@ -12,6 +12,9 @@ use super::ports::PortPair;
 use super::process::{Process, program};
 use super::wait::{DEADLINE, wait_for};
 
+/// Unless a test's flags name another. Nodes on a busy machine miss the default of 150 ms, and elect without a fault.
+const ELECTION_TIMEOUT: &str = "1s";
+
 /// How a test's cluster is started.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -129,6 +132,9 @@ impl ControlCluster {
         flag("--num-shards", self.options.num_shards.to_string());
         if self.options.one_seed {
             flag("--bootstrap-expect", self.options.count.to_string());
+        }
+        if !self.options.flags.iter().any(|flag| flag == "--election-timeout") {
+            flag("--election-timeout", ELECTION_TIMEOUT.to_owned());
         }
         args.extend(self.options.flags.iter().cloned());
         args

@@ -1,4 +1,4 @@
-//! A data node in the test's own process: it speaks the protocol of docs/api.md ("What data nodes send") and holds no data.
+//! A data node in the test's own process: it speaks the protocol of docs/reference/api.md ("What data nodes send") and holds no data.
 //!
 //! It makes every assignment so at once, reports it, and can stop its heartbeats, which a real one does not do on demand.
 
@@ -189,7 +189,7 @@ impl Speaker {
         assigned.iter().filter_map(|assignment| self.report_of(assignment)).collect()
     }
 
-    /// What docs/api.md asks a node to report, by phase.
+    /// What docs/reference/api.md asks a node to report, by phase.
     fn report_of(&self, assignment: &Assignment) -> Option<Report> {
         let mut report = Report::new(assignment.shard, assignment.epoch);
         let is_target = |end: &Option<NodeAddr>| end.as_ref().is_some_and(|end| end.node == self.id);

@@ -52,3 +52,29 @@ test("a reader's token stays in its tab until it signs out or is revoked", async
   await shows(page, "#sign-in", /no longer valid/);
   assert.doesNotMatch(await page.locator("#cluster").textContent(), /viewer|n1/);
 });
+
+test("without TLS the page links to HTTPS, and sends no token, not even a stored one", async (t) => {
+  const token = createToken("plain", "reader");
+  const sent = [];
+  const page = await openPage(t, `http://${cluster.seeds}/ui/#shard=1`, async (page) => {
+    page.on("request", (request) => sent.push(request.headers().authorization));
+    await page.addInitScript((token) => sessionStorage.setItem("token /v1/", token), token);
+  });
+  await shows(page, "#sign-in", /needs HTTPS/);
+  assert.equal(await page.locator("#token").isVisible(), false);
+  assert.equal(await page.locator("#sign-in a").getAttribute("href"), `${cluster.url()}/ui/#shard=1`);
+  assert.deepEqual([sent.filter(Boolean), await page.evaluate(() => sessionStorage.length)], [[], 0]);
+});
+
+test("a copied command works with each way to name the access file", async (t) => {
+  const page = await openPage(t, `${cluster.url()}/ui/`);
+  await signIn(page, createToken("copier", "reader"));
+  await shows(page, "#control", /--access FILE.*export RUVECTOR_CLUSTER_ACCESS=/);
+  const line = await page.locator("#health .command code").first().innerText();
+  const [aimed] = /^ruvector-cluster --url \S+/.exec(line);
+  assert.throws(() => cluster.paste(`${aimed} members list`), /give --access/);
+  assert.match(cluster.paste(`${aimed} members list --access sec/admin.json`), /n1/);
+  assert.match(cluster.paste(`${aimed} members list`, { RUVECTOR_CLUSTER_ACCESS: "sec/admin.json" }), /n1/);
+  cluster.shell("mkdir -p .config/ruvector-cluster && cp -p sec/admin.json .config/ruvector-cluster/access.json");
+  assert.match(cluster.paste(`${aimed} members list`), /n1/);
+});

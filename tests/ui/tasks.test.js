@@ -75,9 +75,18 @@ test("behind nginx on plain HTTP, a copied remedy mends its finding", async (t) 
   await finding.getByRole("button").click();
   await page.locator("#search").press("Control+V");
   const line = await page.locator("#search").inputValue();
-  assert.equal(line, "ruvector-cluster rebalance resume");
-  cluster.shell(line);
+  assert.equal(line, `ruvector-cluster --url ${cluster.seeds} rebalance resume`);
+  cluster.paste(line);
   await finding.waitFor({ state: "detached" });
+});
+
+test("behind a proxy without a path prefix, commands go through the proxy", async (t) => {
+  await cluster.kill("nginx");
+  const proxy = await cluster.startProxy("");
+  const page = await openPage(t, `${proxy}/ui/#shard=7`);
+  const line = await page.locator("dialog code", { hasText: "shards explain" }).innerText();
+  assert.equal(line, `ruvector-cluster --url ${new URL(proxy).host} shards explain 7`);
+  assert.match(cluster.paste(line), /Shard 7 has/);
 });
 
 test("a change of the policy shows who made it, and keeps focus, selection and scrolling", async (t) => {
@@ -136,7 +145,7 @@ test("a drain from begin to end", async (t) => {
   await shows(page, "#events", /migration done/);
 
   await cluster.kill("d4");
-  cluster.shell(await page.locator("#moving code", { hasText: "remove" }).innerText());
+  cluster.paste(await page.locator("#moving code", { hasText: "remove" }).innerText());
   await page.locator(card("d4")).waitFor({ state: "detached" });
 });
 
@@ -170,6 +179,6 @@ test("markup in a node's name stays text, and is one word in a command", async (
   await page.locator("dialog").getByRole("link", { name: MARKUP }).click();
   await shows(page, "dialog", /^Node <img src=x /);
   const line = await page.locator("dialog code", { hasText: "drain --wait" }).innerText();
-  assert.equal(cluster.shell(`printf '%s|' ${line}`), `ruvector-cluster|nodes|drain|--wait|${MARKUP}|`);
+  assert.equal(cluster.shell(`printf '%s|' ${line}`), `ruvector-cluster|--url|${cluster.seeds}|nodes|drain|--wait|${MARKUP}|`);
   assert.equal(await page.locator("main img, dialog img, #source img").count(), 0);
 });

@@ -1,4 +1,4 @@
-//! JSON over HTTP, for what is done around a load.
+//! A JSON-over-HTTP client for the setup and inspection around a benchmark load.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! How long nobody's writes are taken: the leader killed with SIGKILL, and the leader asked to hand over.
+//! Measures how long writes are unavailable after the leader is killed with SIGKILL, and during a leadership transfer.
 
 use std::sync::Arc;
 use std::time::Duration;

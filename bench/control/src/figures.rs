@@ -1,4 +1,4 @@
-//! Medians, and tables that can stand in a page.
+//! Medians, percentiles, and Markdown tables for the docs.
 
 use std::time::Duration;
 

@@ -1,10 +1,11 @@
-//! The load generator, one for both systems: some clients, each with one request under way, all on one thread.
+//! The load generator for both this project and etcd. All clients run on one thread, each with one request in flight.
 //!
-//! Only the protocol differs: `http` speaks HTTP/1.1 on a connection of its own for each client, as clients of control nodes do; `grpc`
-//! speaks gRPC, as clients of etcd do. The generator shares the machine with what it measures, so both write requests and read answers
-//! with as little work as the protocol allows, and the generator's CPU time is measured too.
+//! Only the protocol differs. `http` uses HTTP/1.1 with one connection per client, as clients of control nodes do. `grpc` uses
+//! gRPC, as clients of etcd do. The generator shares the machine with the system under test, so both do as little work per
+//! request as the protocol allows, and the generator's CPU time is measured too.
 //!
-//! Connections are opened before the time begins. Latencies are taken from before a request is written until its answer is read to the end.
+//! Connections are opened before timing starts. A latency runs from before the request is written until the whole response is
+//! read.
 
 pub(crate) mod grpc;
 mod http;

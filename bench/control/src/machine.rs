@@ -1,4 +1,4 @@
-//! What the machine itself does, in the same folder: small writes that are made durable one by one. And what machine it is.
+//! Describes the machine, and measures its baseline: the rate of small, individually synced writes in the benchmark's directory.
 
 use std::fs::{self, OpenOptions};
 use std::path::Path;
@@ -89,11 +89,10 @@ mod tests {
     #[test]
     fn own_cpu_time_and_memory_are_found() {
         let began = Instant::now();
-        while began.elapsed() < Duration::from_millis(60) {
-            std::hint::spin_loop();
+        while cpu_time_of_thread() < Duration::from_millis(60) {
+            assert!(began.elapsed() < Duration::from_secs(60), "the thread's CPU time does not advance");
         }
         let pid = std::process::id();
-        assert!(cpu_time_of_thread() >= Duration::from_millis(10));
         assert!(cpu_time(pid).unwrap() >= Duration::from_millis(10));
         assert!(resident_bytes(pid).unwrap() > 1 << 20);
     }

@@ -1,8 +1,8 @@
-//! What `scripts/bench.sh writes|reads|failover|tls|steady|scale` runs: three control nodes of the built binary on loopback, and etcd beside
-//! them in the same run, under the same load generator.
+//! The benchmarks behind `scripts/bench.sh writes|reads|failover|tls|steady|scale`. They run three control nodes of the built
+//! binary on loopback, and etcd in the same run under the same load generator.
 //!
-//! Each part prints a table of medians over its rounds, with the goals that it has and whether they were met. However it ends, no
-//! process stays behind.
+//! Each benchmark prints a table of medians over its rounds, and whether its goals were met. No process is left behind, however
+//! the run ends.
 
 mod client;
 mod failover;

@@ -1,4 +1,4 @@
-//! The two clusters that are measured: three control nodes, and three of etcd. What is done around a load speaks JSON with both.
+//! The two clusters under test: three control nodes, and three etcd members. Setup and inspection use JSON with both.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The path of a read: a shard asked for by 64 clients, beside etcd's ranges and a bare axum handler that answers the same bytes.
+//! The read benchmark: 64 clients fetch a shard. The baselines are etcd's range requests, and a bare axum handler that returns
+//! the same bytes.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A state that grows: 10,000 shards on 100 data nodes, then ten and a hundred times as much. What it takes in memory and time.
+//! The scale benchmark: measures memory and time with 10,000 shards on 100 data nodes, then at ten and a hundred times that size.
 
 mod asked;
 mod follower;

@@ -1,4 +1,4 @@
-//! Full load for minutes: a leader that is only busy must stay the leader.
+//! Runs full load for minutes, to check that a busy leader keeps its leadership.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What security costs: writes, reads and failover of an open cluster and of a secure one, by turns.
+//! Measures the cost of security: writes, reads and failover, alternating between a cluster without security and one with it.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The path of a write: labels of 1,000 data nodes, beside etcd's puts of keys and values of the same length.
+//! The write benchmark: updates the labels of 1,000 data nodes. The baseline is etcd's put, with keys and values of the same
+//! length.
 
 use std::time::Duration;
 

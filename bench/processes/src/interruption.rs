@@ -1,4 +1,4 @@
-//! How a program that runs a local cluster is ended by whoever started it: nothing stays behind.
+//! Signal handling for programs that run a local cluster: stops all nodes when the program ends or is interrupted.
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -1,5 +1,7 @@
-//! Processes on loopback, for tests, chaos, the demo and the benchmarks. [`process`] is one; [`processes`] is a cluster: nodes that are started, killed, paused and always ended,
-//! and plain lines with times that say what happens to them. Nothing of a data node is here.
+//! Runs nodes as local processes on loopback, for tests, chaos runs, the demo and the benchmarks.
+//!
+//! [`process`] manages one process. [`processes`] manages a cluster: it starts, kills and pauses nodes, and always stops them at
+//! the end. `narrator` prints timestamped progress lines. The crate contains no data node code.
 
 pub mod interruption;
 pub mod narrator;

@@ -1,4 +1,4 @@
-//! Plain lines with times.
+//! A progress log: plain lines with timestamps.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! One process: started with its output in a file, signalled, and killed when it is dropped.
+//! A child process that logs to a file, can be signalled, and is killed on drop.
 
 use std::fs::{self, OpenOptions};
 use std::io;

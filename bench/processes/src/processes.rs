@@ -1,6 +1,6 @@
-//! The nodes as child processes, each in a group of its own, so that Ctrl-C reaches only whoever started them, who then ends them.
+//! Runs nodes as child processes. Each has its own process group, so Ctrl-C reaches only the parent, which then stops them.
 //!
-//! Their ids stand in `pids`, so that a script can end what is left behind by a starter that was itself killed.
+//! Their process ids are written to `pids`, so that a script can clean up if the parent itself is killed.
 
 use std::fmt::Write as _;
 use std::fs;

@@ -1,6 +1,6 @@
-//! What scripts/local-nodes.sh promises to the scripts that run clusters: however they end, nothing that they started stays behind.
+//! Tests that scripts which use scripts/local-nodes.sh leave no process behind, however they end.
 //!
-//! A `sleep` stands for a node. As a real one it has a process group of its own, and names its folder in its command line.
+//! A `sleep` stands in for a node. Like a real node, it has its own process group, and its command line names its directory.
 
 #![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import inspect
+import re
 import os
 import tempfile
 import threading
@@ -36,7 +37,8 @@ class Mirrored(Scripted):
             self.assertEqual(public(blocking), public(mirror))
             for name in public(blocking):
                 method, expected = getattr(mirror, name), inspect.signature(getattr(blocking, name))
-                self.assertEqual(str(inspect.signature(method)).replace("AsyncWatch", "Watch"), str(expected), name)
+                signature = re.sub(r"Union\[(Iterable\[\w+\]), Async\1\]", r"\1", str(inspect.signature(method)))
+                self.assertEqual(signature.replace("AsyncWatch", "Watch"), str(expected), name)
                 self.assertEqual(method.__name__, name)
                 is_plain = name in ("follow", "freshness", "watch") or expected.return_annotation.startswith("Iterator")
                 self.assertEqual(inspect.iscoroutinefunction(method), not is_plain, name)

@@ -22,7 +22,7 @@ from ruvector_cluster import (
     Refused, Route, Snapshot, WatchEvent, hashing,
 )
 from support.cluster import REPOSITORY, Cluster
-from support.waiting import wait_for
+from support.waiting import DEADLINE_S, wait_for
 
 CLUSTER: Cluster  # Started by setUpModule, for all tests.
 
@@ -89,7 +89,7 @@ class Reading(OnCluster):
     def test_routes_are_those_of_the_control_nodes(self) -> None:
         keys = [f"vector-{n}" for n in range(300)] + ["", "ключ", "向量", "🦀", "a&b=c d%2F", "x" * 1_000]
         routes = self.client.routes(keys)
-        connection = http.client.HTTPConnection(CLUSTER.seeds[0], timeout=10)
+        connection = http.client.HTTPConnection(CLUSTER.seeds[0], timeout=DEADLINE_S)
         self.addCleanup(connection.close)
         for key, route in zip(keys, routes):
             connection.request("GET", f"/v1/route?key={quote(key, safe='')}")
@@ -323,7 +323,7 @@ class Surviving(OnCluster):
         second = self.move(self.client, shard)
         wait_for("the second one's end", lambda: watch.revision and watch.revision >= second.revision)
         watch.close()
-        thread.join(10)
+        thread.join(DEADLINE_S)
         self.assertFalse(thread.is_alive())
         self._check(told, [first, second])
 

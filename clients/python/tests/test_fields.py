@@ -6,7 +6,7 @@ from datetime import datetime, timedelta, timezone
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-from ruvector_cluster import BadAnswer, BlockedCopy, Client, ConfigError, Drain, FieldChange, HealthReason
+from ruvector_cluster import AwaitedReport, BadAnswer, BlockedCopy, Client, ConfigError, Drain, FieldChange, HealthReason
 from support.scripted import Reply
 from test_parts import MIGRATION
 from test_retry import HEALTH, Scripted
@@ -39,6 +39,12 @@ class Fields(Scripted):
         node = self.told({**NODE, **more}).node("d1")
         self.assertEqual((node.disk_total_bytes, node.disk_free_bytes, node.maintenance_until), (9, 8, NOON))
         self.assertEqual(node.drain, Drain(NOON, 4, 3, 2, 1, None, True, (BlockedCopy(7, "no room"),)))
+
+    def test_awaited_reports(self) -> None:
+        waiting = {**MIGRATION, "waiting_for": [{"node": "d2", "report": "done", "detail": "d"}]}
+        self.assertEqual(self.told(waiting).migration(1).waiting_for, (AwaitedReport("d2", "done", "d"),))
+        self.assertEqual(self.told(MIGRATION).migration(1).waiting_for, ())
+        self.assertEqual(self.told(waiting).migration(1), self.told(MIGRATION).migration(1), "watches lack the field")
 
     def test_health_reasons(self) -> None:
         old = {"code": "c", "detail": "d"}

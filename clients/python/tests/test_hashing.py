@@ -37,7 +37,7 @@ class Hashing(unittest.TestCase):
         self.assertEqual(hashing.xxh64(bytes(data[:222]), 2654435761), 0x20CB8AB7AE10C14A)
 
     def test_jump_hash_rounds_as_doubles_do(self) -> None:
-        # 49 * (2^31 / (49 * 2^25)) is below 64; whole numbers would end at 48 (docs/hashing.md).
+        # 49 * (2^31 / (49 * 2^25)) is below 64; whole numbers would end at 48 (docs/reference/hashing.md).
         self.assertEqual(hashing.jump_hash(1673232497983283878, 64), 63)
 
     def test_a_shard_more_moves_keys_only_into_it(self) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, Callable, Union
 
 from ruvector_cluster import BadAnswer, Client, ClusterError, OtherCluster, Snapshot, Unavailable
+from support.clock import VirtualClock
 from support.scripted import HANG_UP, Asked, Reply, ScriptedNode, nobody, problem
 from support.waiting import wait_for
 from test_map import STREAM, change, events, map_at, snapshot
@@ -88,7 +89,8 @@ class Identity(Scripted):
 
     def test_while_others_may_come_back_they_are_waited_for(self) -> None:
         theirs = self.member("B")
-        client = self.client_of(self.member("A"), theirs, deadline=0.5)
+        VirtualClock(self)
+        client = self.client_of(self.member("A"), theirs, deadline=10)
         client._caller.known._seeds = ()
         client._caller.known.learn([theirs.url, f"http://{nobody()}"], None)
         with self.assertRaises(Unavailable) as caught:

@@ -8,8 +8,9 @@ import time
 from typing import Any, Optional, Union
 
 from ruvector_cluster import BadAnswer, Bookmark, Changes, Compacted, Snapshot, Unavailable, UnknownHash
+from support.clock import VirtualClock
 from support.scripted import HANG_UP, Asked, Reply, problem
-from support.waiting import wait_for
+from support.waiting import DEADLINE_S, wait_for
 from test_retry import Scripted
 
 STREAM = {"Content-Type": "text/event-stream"}
@@ -50,26 +51,27 @@ class Routing(Scripted):
                 return Reply(304)
             return Reply(200, map_at(7), {"ETag": '"7"'})
 
-        node = self.node(script)
+        clock, node = VirtualClock(self), self.node(script)
         client = self.client(node.addr, max_map_age=0.2)
         for n in range(100):
             client.route(f"key-{n}")
-        self.assertLessEqual(len(node.asked), 2)
-        wait_for("a conditional read", lambda: client.route("k") and "if-none-match" in node.asked[-1].headers)
+        self.assertEqual(len(node.asked), 1)
+        clock.advance(0.3)
         route = client.route("k")
+        self.assertIn("if-none-match", node.asked[-1].headers)
         self.assertEqual((route.revision, route.epoch, route.generation), (7, 7, 1))
         self.assertEqual([node.addr for node in route.replicas], ["d2:1"], "a node that is gone has no address")
         self.assertIn("consistency=stale", node.asked[0].target)
 
     def test_an_older_map_is_ignored_and_not_asked_for_again_and_again(self) -> None:
-        said = [map_at(9), *[map_at(8)] * 1_000]
+        clock, said = VirtualClock(self), [map_at(9), *[map_at(8)] * 1_000]
         node = self.node(lambda _: Reply(200, said.pop(0)))
         client = self.client(node.addr, max_map_age=0.2)
         client.route("k")
-        wait_for("another read", lambda: client.route("k") and len(node.asked) > 1)
+        clock.advance(0.3)
         for _ in range(50):
             self.assertEqual(client.route("k").revision, 9)
-        self.assertLessEqual(len(node.asked), 4)
+        self.assertIn(len(node.asked), (2, 3))
         self.assertFalse(client.refresh())
 
     def test_a_map_of_a_higher_generation_is_newer_whatever_its_revision(self) -> None:
@@ -85,10 +87,11 @@ class Routing(Scripted):
     def test_an_old_map_does_while_nobody_answers(self) -> None:
         replies: list[Any] = [Reply(200, map_at(7))]
         node = self.node(lambda _: replies.pop(0) if replies else HANG_UP)
-        client = self.client(node.addr, max_map_age=0.1, timeout=0.2)
+        clock, client = VirtualClock(self), self.client(node.addr, max_map_age=0.1)
         client.route("k")
-        wait_for("the failure to be noted", lambda: client.route("k") and client.freshness().last_error)
+        clock.advance(0.2)
         self.assertEqual(client.route("k").revision, 7)
+        self.assertTrue(client.freshness().last_error)
         with self.assertRaises(Unavailable):
             self.client(node.addr, deadline=0.2).route("k")
 
@@ -190,7 +193,7 @@ class Watching(Scripted):
         thread.start()
         wait_for("the snapshot", lambda: told)
         client.close()
-        thread.join(5)
+        thread.join(DEADLINE_S)
         self.assertFalse(thread.is_alive())
         self.assertEqual(len(told), 1)
 
@@ -225,8 +228,8 @@ class Long(Scripted):
             return Reply(200, map_at(7))
 
         node = self.node(slowly)
-        client = self.client(node.addr, timeout=0.3, deadline=3.0)
+        client = self.client(node.addr, timeout=0.3)
         self.assertEqual(client.map().revision, 7)
         self.assertGreaterEqual(len(node.asked), 2)
         with self.assertRaises(Unavailable):
-            client.node("d1")
+            self.client(node.addr, timeout=0.3, deadline=2.0).node("d1")

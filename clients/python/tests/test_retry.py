@@ -6,7 +6,6 @@ import gzip
 import json
 import tempfile
 import threading
-import time
 import unittest
 from pathlib import Path
 from typing import Any
@@ -14,8 +13,9 @@ from typing import Any
 from ruvector_cluster import (
     BadAnswer, Client, ClientClosed, ConfigError, Conflict, Invalid, NotFound, OutcomeUnknown, Refused, Unavailable,
 )
+from support.clock import VirtualClock
 from support.scripted import GARBAGE, HANG_UP, SILENCE, Asked, Reply, Script, ScriptedNode, nobody, problem
-from support.waiting import wait_for
+from support.waiting import DEADLINE_S, wait_for
 
 PAUSED = Reply(200, {"paused": True, "revision": 5})
 HEALTH = {
@@ -31,7 +31,8 @@ class Scripted(unittest.TestCase):
         return node
 
     def client(self, *seeds: str, **options: Any) -> Client:
-        client = Client(seeds, **{"timeout": 0.5, "deadline": 5.0, **options})
+        """No attempt times out on a busy machine, unless the test sets `timeout`."""
+        client = Client(seeds, **{"timeout": DEADLINE_S, "deadline": DEADLINE_S, **options})
         self.addCleanup(client.close)
         return client
 
@@ -43,17 +44,18 @@ class Scripted(unittest.TestCase):
 
 class Repeating(Scripted):
     def test_a_503_and_a_429_are_repeated_no_sooner_than_they_say(self) -> None:
+        clock = VirtualClock(self)
         for status, code in [(503, "no_leader"), (429, "overloaded")]:
             node = self.node(self.in_turn(problem(status, code, retry_after="1"), PAUSED))
-            begun = time.monotonic()
+            begun = clock.elapsed_s
             self.assertEqual(self.client(node.addr).pause(), 5)
-            self.assertGreaterEqual(time.monotonic() - begun, 1.0, status)
+            self.assertGreaterEqual(clock.elapsed_s - begun, 1.0, status)
             self.assertEqual(len(node.asked), 2)
 
     def test_every_attempt_of_a_write_has_the_same_key_and_body(self) -> None:
         replies = [problem(504, "outcome_unknown"), HANG_UP, SILENCE, GARBAGE, Reply(502, b"<html>"), PAUSED]
         node = self.node(self.in_turn(*replies))
-        self.assertEqual(self.client(node.addr).pause(), 5)
+        self.assertEqual(self.client(node.addr, timeout=0.5).pause(), 5)
         self.assertEqual(len({(asked.headers["idempotency-key"], asked.body) for asked in node.asked}), 1)
         self.assertGreaterEqual(len(node.asked), len(replies))
 
@@ -70,9 +72,10 @@ class Repeating(Scripted):
         self.assertEqual(keys[2:], [None, "mine"])
 
     def test_a_write_that_may_have_happened_says_so_and_with_which_key_to_repeat_it(self) -> None:
+        VirtualClock(self)
         silent, absent = self.node(lambda _: SILENCE), nobody()
         with self.assertRaises(OutcomeUnknown) as caught:
-            self.client(silent.addr, absent, timeout=0.2, deadline=0.6).pause()
+            self.client(silent.addr, absent, timeout=0.5, deadline=0.1).pause()
         error = caught.exception
         self.assertEqual(error.idempotency_key, silent.asked[0].headers["idempotency-key"])
         self.assertIn(error.idempotency_key, str(error))
@@ -81,21 +84,26 @@ class Repeating(Scripted):
         self.assertIn("ConnectionRefused", error.attempts[f"http://{absent}"])
 
     def test_a_write_that_certainly_did_not_happen_is_unavailable(self) -> None:
+        VirtualClock(self)
         node = self.node(lambda _: problem(503, "no_leader", retry_after="4"))
         with self.assertRaises(Unavailable) as caught:
             # There is no time for what it asks for, so nothing is waited for.
             self.client(node.addr, nobody(), deadline=3.0).pause()
         self.assertIn("503 no_leader", caught.exception.attempts[node.url])
-        self.assertLess(caught.exception.waited_s, 2.0)
+        self.assertEqual((caught.exception.waited_s, len(node.asked)), (0, 1))
 
     def test_the_deadline_bounds_a_node_that_sends_a_byte_now_and_then(self) -> None:
         def drip(_: Asked) -> Reply:
             return Reply(200, b"{", length=1_000)
 
-        node, begun = self.node(drip), time.monotonic()
+        clock, node = VirtualClock(self), self.node(drip)
         with self.assertRaises(Unavailable):
-            self.client(node.addr, deadline=0.4).health()
-        self.assertLess(time.monotonic() - begun, 2.0)
+            self.client(node.addr, deadline=10).health()
+        self.assertLess(clock.elapsed_s, 10)
+        # The rest of this body never comes, so only the deadline can end the call.
+        stalled = self.node(lambda _: Reply(200, b"{", length=1_000, stays_open=True))
+        with self.assertRaisesRegex(Unavailable, "no answer in time"):
+            self.client(stalled.addr, timeout=3_600, deadline=0.05).health()
 
     def test_refusals_are_raised_at_once_by_their_class(self) -> None:
         for status, code, kind in [(404, "not_found", NotFound), (409, "already_migrating", Conflict), (418, "tea", Refused)]:
@@ -203,7 +211,7 @@ class Connections(Scripted):
         wait_for("the first attempt", lambda: node.asked)
         client.close()
         client.close()
-        thread.join(5)
+        thread.join(DEADLINE_S)
         self.assertEqual(len(met), 1)
         for call in (client.health, client.follow, client.watch, lambda: client.route("k")):
             with self.assertRaises(ClientClosed):

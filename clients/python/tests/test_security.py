@@ -101,12 +101,28 @@ class Files(Secure):
                 Client(access=access)
             self.assertNotIn(token, str(caught.exception))
 
+    def test_a_python_without_tls_1_3_is_blamed_and_not_the_file(self) -> None:
+        with mock.patch("ssl.HAS_TLSv1_3", False), self.assertRaisesRegex(ConfigError, "TLS 1.3.*this Python") as caught:
+            Client(access=self.path)
+        self.assertNotIn("access file", str(caught.exception))
+
     def test_the_environment_replaces_the_token_unless_it_is_empty(self) -> None:
         for given, taken in [("other\n", "other"), ("", self.fields["token"])]:
             with mock.patch.dict(os.environ, {TOKEN_VARIABLE: given}):
                 self.assertEqual(read_credentials(self.path).token, taken)
         with mock.patch.dict(os.environ, {TOKEN_VARIABLE: "a b"}), self.assertRaisesRegex(ConfigError, TOKEN_VARIABLE):
             Access.read(self.path)
+
+    def test_no_token_is_sent_without_tls(self) -> None:
+        with mock.patch.dict(os.environ, {TOKEN_VARIABLE: self.fields["token"]}), ThreadPoolExecutor() as threads:
+            for access, beginning in [(None, b"POST "), (self.path, b"\x16\x03")]:
+                listener, addr = self.listener()
+                client = self.client(access, f"http://{addr}")
+                threads.submit(client.pause)
+                with listener, listener.accept()[0] as connection, client:
+                    sent = connection.recv(65_536)
+                self.assertTrue(sent.startswith(beginning), sent)
+                self.assertNotIn(self.fields["token"].encode(), sent)
 
     def test_a_bad_file_keeps_the_last_good_one_and_warns_once(self) -> None:
         access = Access.read(self.path)

@@ -8,15 +8,18 @@ import atexit
 import contextlib
 import io
 import json
+import re
+import shutil
+import subprocess
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 from ruvector_cluster import (
     AsyncClient, Client, ClientClosed, ConfigError, DataOutcomeUnknown, DataUnavailable, Hit, Invalid, NotControlNode, NotFound,
     Point, Refused,
 )
-from support.cluster import REPOSITORY, VectorCluster
+from support.clock import VirtualClock
+from support.cluster import REPOSITORY, Cluster, VectorCluster
 from support.forking import Child
 from support.scripted import HANG_UP, SILENCE, Asked, Reply, Script, problem
 from support.waiting import DEADLINE_S, wait_for
@@ -55,6 +58,14 @@ class Real(Scripted):
         self.assertEqual({self.vectors.get(id_) for id_ in ids}, {None})
         self.assertEqual(self.vectors.put_many([]), 0)
 
+    def test_a_vector_of_another_length_is_named_with_what_was_written(self) -> None:
+        ids = [f"doc-{n}" for n in range(1_100)]
+        self.addCleanup(self.vectors.delete_many, ids)
+        with self.assertRaisesRegex(Invalid, r"points\[1050\] \(id .doc-1050.\): the vector must have 3 components") as caught:
+            self.vectors.put_many(Point(id_, [99] * (2 if id_ == "doc-1050" else 3)) for id_ in ids)
+        found, batch = {hit.id for hit in self.vectors.search([99] * 3, 2_000) if hit.score == 0}, caught.exception.batch
+        self.assertEqual((len(found), found), (batch.done, set(ids) - set(batch.not_done)))
+
     def test_no_call_fails_across_a_migration_and_a_failover(self) -> None:
         shard, done, written = self.user.shard_of("w0"), threading.Event(), []
 
@@ -88,12 +99,12 @@ class Real(Scripted):
 
     def test_a_data_node_as_seed_is_named_at_once_or_passed_over(self) -> None:
         addr = self.admin.node("d1").addr
-        client, begun = self.client(addr, timeout=5, deadline=60), time.monotonic()
+        clock, client = VirtualClock(self), self.client(addr)
         for call in (client.health, client.pause, lambda: client.route("k"), lambda: client.node("d1"), client.watch().__next__):
             self.assertRaisesRegex(NotControlNode, f"{addr} is a data node", call)
-        self.assertLess(time.monotonic() - begun, 30)
+        self.assertEqual(clock.elapsed_s, 0)
         for _ in range(8):
-            self.assertRaisesRegex(NotFound, "d99", self.client(addr, *self.cluster.seeds, timeout=5).node, "d99")
+            self.assertRaisesRegex(NotFound, "d99", self.client(addr, *self.cluster.seeds).node, "d99")
 
     def test_the_examples_of_the_readme_work(self) -> None:
         blocks = (REPOSITORY / "clients" / "python" / "README.md").read_text("utf-8").split("```python\n")
@@ -103,6 +114,31 @@ class Real(Scripted):
             with contextlib.redirect_stdout(printed):
                 exec(code.replace("127.0.0.1:7001", self.cluster.seeds[0]), {})
             self.assertIn("Hit(id='a'", printed.getvalue())
+
+
+class OneCopy(VectorCluster):
+    def __init__(self) -> None:
+        Cluster.__init__(self, control=1, data=1, num_shards=1)
+
+    def _control_args(self, name: str, addr: str) -> list[str]:
+        args = super()._control_args(name, addr)
+        args[args.index("--replication-factor") + 1] = "1"
+        return args
+
+
+class Wiped(Scripted):
+    def test_a_node_that_lost_the_last_copy_names_the_option_that_lets_it_start(self) -> None:
+        cluster = OneCopy()
+        self.addCleanup(cluster.close)
+        cluster.start()
+        node, admin = cluster.data["d1"], self.client(*cluster.seeds)
+        node.kill()
+        shutil.rmtree(node.args[node.args.index("--data-dir") + 1])
+        refused = subprocess.run(node.args, capture_output=True, text=True, timeout=DEADLINE_S)
+        (option,) = re.findall(r"once with (--[a-z-]+)", refused.stderr)
+        node.args.append(option)
+        node.start()
+        wait_for("the new store", lambda: list(admin.events(kind="store_replaced")))
 
 
 def accept(asked: Asked) -> Reply:
@@ -123,17 +159,18 @@ class Rare(Scripted):
 
     def test_another_node_stands_in_for_the_primary(self) -> None:
         for failure in (HANG_UP, SILENCE, problem(421, "misdirected"), problem(504, "outcome_unknown")):
-            self.on(self.in_turn(failure), accept).vectors.put("a", [1])
+            self.on(self.in_turn(failure), accept, timeout=1).vectors.put("a", [1])
             for name, node in self.data.items():
                 self.assertEqual([node.asked[0].headers[header] for header in ("x-node-id", "x-cluster-id")], [name, "c"])
 
     def test_errors_say_whether_something_may_be_written(self) -> None:
+        VirtualClock(self)
         dead = self.in_turn(HANG_UP)
-        vectors = self.on(dead, dead, deadline=0.5).vectors
+        vectors = self.on(dead, dead).vectors
         self.assertRaisesRegex(DataOutcomeUnknown, "d1 at", vectors.delete, "a")
         self.assertRaisesRegex(DataUnavailable, "no data node", vectors.search, [1], 1)
         full = problem(429, "overloaded", retry_after="5")
-        vectors = self.on(self.in_turn(Reply(200, {"deleted": 1_000}), full), self.in_turn(full), timeout=4).vectors
+        vectors = self.on(self.in_turn(Reply(200, {"deleted": 1_000}), full), self.in_turn(full)).vectors
         self.assertRaises(DataOutcomeUnknown, vectors.delete_many, map(str, range(1_001)))
         self.assertRaises(DataUnavailable, vectors.delete, "a")
 
@@ -142,7 +179,7 @@ class Rare(Scripted):
             self.assertRaises(Refused, self.on(self.in_turn(refusal), accept).vectors.get, "a")
 
     def test_large_points_make_short_batches(self) -> None:
-        self.on(accept, accept, timeout=5).vectors.put_many([Point("a", [1], {"text": "x" * 1_500_000})] * 3)
+        self.on(accept, accept).vectors.put_many([Point("a", [1], {"text": "x" * 1_500_000})] * 3)
         self.assertEqual([accept(asked).body["written"] for asked in self.data["d1"].asked], [2, 1])
 
     def test_bad_arguments_and_a_closed_client_send_nothing(self) -> None:

@@ -34,6 +34,7 @@ async def asyncio_calls_are_precise() -> None:
         assert_type(client.nodes(rack="r1"), AsyncIterator[Node])
         assert_type(await client.vectors.get("a"), Optional[Point])
         assert_type(await client.vectors.search([1, 2.5], k=3), tuple[Hit, ...])
+        assert_type(await client.vectors.delete_many(node.id async for node in client.nodes()), int)
         async for event in watch:
             assert_type(event, WatchEvent)
         await client.migrate("1", "d2")  # type: ignore[arg-type]

@@ -1,8 +1,8 @@
-//! The text of an error with its causes.
+//! Formats an error with its chain of causes.
 
 use std::error::Error;
 
-/// The text of the error and of each of its causes, separated by colons. A cause that the text before names already is left out.
+/// Joins the messages of the error and its causes with colons. Skips a cause that the previous message already includes.
 ///
 /// Public errors use this as their `Debug`, since that is how an error that `main` returns is printed.
 pub fn with_causes(error: &dyn Error) -> String {
@@ -54,7 +54,7 @@ mod tests {
     use crate::node::NodeError;
 
     #[test]
-    fn an_error_that_main_returns_reads_as_a_sentence_with_its_causes() {
+    fn debug_output_includes_causes() {
         let busy = io::Error::new(io::ErrorKind::AddrInUse, "address already in use");
         assert_eq!(format!("{:?}", NodeError::Serving(busy)), "serving ended: address already in use");
         let invalid = crate::ids::NodeId::new("a b").unwrap_err();

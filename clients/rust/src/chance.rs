@@ -1,5 +1,6 @@
-//! The source of random numbers, for jitter, idempotency keys and the choice among control nodes: the system or, inside of
-//! [`seeded`], a seed.
+//! The random number generator for jitter, idempotency keys and the choice of a control node.
+//!
+//! It is the system's generator, or a deterministic one inside [`seeded`].
 
 use std::future::Future;
 use std::ops::RangeInclusive;
@@ -12,17 +13,17 @@ tokio::task_local! {
     static SOURCE: Arc<Mutex<StdRng>>;
 }
 
-/// Runs `future` with random numbers that follow from `seed`. Tasks that it spawns use the system's again.
+/// Runs `future` with a generator seeded by `seed`. Tasks that it spawns use the system's generator.
 pub fn seeded<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
     SOURCE.scope(Arc::new(Mutex::new(StdRng::seed_from_u64(seed))), future)
 }
 
-/// A number from `range`, uniformly distributed.
+/// Returns a uniformly distributed number from `range`.
 pub(crate) fn in_range(range: RangeInclusive<u64>) -> u64 {
     draw(|source| source.random_range(range.clone()), || rand::random_range(range.clone()))
 }
 
-/// 128 random bits.
+/// Returns 128 random bits.
 pub(crate) fn bits() -> u128 {
     draw(|source| source.random(), rand::random)
 }
@@ -39,7 +40,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_same_seed_draws_the_same_and_the_system_does_not() {
+    async fn only_seeded_draws_are_repeatable() {
         let draws = |seed| seeded(seed, async { (bits(), in_range(1..=1_000_000)) });
         assert_eq!(draws(7).await, draws(7).await);
         assert_ne!(draws(7).await, draws(8).await);

@@ -1,18 +1,18 @@
-//! The clock, as a trait: all code reads time through it, so that a simulation can replace it.
+//! The clock trait. All code reads time through it, so that a simulation can replace it.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Two clocks. Implementations never panic and never block.
+/// A monotonic clock and a wall clock. Implementations must not panic or block.
 pub trait Clock: Send + Sync + 'static {
-    /// Milliseconds of a monotonic clock that runs on while the machine is suspended. Leases are counted on it. Its zero is
+    /// Returns milliseconds of a monotonic clock that keeps running while the machine is suspended. Leases use it. Its origin is
     /// arbitrary.
     fn boot_ms(&self) -> u64;
 
-    /// Milliseconds since 1970 in UTC, by the machine's time of day. For timestamps that people read, never for decisions.
+    /// Returns wall-clock milliseconds since the Unix epoch. Use it only for timestamps that people read, never for decisions.
     fn wall_ms(&self) -> u64;
 }
 
-/// The machine's clocks: CLOCK_BOOTTIME and the system's time of day.
+/// The system's clocks: `CLOCK_BOOTTIME` and the wall clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 

@@ -1,21 +1,23 @@
-//! The HTTP client to the control nodes.
+//! The HTTP client for the control nodes.
 //!
-//! Any control node answers any request. If one can't answer (it is unreachable, silent, or has no leader), the client tries the next
-//! one. It begins with the configured seeds, and learns the other members from the control nodes' answers; members that only gossip
-//! names are tried last. A server that is no control node, such as a data node whose address was given as a seed, counts as silent.
-//! Writes go to the leader first, if it is known.
+//! Any control node serves any request. If one is unreachable, times out or has no leader, the client tries the next. The client
+//! starts with the configured seeds and learns the other members from responses. Members known only from gossip are tried last. A
+//! server that is not a control node, such as a data node given as a seed, counts as unreachable. Writes go to the leader first,
+//! if it is known.
 //!
-//! Every wait is bounded: an attempt by `attempt_timeout_ms`, and a call with all its attempts by `deadline_ms`. A budget bounds the
-//! retries of all calls together, so that many clients don't overload a cluster that recovers. Between two rounds over all
-//! control nodes the client waits with exponential backoff and full jitter, and at least as long as `Retry-After` says.
+//! Every wait is bounded: an attempt by `attempt_timeout_ms`, and a call with all its attempts by `deadline_ms`. All calls share
+//! a retry budget, so that many clients don't overload a recovering cluster. After each round over all control nodes, the client
+//! backs off exponentially with full jitter, and waits at least as long as `Retry-After` says.
 //!
-//! Invariants: every attempt of one write carries the same `Idempotency-Key`, so that a repeated write takes effect once, also
-//! after a 504 (`outcome_unknown`). A refusal that a retry can't change is returned at once, as [`Problem`]. The calls that a
-//! lease depends on (registration, heartbeats, assignments) are [urgent](Call::urgent) and exempt from the budget: they are sent
-//! at a bounded rate anyway, and without them the control nodes would take the data node for dead.
+//! Invariants:
+//! - Every attempt of a write carries the same `Idempotency-Key`, so the write takes effect once, even after a 504
+//!   (`outcome_unknown`).
+//! - A non-retryable error is returned immediately, as a [`Problem`].
+//! - The calls that a lease depends on (registration, heartbeats, assignments) are [urgent](Call::urgent) and exempt from the
+//!   retry budget. Their rate is already bounded, and without them the cluster would declare the data node down.
 //!
-//! Caveats: a call that ends with [`ControlError::Unavailable`] or [`ControlError::RetriesExhausted`] may have taken effect. The
-//! index of a control node may change when members change; it only selects the one to try first.
+//! Caveats: a call that fails with [`ControlError::Unavailable`] or [`ControlError::RetriesExhausted`] may have taken effect. The
+//! index of a control node may change with the membership; it only selects the node to try first.
 
 mod allegiance;
 mod attempt;
@@ -25,6 +27,7 @@ mod call;
 mod calls;
 mod endpoints;
 mod exchange;
+mod history;
 mod http_client;
 mod packed;
 #[cfg(test)]
@@ -54,9 +57,10 @@ pub use calls::{Changed, StaleReads};
 use endpoints::Endpoints;
 pub(crate) use exchange::read_body;
 pub use exchange::{Body, Exchange, ExchangeError};
+pub use history::CONTROL_NODES;
 pub use http_client::Http;
 
-/// The largest answer that is read, in bytes after decompression. A map of a million shards has about 90 MB.
+/// Maximum size of a response, in bytes after decompression. A map of a million shards takes about 90 MB.
 const MAX_ANSWER_BYTES: u64 = 256 << 20;
 
 /// The control nodes of a [`ControlClient`], and its timeouts and retries.
@@ -68,12 +72,12 @@ pub struct ControlOptions {
     pub attempt_timeout_ms: u64,
     /// Timeout of a call with all its attempts.
     pub deadline_ms: u64,
-    /// Bound of the retries of all calls.
+    /// The retry budget that all calls share.
     pub retries: RetryBudget,
 }
 
 impl ControlOptions {
-    /// The defaults for these control nodes: 2 s an attempt, 15 s a call.
+    /// Returns the default options for these control nodes: 2 s per attempt, 15 s per call.
     pub fn new(coordinators: Vec<String>) -> Self {
         let retries = RetryBudget::default();
         Self { coordinators, attempt_timeout_ms: 2_000, deadline_ms: 15_000, retries }
@@ -89,10 +93,10 @@ pub enum ControlError {
     /// The HTTP client could not be set up.
     #[error("the HTTP client could not be set up")]
     Setup(#[source] reqwest::Error),
-    /// A control node refused the request. A retry would be refused too.
+    /// A control node rejected the request. A retry would be rejected too.
     #[error("refused with {} {}: {}", .0.status, .0.code, .0.detail)]
     Refused(Box<Problem>),
-    /// An answer could not be parsed.
+    /// A response could not be parsed.
     #[error("{url} sent an answer that could not be read: {why}")]
     Malformed {
         /// The control node that sent it.
@@ -100,7 +104,7 @@ pub enum ControlError {
         /// The error of the parser.
         why: String,
     },
-    /// No control node answered in time. The request may have taken effect.
+    /// No control node responded in time. The request may have taken effect.
     #[error("no control node answered within {waited_ms} ms; the last attempt: {last}")]
     Unavailable {
         /// How long the client tried, in milliseconds.
@@ -108,7 +112,7 @@ pub enum ControlError {
         /// The error of the last attempt.
         last: String,
     },
-    /// The budget for retries is used up. The request may have taken effect.
+    /// The retry budget is exhausted. The request may have taken effect.
     #[error(
         "not tried again after {tries} attempts, as the budget for repeating is used up; the last attempt: {last}"
     )]
@@ -121,7 +125,7 @@ pub enum ControlError {
 }
 
 impl ControlError {
-    /// The status of a refusal.
+    /// Returns the HTTP status if a control node rejected the request.
     pub fn status(&self) -> Option<u16> {
         match self {
             Self::Refused(problem) => Some(problem.status),
@@ -133,7 +137,7 @@ impl ControlError {
         }
     }
 
-    /// The stable code of a refusal.
+    /// Returns the stable error code if a control node rejected the request.
     pub fn code(&self) -> Option<&str> {
         match self {
             Self::Refused(problem) => Some(&problem.code),
@@ -146,16 +150,16 @@ impl ControlError {
     }
 }
 
-/// An answer, and the control node that sent it.
+/// A response, and the control node that sent it.
 #[derive(Clone, Debug)]
 pub struct Answered<T> {
-    /// The answer.
+    /// The response body.
     pub body: T,
-    /// Index of the control node that answered, for [`Call::at`].
+    /// Index of the control node that responded, for [`Call::at`].
     pub by: usize,
 }
 
-/// The client; cloning is cheap and shares connections.
+/// A client for the control nodes. Clones are cheap and share connections.
 #[derive(Clone)]
 pub struct ControlClient {
     inner: Arc<Inner>,
@@ -170,7 +174,7 @@ struct Inner {
 }
 
 impl ControlClient {
-    /// A client for `options.coordinators`; connects on first use.
+    /// Creates a client for `options.coordinators`. It connects on first use.
     ///
     /// # Errors
     /// [`ControlError::NoCoordinators`] and [`ControlError::Setup`].
@@ -179,7 +183,7 @@ impl ControlClient {
         Self::over(options, Arc::new(http))
     }
 
-    /// A client for the secure cluster of an access file. It speaks TLS alone, and follows changes of the file.
+    /// Creates a TLS-only client from an access file. The client picks up later changes to the file.
     ///
     /// # Errors
     /// If `access` has no certificate or no control node.
@@ -188,16 +192,16 @@ impl ControlClient {
             .map_err(SecurityError::new)
     }
 
-    /// As [`ControlClient::new`], over TLS.
+    /// Like [`ControlClient::new`], but over TLS.
     ///
     /// # Errors
-    /// As there.
+    /// The same as `new`.
     pub fn secure(options: ControlOptions, credentials: &Credentials) -> Result<Self, ControlError> {
         let http = Http::new(options.attempt_timeout_ms)?.secured(credentials);
         Self::over(options, Arc::new(http))
     }
 
-    /// As [`ControlClient::new`], over another transport.
+    /// Like [`ControlClient::new`], but over a custom transport.
     ///
     /// # Errors
     /// [`ControlError::NoCoordinators`].
@@ -209,44 +213,44 @@ impl ControlClient {
         Ok(Self { inner: Arc::new(Inner { http, options, endpoints, allegiance, retries }) })
     }
 
-    /// The base URL of the control node at an index, which wraps around.
+    /// Returns the base URL of the control node at this index, modulo the number of known nodes.
     pub fn url_of(&self, coordinator: usize) -> String {
         self.inner.endpoints.url_of(coordinator)
     }
 
-    /// How many control nodes are known, seeds included.
+    /// Returns the number of known control nodes, including the seeds.
     pub fn coordinators(&self) -> usize {
         self.inner.endpoints.count()
     }
 
-    /// Index of the control node that answered last.
+    /// Returns the index of the control node that responded last.
     pub fn preferred(&self) -> usize {
         self.inner.endpoints.preferred()
     }
 
-    /// Has the next calls begin with the control node at this index, in place of a random one.
+    /// Makes the next calls start with the control node at this index, instead of a random one.
     pub fn prefer(&self, coordinator: usize) {
         self.inner.endpoints.note_answer(coordinator % self.coordinators());
     }
 
-    /// Sets the base URLs of control nodes from an unauthenticated source, such as gossip. They replace those of the last call,
-    /// and are tried when no seed and no known member answers. An empty list changes nothing.
+    /// Sets the base URLs of control nodes from an unauthenticated source, such as gossip, replacing the previous list. They are
+    /// tried only if no seed or known member responds. An empty list is ignored.
     pub fn hear_of(&self, urls: &[String]) {
         self.inner.endpoints.set_from_gossip(urls);
     }
 
-    /// The base URL of the leader, if it is known.
+    /// Returns the base URL of the leader, if it is known.
     pub fn leader(&self) -> Option<String> {
         self.inner.endpoints.leader_url()
     }
 
-    /// The cluster that this client is [bound](ControlClient::bind) to; otherwise that of the first answer.
+    /// Returns the cluster that this client is [bound](ControlClient::bind) to, or else the cluster of the first response.
     pub fn cluster_id(&self) -> Option<Arc<str>> {
         self.inner.allegiance.cluster()
     }
 
-    /// Binds the client to a cluster: it then accepts answers only from that cluster's control nodes. Returns false if it is bound to
-    /// another cluster already.
+    /// Binds the client to a cluster, so that it accepts responses only from that cluster. Returns false if the client is already
+    /// bound to another cluster.
     pub fn bind(&self, cluster_id: &str) -> bool {
         self.inner.allegiance.bind(cluster_id)
     }
@@ -257,17 +261,17 @@ impl ControlClient {
         self.inner.allegiance.rebind(cluster_id);
     }
 
-    /// Adds the name of the data node to all further requests, so that control nodes which refuse them can report it.
+    /// Adds the data node's id to all further requests, so that a control node that rejects them can report the sender.
     pub fn introduce(&self, node: &NodeId) {
         self.inner.allegiance.introduce(node);
     }
 
-    /// The last control node that belongs to another cluster, if none of the client's own has answered since.
+    /// Returns the last foreign control node that responded, unless a node of the client's own cluster has responded since.
     pub fn stranger(&self) -> Option<Stranger> {
         self.inner.allegiance.stranger()
     }
 
-    /// Sends `call` until a control node gives a final answer, and parses that as JSON.
+    /// Sends `call`, retrying until a control node returns a final response, and parses that response as JSON.
     ///
     /// # Errors
     /// [`ControlError`].
@@ -323,7 +327,7 @@ impl ControlClient {
                 }
             }
             if let Some(by) = responsive.filter(|_| !call.urgent) {
-                // A control node that responds without being able to answer may know members that can.
+                // A control node that is reachable but can't serve the request may know members that can.
                 self.refresh_members(by, deadline).await;
             }
             rounds = rounds.saturating_add(1);
@@ -352,10 +356,10 @@ impl ControlClient {
         }
     }
 
-    /// Makes sure that the control node at `url` belongs to the client's cluster: asks for its cluster id, unless it has proved
-    /// it already.
+    /// Checks that the control node at `url` belongs to the client's cluster. Requests its cluster id unless it is already
+    /// verified.
     async fn verify_cluster(&self, url: &str) -> Result<(), ExchangeError> {
-        // Each build that speaks TLS refuses requests for another cluster by itself.
+        // Every version that supports TLS rejects requests for another cluster on its own.
         if self.inner.http.is_tls() || !self.inner.allegiance.is_unverified(url) {
             return Ok(());
         }
@@ -368,7 +372,7 @@ impl ControlClient {
                 checked.map_err(|stranger| ExchangeError(stranger.to_string()))
             }
             Attempt::Elsewhere { why, .. } | Attempt::Silent { why } => Err(ExchangeError(why)),
-            // For want of rights. The refusal has named the cluster all the same.
+            // The client lacks permission, but the error response still named the cluster.
             Attempt::Refused(_) if !self.inner.allegiance.is_unverified(url) => Ok(()),
             Attempt::Refused(problem) => Err(ExchangeError(problem.detail)),
         }
@@ -418,11 +422,14 @@ impl ControlClient {
         let answer = self.inner.http.exchange(request).await?;
         let checked = self.inner.allegiance.check(url, answer.status(), answer.headers());
         checked.map_err(|stranger| ExchangeError(stranger.to_string()))?;
+        if let Some(members) = answer.headers().get(CONTROL_NODES) {
+            self.inner.endpoints.note_header(members);
+        }
         Ok(answer)
     }
 
-    /// Opens a stream at one control node: the one that [`Call::at`] selects, or the preferred one. There are no retries, since
-    /// the reader of a stream has to resume it anyway. The headers must arrive within the timeout of an attempt.
+    /// Opens a stream to the control node that [`Call::at`] selects, or else to the preferred one. Does not retry, since the
+    /// reader must be able to resume a stream anyway. The headers must arrive within the attempt timeout.
     ///
     /// # Errors
     /// [`ControlError::Refused`] or [`ControlError::Unavailable`].

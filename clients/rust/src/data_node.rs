@@ -1,12 +1,13 @@
-//! A data node: what it owes the control nodes, and how it replicates.
+//! The data node's side of the cluster: its protocol with the control nodes, and replication.
 //!
-//! - [`node`]: a data node that lacks only its database and its HTTP server.
-//! - [`handler`]: for data nodes that replicate by themselves: assignments as calls of a trait.
+//! - [`node`]: a complete data node, except for the database and the HTTP server.
+//! - [`handler`]: delivers assignments as trait calls, for data nodes that do their own replication.
 //! - [`agent`]: registration, heartbeats, lease, assignments and reports.
-//! - [`replica`]: one shard copy's side of the replication, pure.
-//! - [`copies`]: the shell around a node's replicas: tasks, queues, timers; over stores and a transport that it is given.
+//! - [`replica`]: the replication protocol of one shard copy, as a pure step function.
+//! - [`copies`]: the shell (tasks, queues, timers) that runs a node's replicas on the caller's stores and transport.
 //!
-//! Each is a module of the crate's root, too. `node` stands on all others but `handler`; `agent` and `replica` know none of them.
+//! Each module is also exported at the crate root. `node` depends on all the others except `handler`. `agent` and `replica`
+//! depend on none of them.
 
 pub mod agent;
 pub mod copies;

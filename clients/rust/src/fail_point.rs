@@ -1,30 +1,32 @@
-//! Fail points: named places in the code where a test can kill the process, or skip an action. Only for test builds.
+//! Fail points: named locations in the code where a test can kill the process or skip an action. For test builds only.
 //!
-//! Without the feature `fail-points`, passing one is the constant [`Go::On`], which the compiler removes. A release build with
-//! the feature does not compile. With the feature, a process that passes a fail point looks into the folder that the environment
-//! variable `RUVECTOR_CLUSTER_FAIL_POINTS` names. The file `kill.NAME` there kills it with SIGKILL, once, since the file is
-//! removed first. As long as the file `hold.NAME` exists, the action at the fail point is skipped.
+//! Without the feature `fail-points`, a fail point is the constant [`Go::On`], which the compiler removes. A release build with
+//! the feature does not compile.
+//!
+//! With the feature, each fail point checks the directory in the environment variable `RUVECTOR_CLUSTER_FAIL_POINTS`. If the file
+//! `kill.NAME` exists, the process removes it and kills itself with SIGKILL, so the kill happens only once. While the file
+//! `hold.NAME` exists, the action at the fail point is skipped.
 
 #[cfg(all(feature = "fail-points", not(debug_assertions)))]
 compile_error!("a release build must not contain fail points: leave the feature `fail-points` off");
 
-/// The effect of a fail point on the code that passes it.
+/// What the code at a fail point must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Go {
-    /// None: go on.
+    /// Continue normally.
     On,
     /// Skip the action at the fail point, as if it were lost.
     Without,
 }
 
-/// Passes the fail point `kind.name`.
+/// Evaluates the fail point `kind.name`.
 #[cfg(not(feature = "fail-points"))]
 #[inline]
 pub fn pass(_kind: &str, _name: impl std::fmt::Display) -> Go {
     Go::On
 }
 
-/// Passes the fail point `kind.name`.
+/// Evaluates the fail point `kind.name`.
 #[cfg(feature = "fail-points")]
 pub fn pass(kind: &str, name: impl std::fmt::Display) -> Go {
     use std::path::PathBuf;
@@ -36,7 +38,7 @@ pub fn pass(kind: &str, name: impl std::fmt::Display) -> Go {
     if std::fs::remove_file(folder.join(format!("kill.{kind}.{name}"))).is_ok() {
         eprintln!("killed at the fail point {kind}.{name}");
         let killed = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
-        // Signals to oneself are delivered before the call returns.
+        // A signal to the calling process is delivered before the call returns.
         unreachable!("the process lives after {killed:?}");
     }
     if folder.join(format!("hold.{kind}.{name}")).exists() { Go::Without } else { Go::On }

@@ -1,13 +1,15 @@
-//! Gossip: control nodes and data nodes find each other from any one address, and notice which nodes are alive.
+//! Gossip lets control nodes and data nodes discover each other from any one address, and detect which nodes are alive.
 //!
-//! Twice a second each node sends its own data and what it knows of others to some other nodes, over UDP. All nodes learn a
-//! change within seconds (scuttlebutt reconciliation and phi accrual failure detection, by chitchat). [`Gossip`] runs that, and
-//! publishes a [`Sighting`] of the nodes that seem to be alive. docs/gossip.md describes its uses and its trust model.
+//! Twice a second, each node sends its own state and what it knows of others to a few other nodes over UDP. A change reaches all
+//! nodes within seconds. chitchat implements the protocol: scuttlebutt reconciliation and phi accrual failure detection.
+//! [`Gossip`] runs it, and publishes a [`Sighting`] of the nodes that appear to be alive. docs/internals/gossip.md describes the
+//! uses and the trust model.
 //!
-//! Invariants: nothing here decides about ownership, since a sighting is only a hint. It is empty while gossip does not run. The
-//! memory for members is bounded, and no datagram can end the process (`datagram.rs`).
-//! Caveats: datagrams are authenticated only in a secure cluster. A node that restarts begins a new generation by the time of day. The old one counts as
-//! alive until its silence is noticed, which takes some seconds.
+//! Invariants: a sighting is only a hint, and never decides shard ownership. It is empty while gossip is not running. The memory
+//! for members is bounded, and no datagram can crash the process (`datagram.rs`).
+//!
+//! Caveats: datagrams are authenticated only in a secure cluster. A restarted node starts a new chitchat generation, numbered by
+//! the wall clock. The old generation counts as alive until the failure detector notices its silence, which takes a few seconds.
 
 mod datagram;
 mod finding;
@@ -32,30 +34,30 @@ pub use finding::find_control_nodes;
 pub use reach::Reach;
 pub use sighting::{ControlSeen, DataSeen, Me, Sighting, host_port_of};
 
-/// The default distance between the ports of a control node's client listener and its peer listener, where it gossips.
+/// The default offset from a control node's client port to its peer port, where it gossips.
 const PEER_PORT_OFFSET: u16 = 1_000;
-/// Most addresses in a suggestion.
+/// Maximum number of suggested addresses.
 const MAX_SUGGESTED: usize = 64;
 
 /// The configuration of a node's gossip.
 #[derive(Clone, Debug)]
 pub struct GossipConfig {
-    /// The node itself.
+    /// The local node.
     pub me: Me,
-    /// The UDP address to listen at.
+    /// The UDP address to listen on.
     pub listen: SocketAddr,
-    /// The `host:port` at which others reach it. A name is resolved again each minute.
+    /// The `host:port` at which other nodes reach this one. A host name is resolved again every minute.
     pub advertise: String,
-    /// `host:port` of other nodes to begin with. Names are resolved again each minute.
+    /// `host:port` of the nodes to contact first. Host names are resolved again every minute.
     pub seeds: Vec<String>,
-    /// The addresses that it may send to.
+    /// The addresses that the node may send to.
     pub reach: Reach,
 }
 
 impl GossipConfig {
-    /// The seeds for nodes at `addrs` (`host:port`, or base URLs). Each address gives two: itself, since data nodes gossip at the
-    /// port of their server, and the one 1,000 ports above, since control nodes gossip at their peer listener. A datagram to a
-    /// closed port does no harm.
+    /// Returns the gossip seeds for nodes at `addrs` (`host:port` or base URLs). Each address yields two seeds: the address
+    /// itself, since data nodes gossip on their server's port, and the port 1,000 above it, since control nodes gossip on their
+    /// peer port. A datagram to a closed port is harmless.
     pub fn seeds_of<'a>(addrs: impl IntoIterator<Item = &'a str>) -> Vec<String> {
         let mut seeds = Vec::new();
         for addr in addrs.into_iter().filter_map(host_port_of) {
@@ -73,7 +75,7 @@ impl GossipConfig {
     }
 }
 
-/// Running gossip. It ends when the last clone is dropped, or by [`Gossip::stop`].
+/// A handle to the gossip task. The task stops when the last clone is dropped, or on [`Gossip::stop`].
 #[derive(Clone, Debug)]
 pub struct Gossip {
     inner: Arc<Inner>,
@@ -101,13 +103,13 @@ impl Drop for Inner {
 }
 
 impl Gossip {
-    /// Starts gossip in the background. Must be called within a tokio runtime. If the port can't be opened, that is logged and
-    /// retried, since no node depends on gossip.
+    /// Starts gossip in the background. Must be called within a tokio runtime. No node depends on gossip, so a failure to open
+    /// the port is only logged and retried.
     pub fn start(config: GossipConfig) -> Self {
         Self::start_sealed(config, None)
     }
 
-    /// As [`Gossip::start`], with datagrams that are sealed by the keys of `credentials`, if there are any.
+    /// Like [`Gossip::start`], but seals datagrams with the keys of `credentials`, if given.
     pub fn start_sealed(config: GossipConfig, credentials: Option<Credentials>) -> Self {
         let (publish, seen) = watch::channel(Arc::new(Sighting::default()));
         let shared = Arc::new(Shared {
@@ -120,7 +122,7 @@ impl Gossip {
         Self { inner: Arc::new(Inner { shared, seen, stop }) }
     }
 
-    /// The nodes that seem to be alive.
+    /// Subscribes to the set of nodes that appear to be alive.
     pub fn sightings(&self) -> watch::Receiver<Arc<Sighting>> {
         self.inner.seen.clone()
     }
@@ -134,13 +136,13 @@ impl Gossip {
         });
     }
 
-    /// The cluster that it publishes.
+    /// Returns the cluster id that the node publishes.
     pub fn cluster_id(&self) -> Option<String> {
         self.inner.shared.cluster_id.borrow().clone()
     }
 
-    /// Sets further addresses (`host:port`) where members may be, in place of the last suggestion. A message goes to one of them
-    /// now and then, so that parts of the cluster that lost contact find each other again.
+    /// Sets additional addresses (`host:port`) where members may be, replacing the previous ones. Gossip periodically contacts
+    /// one of them, so that partitioned parts of the cluster find each other again.
     pub fn suggest(&self, mut addrs: Vec<String>) {
         addrs.truncate(MAX_SUGGESTED);
         *self.inner.shared.suggested.lock().unwrap_or_else(PoisonError::into_inner) = addrs;
@@ -152,7 +154,7 @@ impl Gossip {
     }
 }
 
-/// Runs gossip, and starts it again after each end, until `stop`.
+/// Runs gossip and restarts it whenever it ends, until `stop` is cancelled.
 async fn run(
     config: GossipConfig,
     shared: Arc<Shared>,

@@ -1,9 +1,10 @@
-//! From a key to its shard: XXH64 with seed 0 over the key's UTF-8 bytes, then jump consistent hash.
+//! Maps a key to its shard: XXH64 with seed 0 over the key's UTF-8 bytes, then jump consistent hash.
 //!
-//! Everyone must compute the same shard for the same key, for ever: a client, a data node, a control node, another
-//! language. `tests/data/hash_vectors.json` holds keys with their shards, computed by other implementations.
-//! Which nodes hold a shard is never computed from a hash, but read from the map; the [`Ring`] is a placement
-//! strategy that control nodes offer, and a baseline to measure against.
+//! Clients, data nodes and control nodes, in every language and version, must compute the same shard for a key.
+//! `tests/data/hash_vectors.json` has test vectors computed by other implementations.
+//!
+//! Clients never compute a shard's nodes from a hash; they read them from the map. The [`Ring`] is only an optional placement
+//! strategy of the control nodes, and a baseline for measurements.
 
 mod ring;
 
@@ -13,38 +14,38 @@ use twox_hash::XxHash64;
 
 use crate::ids::ShardId;
 
-/// What the map calls [`hash_of_key`].
+/// The name of [`hash_of_key`] in the shard map.
 pub const KEY_HASH: &str = "xxh64";
-/// What the map calls [`jump_hash`].
+/// The name of [`jump_hash`] in the shard map.
 pub const SHARD_HASH: &str = "jump";
 
-/// XXH64 of the key's UTF-8 bytes, seed 0.
+/// Returns the XXH64 of the key's UTF-8 bytes, with seed 0.
 pub fn hash_of_key(key: &str) -> u64 {
     XxHash64::oneshot(0, key.as_bytes())
 }
 
-/// The shard of `key` among `num_shards`; a `num_shards` of 0 counts as 1.
+/// Returns the shard of `key`. A `num_shards` of 0 is treated as 1.
 pub fn shard_of_key(key: &str, num_shards: u32) -> ShardId {
     ShardId(jump_hash(hash_of_key(key), num_shards))
 }
 
-/// Jump consistent hash (Lamping and Veach, 2014): a bucket below `buckets`, which changes for 1 in n of the hashes
-/// when the n-th bucket is added. 0 `buckets` count as 1.
+/// Computes the jump consistent hash (Lamping and Veach, 2014): a bucket below `buckets`. Adding the n-th bucket moves 1 in n
+/// hashes. A `buckets` of 0 is treated as 1.
 ///
-/// Each step needs the one before, so their latency is what a client pays for a key. Here a step stays among doubles, with the
-/// same rounding as the published text, which turns each into an integer and back; a test compares the two.
+/// Each iteration depends on the previous one, so its latency determines the cost per key. The published code converts to an
+/// integer and back in each iteration. This version stays in floating point with the same rounding; a test compares the two.
 pub fn jump_hash(mut hash: u64, buckets: u32) -> u32 {
-    // Adding 2^52 to a double from 1 to below 2^32 rounds it to an integer; taking it away again is exact.
+    // Adding 2^52 to a double in [1, 2^32) rounds it to an integer. Subtracting it again is exact.
     const ROUND: f64 = (1_u64 << 52) as f64;
     let buckets = f64::from(buckets.max(1));
-    // The bucket's number and one more.
+    // The current bucket plus one.
     let mut after = 1.0_f64;
     loop {
         hash = hash.wrapping_mul(2_862_933_555_777_941_757).wrapping_add(1);
         let leap = (1_u64 << 31) as f64 / (hash >> 33).cast_signed().wrapping_add(1) as f64;
         let next = after * leap;
         if next >= buckets {
-            // Below 2^32, as a double that was below `buckets` one step ago.
+            // The result fits in a u32, since it was below `buckets` in the previous iteration.
             return (after - 1.0) as u32;
         }
         let (nearest, above) = (next + ROUND - ROUND, next + ROUND - (ROUND - 1.0));
@@ -85,7 +86,7 @@ mod tests {
         }
     }
 
-    /// As published.
+    /// The algorithm as published.
     fn published_jump_hash(mut key: u64, buckets: u32) -> u32 {
         let (mut b, mut j) = (-1_i64, 0_i64);
         while j < i64::from(buckets) {
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn jump_hash_is_the_published_one_to_the_last_bucket() {
+    fn jump_hash_matches_published_algorithm() {
         let sizes = [1, 2, 3, 7, 64, 1_000, 65_536, 1_000_000, 1 << 31, u32::MAX];
         let corners = [0, 1, u64::MAX, 1 << 33, (1 << 33) - 1, 0x9E37_79B9_7F4A_7C15];
         let spread = (0..20_000_u64).map(|i| i.wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(17));
@@ -113,14 +114,14 @@ mod tests {
         assert_eq!(jump_hash(7, 0), 0);
     }
 
-    /// Where the rounding of doubles decides: integers, as some ports take them, come to 48 (docs/hashing.md).
+    /// Floating-point rounding matters for this hash: ports that use integer arithmetic get 48 (docs/reference/hashing.md).
     #[test]
     fn jump_hash_rounds_as_doubles_do() {
         assert_eq!(jump_hash(1_673_232_497_983_283_878, 64), 63);
     }
 
     #[test]
-    fn a_bucket_more_moves_keys_only_into_it() {
+    fn new_bucket_only_gains_keys() {
         for hash in (0..2_000_u64).map(|i| i.wrapping_mul(0x9E37_79B9_7F4A_7C15)) {
             for buckets in 1..40 {
                 let (before, after) = (jump_hash(hash, buckets), jump_hash(hash, buckets + 1));
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn no_shards_count_as_one() {
+    fn zero_shards_count_as_one() {
         assert_eq!(shard_of_key("vector-123", 0), ShardId(0));
     }
 }

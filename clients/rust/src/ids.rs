@@ -1,7 +1,7 @@
 //! The identifiers and exact decimals that every layer shares.
 //!
-//! Each is a newtype with one meaning. Illegal values can't be built, so a value from the network or from disk is checked exactly
-//! once, where it is parsed.
+//! Each is a newtype with one meaning. Invalid values can't be constructed, so a value from the network or from disk is validated
+//! exactly once, when it is parsed.
 
 #[cfg(feature = "schema")]
 mod schema;
@@ -13,20 +13,20 @@ use std::sync::Arc;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The longest id of a node, in bytes (docs/api.md, "Conventions").
+/// Maximum length of a node id, in bytes (docs/reference/api.md, "Conventions").
 pub const MAX_NODE_ID_BYTES: usize = 64;
 
-/// Name of a data node or control node: 1 to 64 of `A-Z a-z 0-9 . _ -`. Cloning is cheap.
+/// The name of a data node or control node: 1 to 64 characters of `A-Z a-z 0-9 . _ -`. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(Arc<str>);
 
-/// Why a string is no [`NodeId`].
+/// The error for a string that is not a valid [`NodeId`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a node id has 1 to 64 characters of A-Z a-z 0-9 . _ - and {0:?} is none")]
 pub struct InvalidNodeId(String);
 
 impl NodeId {
-    /// Checks `id` against the alphabet and the length.
+    /// Validates `id` and creates a node id from it.
     ///
     /// # Errors
     /// [`InvalidNodeId`] when it is empty, longer than [`MAX_NODE_ID_BYTES`], or has another character.
@@ -38,13 +38,13 @@ impl NodeId {
         Ok(Self(id.into()))
     }
 
-    /// The id as text.
+    /// Returns the id as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-// By hand, since derived ones would make a `String` first, and a map has millions of names.
+// Not derived, since the derived code would allocate a `String` first, and a map has millions of ids.
 impl Serialize for NodeId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&self.0)
@@ -86,7 +86,7 @@ impl From<&NodeId> for String {
     }
 }
 
-// Programs that embed a whole cluster know the names of nodes as text.
+// Programs that use the embedded library have node ids as strings.
 impl TryFrom<String> for NodeId {
     type Error = InvalidNodeId;
     fn try_from(id: String) -> Result<Self, Self::Error> {
@@ -101,7 +101,7 @@ impl TryFrom<&String> for NodeId {
     }
 }
 
-// Not the other way round: the compiler could no longer infer the type in programs that compare node ids with an empty list.
+// There is no reverse impl: it would break type inference in programs that compare node ids with an empty list.
 impl PartialEq<NodeId> for String {
     fn eq(&self, other: &NodeId) -> bool {
         self == other.as_str()
@@ -114,11 +114,11 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// Checks the `host:port` at which others are to reach something: a name, an IPv4 or a bracketed IPv6 address of one machine, and a
-/// port that is not 0.
+/// Validates an advertised `host:port`. The host must be a name, or an IPv4 or bracketed IPv6 address of a single machine. The
+/// port must not be 0.
 ///
 /// # Errors
-/// A sentence saying what was expected.
+/// A message that says what was expected.
 pub fn check_host_port(text: &str) -> Result<(), String> {
     let refuse = || format!("{text:?} is not HOST:PORT");
     let (host, port) = text.rsplit_once(':').ok_or_else(refuse)?;
@@ -140,7 +140,7 @@ pub fn check_host_port(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Names the kind of an address that does not stand for a single machine.
+/// Describes `ip` if it does not identify a single machine.
 fn kind_without_machine(ip: IpAddr) -> Option<&'static str> {
     match ip.to_canonical() {
         ip if ip.is_unspecified() => Some("where to listen on every address of a machine"),
@@ -150,47 +150,48 @@ fn kind_without_machine(ip: IpAddr) -> Option<&'static str> {
     }
 }
 
-/// A shard: an integer from 0 to `num_shards - 1`.
+/// A shard id: an integer from 0 to `num_shards - 1`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct ShardId(pub u32);
 
-/// A migration, counted from 1.
+/// A migration id, counted from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct MigrationId(pub u64);
 
-/// Epoch of a shard: raised with every change of its primary and every restart of the primary's process. From 1; 0 is "none yet".
+/// A shard's epoch. It increases whenever the primary changes or its process restarts. It starts at 1; 0 means none yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
 
-/// Raft log index of the change that made a value; of the whole map: of the last change.
+/// The Raft log index of the last change to a value, or to the whole shard map.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct Revision(pub u64);
 
-/// One run of a data node's process: raised with each registration, from 1.
+/// Identifies one run of a data node's process. It starts at 1 and increases with each registration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct Incarnation(pub u64);
 
-/// Place of a write in its shard: the epoch it was written under and its gapless number in the shard
-/// (`n` goes on counting across epochs). Ordered by epoch, then number.
+/// The position of a write in its shard: the epoch in which it was accepted, and its sequence number `n`. `n` has no gaps and
+/// continues across epochs. Positions are ordered by epoch, then by `n`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Position {
     /// The epoch of the primary that accepted the write.
     pub epoch: Epoch,
-    /// 0 for "no write yet".
+    /// The sequence number. 0 means no write yet.
     pub n: u64,
 }
 
-/// As a database may keep it: epoch and number.
+/// Converts to (epoch, sequence number), for storage in a database.
 impl From<Position> for (u64, u64) {
     fn from(position: Position) -> Self {
         (position.epoch.0, position.n)
@@ -212,7 +213,7 @@ macro_rules! display_number {
 }
 display_number!(ShardId, MigrationId, Epoch, Revision, Incarnation);
 
-/// A decimal with at most three places, kept as whole thousandths, since replicated state holds no floats.
+/// A number with at most three decimal places. It is stored as whole thousandths, since replicated state has no floats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Thousandths(pub u64);
 
@@ -223,14 +224,14 @@ impl Thousandths {
     /// Parses the plain or exponent form of a JSON number.
     ///
     /// # Errors
-    /// A sentence when it is negative, has more than three places, or is 10^12 or more.
+    /// A message if the number is negative, has more than three decimal places, or is 10^12 or more.
     pub fn parse(text: &str) -> Result<Self, String> {
         let refuse = || format!("{text} is not a decimal from 0 to below 10^12 with at most three places");
         let value: f64 = text.parse().map_err(|_| refuse())?;
         if !(0.0..1e12).contains(&value) {
             return Err(refuse());
         }
-        // Below 10^15 thousandths an f64 holds every integer exactly, so rounding decides between neighbours only.
+        // An f64 represents every integer below 10^15 exactly, so this rounds to the nearest thousandth.
         let thousandths = (value * 1_000.0).round();
         if (value - thousandths / 1_000.0).abs() > 1e-9 * value.max(1e-3) {
             return Err(refuse());
@@ -247,7 +248,7 @@ impl fmt::Display for Thousandths {
 
 impl Serialize for Thousandths {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // The division of two exact integers rounds to the nearest f64, which prints as the same three places.
+        // Dividing two exact integers yields the nearest f64, which prints with the same three decimal places.
         serializer.serialize_f64(self.0 as f64 / 1_000.0)
     }
 }
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_for_others_names_one_machine_and_a_port() {
+    fn advertised_address_needs_one_host_and_a_port() {
         for good in ["10.0.0.1:7000", "[2001:db8::1]:7000", "db-1.example:7000", "127.0.0.1:1", "1.2:7000"] {
             assert_eq!(check_host_port(good), Ok(()));
         }
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_id_converts_to_and_compares_with_the_string_of_the_embedded_library() {
+    fn node_id_converts_to_and_compares_with_string() {
         let (name, id) = ("d1".to_owned(), NodeId::new("d1").unwrap());
         assert_eq!(name, id);
         assert_eq!(String::from(&id), name);

@@ -2,21 +2,23 @@
 //!
 //! For every program:
 //! - [`ids`], [`wire`]: the identifiers and JSON types of the control nodes' API.
-//! - [`control`]: the HTTP client to the control nodes.
+//! - [`control`]: the HTTP client for the control nodes.
 //! - [`security`]: access files, tokens and TLS.
-//! - [`map`], [`watch`], [`router`], [`hashing`]: the cached shard map, its updates, and routing by it.
-//! - [`causes`], [`recurring`]: an error with its causes in one sentence, and lasting faults in the log without a line for each.
-//! - [`origin`], [`resolve`]: the check for requests from foreign web pages, and name resolution that survives failing name servers.
+//! - [`map`], [`watch`], [`router`], [`hashing`]: the cached shard map, its updates, and key routing.
+//! - [`causes`], [`recurring`]: formatting of error chains, and rate-limited logging of recurring errors.
+//! - [`origin`], [`resolve`]: a check against cross-origin browser requests, and name resolution that survives DNS outages.
+//! - [`decode_json_body`]: decodes compressed or UTF-16 request bodies to plain UTF-8, for servers.
 //!
 //! For data nodes (feature `data-node`, on by default):
-//! - [`data_node`]: [`node`] is a data node that lacks only its database and its HTTP server; [`agent`], [`replica`], [`copies`] and
-//!   [`handler`] are its parts.
-//! - [`gossip`]: nodes find each other and notice which are alive, over UDP.
-//! - [`metrics`]: what the `/metrics` of all nodes have in common.
+//! - [`data_node`]: [`node`] is a complete data node except for its database and its HTTP server. [`agent`], [`replica`],
+//!   [`copies`] and [`handler`] are its components.
+//! - [`gossip`]: node discovery and failure detection over UDP.
+//! - [`metrics`]: the metrics that all nodes expose at `/metrics`.
 //! - `testing` (feature): an in-memory coordinator for tests of data nodes.
 //!
-//! The crate knows neither openraft, sled nor axum.
+//! The crate does not depend on openraft, sled or axum.
 
+mod body;
 pub mod causes;
 pub mod chance;
 pub mod clock;
@@ -40,6 +42,7 @@ pub mod testing;
 pub mod watch;
 pub mod wire;
 
+pub use body::{BodyError, decode_json_body};
 pub use ruvector_cluster_security as security;
 
 #[cfg(feature = "data-node")]

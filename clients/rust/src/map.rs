@@ -1,11 +1,12 @@
-//! The shard map as a client holds it: one immutable map, replaced whole, never by an older one.
+//! The client's cache of the shard map. The map is immutable, and is only ever replaced by a newer one.
 //!
-//! Readers get the current map through an atomic pointer, without waiting and without delaying anyone. A change makes a new map,
+//! Readers load the current map through an atomic pointer, so they neither block nor delay a writer. An update builds a new map,
 //! which shares its unchanged parts with the old one, and swaps the pointer.
 //!
-//! Invariants: (generation, revision) of the held map never falls. A change event is applied to a copy, so that a reader's map
-//! never changes. A key is routed without a lock and without allocation, except for the first one in each thread.
-//! Caveat: the map may be behind the cluster. The epoch in each data request makes that harmless.
+//! Invariants: the cached (generation, revision) never decreases. Events are applied to a copy, so a reader's map never changes.
+//! Routing a key takes no lock and does not allocate, except for the first key on each thread.
+//!
+//! Caveat: the map may be stale. That is harmless, since each data request carries the shard's epoch.
 
 mod compact;
 mod freshness;
@@ -30,7 +31,7 @@ pub use freshness::{Freshness, Way};
 pub use routed::{MapGuard, Routed};
 pub use view::{NodeView, ShardView};
 
-/// The cached map; cloning is cheap and shares it.
+/// The cached shard map. Clones are cheap and share the cache.
 #[derive(Clone, Debug)]
 pub struct MapCache {
     inner: Arc<Inner>,
@@ -38,10 +39,10 @@ pub struct MapCache {
 
 #[derive(Debug)]
 struct Inner {
-    /// [`CompactMap::empty`] until `version` says otherwise.
+    /// [`CompactMap::empty`] until the first map is installed.
     held: ArcSwap<CompactMap>,
     version: watch::Sender<Option<MapVersion>>,
-    /// Held while a map is changed; no reader takes it.
+    /// Serializes updates. Readers never take it.
     changing: Mutex<()>,
     noted: Mutex<Noted>,
 }
@@ -59,35 +60,35 @@ impl Default for MapCache {
 }
 
 impl MapCache {
-    /// No map yet.
+    /// Creates an empty cache.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The map, if one was read; it can be kept.
+    /// Returns the current map, if one has been loaded. The caller may hold on to it.
     pub fn get(&self) -> Option<Arc<CompactMap>> {
         let map = self.inner.held.load_full();
         map.is_read().then_some(map)
     }
 
-    /// The map, if one was read, to look something up: cheaper than [`MapCache::get`].
+    /// Borrows the current map for a short lookup, if one has been loaded. Cheaper than [`MapCache::get`].
     #[inline]
     pub fn load(&self) -> Option<MapGuard> {
         let map = self.inner.held.load();
         map.is_read().then_some(MapGuard(map))
     }
 
-    /// Which map is held.
+    /// Returns the version of the cached map.
     pub fn version(&self) -> Option<MapVersion> {
         self.load().map(|map| map.version())
     }
 
-    /// Follows the map: the value is the version of what [`MapCache::get`] returns, or of an older one.
+    /// Subscribes to version changes. [`MapCache::get`] returns a map that is at least as new as the received version.
     pub fn subscribe(&self) -> watch::Receiver<Option<MapVersion>> {
         self.inner.version.subscribe()
     }
 
-    /// Takes `map` unless it is older than the held one; says whether it did.
+    /// Installs `map` if it is newer than the cached one. Returns whether it did.
     pub fn install(&self, map: ShardMap) -> bool {
         let version = MapVersion { generation: map.generation, revision: map.revision };
         if self.version().is_some_and(|held| held >= version) {
@@ -96,7 +97,7 @@ impl MapCache {
         self.install_compact(CompactMap::from_wire(map))
     }
 
-    /// As [`MapCache::install`], of a map that is packed already.
+    /// Like [`MapCache::install`], for a map that is already in compact form.
     pub fn install_compact(&self, map: CompactMap) -> bool {
         let _changing = self.changing();
         let newer = self.version().is_none_or(|held| held < map.version());
@@ -106,13 +107,13 @@ impl MapCache {
         newer
     }
 
-    /// Applies the changes of one revision to the held map; says whether there was a map that is older than they are.
+    /// Applies the changes of one revision. Returns false if there is no cached map, or if it already has that revision.
     pub fn apply(&self, event: &WatchEvent) -> bool {
         self.apply_all(std::slice::from_ref(event), event.revision)
     }
 
-    /// Applies the changes of some revisions, in order, after which nothing else happened up to `revision`; readers see the
-    /// last one only. Says whether there was a map that is older.
+    /// Applies `events` in order and advances the map to `revision`. They must be all changes up to that revision. Readers see
+    /// only the final result. Returns false if there is no cached map, or if it already has that revision.
     pub fn apply_all(&self, events: &[WatchEvent], revision: Revision) -> bool {
         let _changing = self.changing();
         let Some(held) = self.get().filter(|held| held.revision < revision) else { return false };
@@ -128,28 +129,28 @@ impl MapCache {
         true
     }
 
-    /// Notes that nothing changed up to `revision`.
+    /// Records that nothing has changed up to `revision`.
     pub fn bookmark(&self, revision: Revision) {
         self.apply_all(&[], revision);
     }
 
-    /// Where `key` belongs by the held map; none until one was read.
+    /// Routes `key` by the cached map. Returns `None` until a map has been loaded.
     #[inline]
     pub fn route(&self, key: &str) -> Option<Routed> {
         Routed::new(self.load()?, key)
     }
 
-    /// How old the map may be, and why.
+    /// Returns how stale the map may be, and why.
     pub fn freshness(&self) -> Freshness {
         self.noted().freshness(self.version())
     }
 
-    /// Notes that a control node has just confirmed the held map as current.
+    /// Records that a control node has just confirmed that the cached map is current.
     pub(crate) fn note_current(&self, way: Way) {
         *self.noted() = Noted { current: Some((tokio::time::Instant::now(), way)), last_error: None };
     }
 
-    /// Notes why the map could not be confirmed.
+    /// Records why the map could not be confirmed.
     pub(crate) fn note_error(&self, error: String) {
         self.noted().last_error = Some(error);
     }
@@ -157,7 +158,7 @@ impl MapCache {
     fn publish(&self, map: CompactMap) {
         let version = map.version();
         self.inner.held.store(Arc::new(map));
-        // After the map, so that the woken tasks find it.
+        // Notify after storing the map, so that woken tasks see it.
         self.inner.version.send_replace(Some(version));
     }
 
@@ -170,7 +171,7 @@ impl MapCache {
     }
 }
 
-/// A shard of the map.
+/// Looks up a shard in the map.
 pub fn shard_of(map: &CompactMap, shard: ShardId) -> Option<ShardView<'_>> {
     map.shard(shard)
 }

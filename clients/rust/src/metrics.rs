@@ -1,4 +1,4 @@
-//! The answer to one scrape of `/metrics`, with what control nodes and data nodes have in common: build, process and disk.
+//! Builds the response to a scrape of `/metrics`, including the build, process and disk metrics that all nodes expose.
 
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
@@ -17,7 +17,7 @@ use rustix::process::{Resource, getrlimit};
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The answer with this OpenMetrics text. A request that accepts `text/plain` alone gets Prometheus's older format.
+/// Builds the response for this OpenMetrics text. A request that accepts only `text/plain` gets the older Prometheus format.
 pub fn response(request: &HeaderMap, text: String) -> Response<Bytes> {
     let accepted = request.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let is_older =
@@ -29,29 +29,30 @@ pub fn response(request: &HeaderMap, text: String) -> Response<Bytes> {
     response
 }
 
-/// There a counter is described under the name of its samples. The other lines of OpenMetrics pass as comments.
+/// Converts OpenMetrics to the Prometheus text format, where a counter's `HELP` and `TYPE` lines use the `_total` name. The other
+/// OpenMetrics lines parse as comments.
 fn in_older_format(text: &str) -> String {
     let counters = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"));
     let heads = counters.flat_map(|name| ["HELP", "TYPE"].map(|word| format!("# {word} {name}")));
     heads.fold(text.to_owned(), |text, head| text.replacen(&format!("{head} "), &format!("{head}_total "), 1))
 }
 
-/// A histogram of seconds, from 0.125 ms to 16 s: from an SSD's fsync to a write that waits for a failover.
+/// Creates a histogram in seconds, with buckets from 0.125 ms (an SSD's fsync) to 16 s (a write that waits for a failover).
 pub fn latencies() -> Histogram {
     Histogram::new(exponential_buckets(0.000_125, 2.0, 18))
 }
 
-/// The room on a file system.
+/// The size and free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// Used and free. Reserved blocks are left out, so that the used share is the one that `df` shows.
+    /// Used plus free bytes. Reserved blocks are excluded, so that the used fraction matches `df`.
     pub total_bytes: u64,
-    /// What an ordinary user may still write.
+    /// Bytes available to an unprivileged user.
     pub free_bytes: u64,
 }
 
 impl DiskSpace {
-    /// That of the file system of `path`, if it has a size.
+    /// Measures the file system of `path`. Returns `None` if it reports no size.
     pub fn of(path: &Path) -> Option<Self> {
         let stat = rustix::fs::statvfs(path).ok().filter(|stat| stat.f_blocks > 0)?;
         let blocks = stat.f_blocks.saturating_sub(stat.f_bfree).checked_add(stat.f_bavail)?;
@@ -62,12 +63,12 @@ impl DiskSpace {
     }
 }
 
-/// Metrics as they are at one moment. Names get the prefix `ruvector_cluster_`.
+/// A snapshot of metrics for one scrape. Names get the prefix `ruvector_cluster_`.
 #[derive(Debug)]
 pub struct Scrape(Registry);
 
 impl Scrape {
-    /// Begins with the common metrics. `kind` is `control` or `data`.
+    /// Creates a scrape with the common metrics. `kind` is `control` or `data`.
     pub fn new(kind: &str, disk: Option<DiskSpace>) -> Self {
         let mut scrape = Self(Registry::default());
         add_process(&mut scrape.0);
@@ -84,7 +85,7 @@ impl Scrape {
         scrape
     }
 
-    /// Adds a counter or histogram that lives on.
+    /// Adds a counter or histogram that outlives the scrape.
     pub fn add(&mut self, name: &str, help: &str, metric: impl Metric) {
         self.0.register(format!("ruvector_cluster_{name}"), help, metric);
     }
@@ -109,7 +110,7 @@ impl Scrape {
         self.add(name, help, family);
     }
 
-    /// The metrics as OpenMetrics text, without the last line, `# EOF`.
+    /// Encodes the metrics as OpenMetrics text, without the final `# EOF` line.
     pub fn text(&self) -> String {
         let mut text = String::new();
         // Writing to a string does not fail.
@@ -118,7 +119,7 @@ impl Scrape {
     }
 }
 
-/// Adds the metrics that Prometheus's own libraries have of a process, as far as the system has `/proc` (proc_pid_stat(5)).
+/// Adds the standard Prometheus process metrics, if the system has `/proc` (proc_pid_stat(5)).
 fn add_process(registry: &mut Registry) -> Option<()> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     // The program's name is the second field, and may have any characters.
@@ -147,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_in_a_label_stays_text() {
+    fn label_values_are_escaped() {
         let mut scrape = Scrape::new("data", None);
         scrape.gauges("x", "X", ["rack"], [(["a\"} 1\n\\"], 2.0)]);
         assert!(scrape.text().contains(r#"ruvector_cluster_x{rack="a\"} 1\n\\"} 2"#), "{}", scrape.text());

@@ -1,12 +1,13 @@
-//! Protection against cross-site requests: refuses changes that a web page of another origin asks for.
+//! Protection against cross-site request forgery: rejects state-changing requests from web pages of another origin.
 //!
-//! A browser sends the requests of any page that its user visits, from within the user's network. The page can't read the answer,
-//! but the change takes effect. Browsers name the page in `Origin` (on all requests but GET and HEAD) and in `Sec-Fetch-Site`
-//! (Fetch Metadata; only to loopback addresses and over TLS). Requests with neither header come from no browser, and pass.
+//! A browser sends requests for any page that its user visits, from inside the user's network. The page can't read the response,
+//! but the request takes effect. Browsers identify the page in `Origin` (on all requests except GET and HEAD) and in
+//! `Sec-Fetch-Site` (Fetch Metadata; only to loopback addresses and over TLS). A request with neither header is not from a
+//! browser, and is allowed.
 //!
-//! An `Origin` that equals `Host` proves nothing if both are names, since the owner of a name can point it to an address of this
-//! network (DNS rebinding). So a page belongs to the cluster only if its host is a name or an address that the cluster publishes,
-//! this machine, or the very address that the browser connected to.
+//! An `Origin` that equals `Host` proves nothing if both are host names, since a name's owner can point it at an address in this
+//! network (DNS rebinding). So a page is trusted only if its host is a name or address that the cluster publishes, the local
+//! machine, or the IP address that the browser connected to.
 
 use std::net::IpAddr;
 
@@ -15,15 +16,15 @@ use http::{HeaderMap, HeaderName, Method, header};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Other origins whose pages may make changes.
+/// Additional origins whose pages may make changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllowedOrigins(Vec<String>);
 
 impl AllowedOrigins {
-    /// From `https://ui.example.com,http://10.0.0.9:8080`.
+    /// Parses a comma-separated list such as `https://ui.example.com,http://10.0.0.9:8080`.
     ///
     /// # Errors
-    /// A message that names the first part that is no origin.
+    /// A message that names the first entry that is not a valid origin.
     pub fn parse(text: &str) -> Result<Self, String> {
         let origins = text.split(',').map(str::trim).filter(|origin| !origin.is_empty());
         let parse = |origin: &str| {
@@ -39,11 +40,11 @@ impl AllowedOrigins {
     }
 }
 
-/// A page of another origin asked for a change.
+/// The error for a state-changing request from a page of another origin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a web page {}asked for this, and only pages of this cluster may change anything", of(.origin.as_deref()))]
 pub struct ForeignPage {
-    /// Its origin; `None` if the browser does not name it, as for sandboxed pages.
+    /// The page's origin, or `None` if the browser did not send one, as for sandboxed pages.
     pub origin: Option<String>,
 }
 
@@ -51,8 +52,8 @@ fn of(origin: Option<&str>) -> String {
     origin.map_or_else(|| "of an unknown origin ".to_owned(), |origin| format!("of {origin} "))
 }
 
-/// Refuses a request that would change something and was sent by a page of another origin. `is_own_host` returns whether the cluster
-/// publishes that host, a name or an address without its port, as one of its own.
+/// Rejects a state-changing request from a page of another origin. `is_own_host` returns whether the cluster publishes the given
+/// host (a name or address without a port) as its own.
 ///
 /// # Errors
 /// [`ForeignPage`].
@@ -75,7 +76,7 @@ pub fn check(
         (Some(origin), _) => {
             is_alone && host_of(origin).is_some_and(|host| is_own(&host, headers, is_own_host))
         }
-        // Every browser that sends "same-site" names the origin, too.
+        // Every browser that sends "same-site" also sends `Origin`.
         (None, Some("same-site")) => false,
         (None, _) => true,
     };
@@ -90,7 +91,7 @@ fn is_own(host: &str, headers: &HeaderMap, is_own_host: impl FnOnce(&str) -> boo
     ip.to_canonical().is_loopback() || is_asked() || is_own_host(host)
 }
 
-/// The host in a URL or an origin: in small letters, without port and brackets.
+/// Returns the host of a URL or origin, in lower case and without port or brackets.
 pub fn host_of(url: &str) -> Option<String> {
     let (_, rest) = url.split_once("://")?;
     let authority: Authority = rest.split('/').next()?.parse().ok()?;
@@ -101,7 +102,7 @@ fn bare(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// An origin as browsers write it; `None` for anything else, such as `null`.
+/// Normalizes an origin to the form that browsers send. Returns `None` for anything else, such as `null`.
 fn normal(origin: &str) -> Option<String> {
     let origin = origin.to_ascii_lowercase();
     let (scheme, authority) = origin.split_once("://")?;
@@ -132,13 +133,13 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_another_origin_is_refused_whatever_its_name_stands_for() {
+    fn foreign_origin_is_rejected() {
         let elsewhere = ("origin", "http://elsewhere.example");
         assert!(!passes(&[elsewhere]));
         assert!(!passes(&[elsewhere, ("sec-fetch-site", "cross-site")]));
         assert!(!passes(&[("sec-fetch-site", "cross-site")]));
         assert!(!passes(&[("sec-fetch-site", "same-site")]));
-        // A name that stands for this node's address now.
+        // DNS rebinding: the foreign name now resolves to this node's address.
         assert!(!passes(&[elsewhere, ("host", "elsewhere.example"), ("sec-fetch-site", "same-origin")]));
         assert!(!passes(&[("origin", "http://203.0.113.7"), ("host", "10.0.0.1:7001")]));
         assert!(!passes(&[("origin", "http://n1.db"), ("sec-fetch-site", "cross-site")]));
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_the_cluster_and_allowed_ones_pass_and_so_does_whatever_is_no_browser() {
+    fn own_allowed_and_non_browser_requests_pass() {
         assert!(passes(&[]));
         assert!(passes(&[("host", "elsewhere.example")]));
         assert!(passes(&[("sec-fetch-site", "none")]));
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_is_for_any_page_and_a_refusal_names_the_origin() {
+    fn reads_pass_and_rejection_names_the_origin() {
         let headers = HeaderMap::from_iter([(header::ORIGIN, "http://elsewhere.example".parse().unwrap())]);
         let check = |method| check(&method, &headers, &AllowedOrigins::default(), |_| false);
         for method in [Method::GET, Method::HEAD, Method::OPTIONS] {
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_origin_can_not_be_allowed() {
+    fn invalid_allowed_origin_is_rejected() {
         assert_eq!(AllowedOrigins::parse(""), Ok(AllowedOrigins::default()));
         for wrong in ["null", "*", "ui.example", "https://", "https://ui.example/page"] {
             assert!(AllowedOrigins::parse(wrong).unwrap_err().contains(wrong), "{wrong}");

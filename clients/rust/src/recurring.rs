@@ -1,29 +1,29 @@
-//! Rate limiting for the log lines of a recurring fault: one when it begins, one a minute with a count, and one when it is over.
+//! Rate-limits the logging of a recurring error: one line when it starts, one per minute with a count, and one when it ends.
 //!
-//! Otherwise a fault that occurs in a loop, or with each request, would fill the disk with the same line.
+//! Otherwise an error that occurs in a loop, or on every request, would fill the disk with the same line.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The shortest interval between two lines, in milliseconds, even if the fault was over in between.
+/// Minimum interval between two logged occurrences, in milliseconds, even if the error ended in between.
 const QUIET_MS: u64 = 60_000;
 
-/// One kind of fault at one place.
+/// The rate limiter for one kind of error at one call site.
 #[derive(Debug, Default)]
 pub struct Recurring(Mutex<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
-    /// When the fault was logged last.
+    /// When the error was last logged.
     logged_ms: Option<u64>,
     /// Occurrences since then.
     unlogged: u64,
-    /// Occurrences since its beginning was logged; `None` if there is no end to log.
+    /// Occurrences since the start of the error was logged, or `None` if there is no end to log.
     lasting: Option<u64>,
 }
 
 impl Recurring {
-    /// Counts an occurrence at `now_ms` of a monotonic clock. If it is to be logged now, returns the occurrences since the last
-    /// line, this one included.
+    /// Records an occurrence at the monotonic time `now_ms`. If the caller should log it, returns the number of occurrences since
+    /// the last line, including this one.
     pub fn came(&self, now_ms: u64) -> Option<u64> {
         let mut counts = self.counts();
         counts.unlogged += 1;
@@ -37,7 +37,7 @@ impl Recurring {
         Some(times)
     }
 
-    /// Notes that the fault is over. If that is to be logged, returns the number of its occurrences.
+    /// Records that the error has ended. If the caller should log that, returns the total number of occurrences.
     pub fn passed(&self) -> Option<u64> {
         self.counts().lasting.take()
     }
@@ -51,9 +51,9 @@ impl Recurring {
 mod tests {
     use super::*;
 
-    /// A search that was tried again at a shard on a full disk logged the same line 19 times a second.
+    /// Without the limit, a search that retries a shard on a full disk logs the same line 19 times per second.
     #[test]
-    fn a_fault_that_lasts_is_logged_once_then_each_minute_with_a_count_and_when_it_is_over() {
+    fn lasting_error_is_logged_at_start_each_minute_and_at_end() {
         let fault = Recurring::default();
         assert_eq!(fault.passed(), None);
         let logged: Vec<u64> = (0..=2_500).filter_map(|n| fault.came(n * 50)).collect();
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_that_comes_and_goes_is_not_logged_each_time() {
+    fn flapping_error_is_rate_limited() {
         let fault = Recurring::default();
         let logged = (0..1_000).filter(|n| fault.came(n * 50).is_some() | fault.passed().is_some());
         assert_eq!(logged.count(), 1);

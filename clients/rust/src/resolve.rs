@@ -1,12 +1,13 @@
-//! A DNS resolver with a cache for outages: while the name servers fail or are slow, the last addresses of a name are used.
+//! A DNS resolver that falls back to a name's last known addresses while the name servers fail or are slow.
 //!
-//! A fresh answer always wins, so that a changed address is followed. If none comes in time, the last good one is returned, and
-//! the fresh one enters the cache when it arrives. A caller that fails to connect to the old address then gets the new one with
-//! its next attempt.
+//! A fresh result always takes precedence, so address changes are picked up. If none arrives in time, the resolver returns the
+//! last good result, and caches the fresh one when it arrives. A caller that fails to connect to the old address then gets the
+//! new one on its next attempt.
 //!
-//! Invariants: a name is looked up once at a time, however many callers wait for it. Few names are looked up at once, since each
-//! lookup takes a thread that file access needs too. The cache is bounded.
-//! Caveat: a process that starts while names do not resolve has an empty cache.
+//! Invariants: concurrent callers share one lookup per name. The number of concurrent lookups is limited, since each occupies a
+//! blocking thread that file I/O also needs. The cache is bounded.
+//!
+//! Caveat: a process that starts during a DNS outage has an empty cache.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,13 +20,13 @@ use futures::future::{BoxFuture, Shared};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use tokio::sync::Semaphore;
 
-/// How long a caller waits for a fresh answer if the cache has an earlier one. A name server nearby takes a few milliseconds, and an
-/// election, which may have to open connections, has 100.
+/// How long a caller waits for a fresh result if a cached one exists. A nearby name server takes a few milliseconds. An election,
+/// which may have to open connections, has 100 ms.
 const FRESH_TIMEOUT: Duration = Duration::from_millis(20);
-/// Names in the cache, some hundred bytes each. Beyond that the least recently used one is dropped.
+/// Maximum number of cached names, at a few hundred bytes each. The least recently used name is evicted.
 const MAX_NAMES: usize = 16_384;
-/// Lookups at once. While no name server answers, each holds one of tokio's 512 blocking threads for seconds, and file access
-/// needs those too.
+/// Maximum number of concurrent lookups. During a DNS outage, each holds one of tokio's 512 blocking threads for seconds, and
+/// file I/O needs those threads too.
 const MAX_LOOKUPS: usize = 32;
 
 /// The addresses of a name, or the error of the lookup.
@@ -38,7 +39,7 @@ pub struct Resolver(Arc<Inner>);
 
 struct Inner {
     lookup: Lookup,
-    /// One for each lookup that may run.
+    /// Limits the number of concurrent lookups.
     lookups: Semaphore,
     cache: Mutex<Cache>,
 }
@@ -53,25 +54,25 @@ struct Cache {
 #[derive(Default)]
 struct CachedName {
     last_good: Option<Arc<[IpAddr]>>,
-    /// The last lookup, which may still run.
+    /// The last lookup, which may still be in flight.
     lookup: Option<Shared<BoxFuture<'static, Resolved>>>,
-    /// Number of the last request for the name.
+    /// Sequence number of the last request for the name.
     last_used: u64,
 }
 
-/// The resolver that all clients of this process share, for `reqwest`'s `dns_resolver`.
+/// Returns the process-wide resolver, for `reqwest`'s `dns_resolver`.
 pub fn shared() -> Arc<dyn Resolve> {
     Arc::new(Resolver::of_this_process())
 }
 
 impl Resolver {
-    /// The resolver that this process shares. It uses the system's.
+    /// Returns the process-wide resolver, which uses the system's name resolution.
     pub fn of_this_process() -> Self {
         static SHARED: OnceLock<Resolver> = OnceLock::new();
         SHARED.get_or_init(|| Self::asking(system_lookup)).clone()
     }
 
-    /// A resolver with a cache of its own that finds the addresses of a name by `lookup`.
+    /// Creates a resolver with its own cache, which resolves names by calling `lookup`.
     pub fn asking<F>(lookup: impl Fn(String) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = io::Result<Vec<IpAddr>>> + Send + 'static,
@@ -80,10 +81,10 @@ impl Resolver {
         Self(Arc::new(Inner { lookup, lookups: Semaphore::new(MAX_LOOKUPS), cache: Mutex::default() }))
     }
 
-    /// The addresses of `name`, of both families, in the system's order.
+    /// Returns the IPv4 and IPv6 addresses of `name`, in the system's order.
     ///
     /// # Errors
-    /// If the name does not resolve, and the cache has no earlier answer.
+    /// If the name does not resolve and is not cached.
     pub async fn addresses(&self, name: &str) -> io::Result<Arc<[IpAddr]>> {
         let (fresh, last_good) = self.request(name);
         let found = match &last_good {
@@ -98,7 +99,7 @@ impl Resolver {
         }
     }
 
-    /// The socket addresses of `addr` (`host:port`).
+    /// Resolves `addr` (`host:port`) to socket addresses.
     ///
     /// # Errors
     /// As [`Resolver::addresses`], and if `addr` has no port.
@@ -112,7 +113,7 @@ impl Resolver {
         Ok(self.addresses(host).await?.iter().map(|ip| SocketAddr::new(*ip, port)).collect())
     }
 
-    /// A lookup of the name, started unless one runs already, and the last good answer.
+    /// Starts a lookup of the name unless one is in flight. Returns that lookup and the last good result.
     fn request(&self, name: &str) -> (Shared<BoxFuture<'static, Resolved>>, Option<Arc<[IpAddr]>>) {
         let mut cache = self.0.cache();
         cache.requests += 1;
@@ -125,7 +126,7 @@ impl Resolver {
         let running = cached.lookup.clone().filter(|lookup| lookup.peek().is_none());
         let fresh = running.unwrap_or_else(|| {
             let fresh = look_up(Arc::downgrade(&self.0), name.to_owned()).boxed().shared();
-            // It runs to its end even if every caller has given up.
+            // The lookup runs to completion even if every caller has timed out.
             drop(tokio::spawn(fresh.clone()));
             cached.lookup = Some(fresh.clone());
             fresh
@@ -185,7 +186,7 @@ mod tests {
 
     use super::*;
 
-    /// The answers of the name server.
+    /// How the mock name server responds.
     #[derive(Clone, Debug)]
     enum Answer {
         Addresses(Vec<IpAddr>),
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_name_that_does_not_resolve_any_more_keeps_its_last_addresses_of_both_families() {
+    async fn failed_lookup_returns_cached_addresses() {
         let both = vec![ip("fd00::1"), ip("10.0.0.1")];
         let server = Server::new(Answer::Addresses(both.clone()));
         assert_eq!(server.found("n1").await, both);
@@ -248,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_answer_holds_nobody_up_and_is_used_from_when_it_comes() {
+    async fn slow_lookup_does_not_block_and_is_cached() {
         let server = Server::new(Answer::Addresses(vec![ip("10.0.0.1")]));
         server.found("n1").await;
         let slow = Duration::from_secs(5);
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn few_lookups_run_at_once_and_the_cache_is_bounded() {
+    async fn concurrent_lookups_and_cache_are_bounded() {
         let server = Server::new(Answer::Addresses(vec![ip("10.0.0.1")]));
         for n in 0..MAX_NAMES + 10 {
             server.found(&format!("n{n}")).await;

@@ -1,8 +1,8 @@
-//! Routing by the cached map: from a key to its shard, and from a shard to the nodes that may answer for it.
+//! Routes a key to its shard, and a shard to the nodes that serve it, using the cached map.
 //!
-//! A [`Router`] never contacts the control nodes while it routes: it answers from the map that [`watch`](crate::watch) keeps fresh. A
-//! client that a data node refused (a stale epoch, not the primary) waits for a newer map by [`Router::refresh`]. However many
-//! clients wait, one request for the map is under way at most, and its answer wakes all of them.
+//! A [`Router`] never contacts the control nodes while routing. It uses the map that [`watch`](crate::watch) keeps up to date.
+//! When a data node rejects a request (stale epoch, or not the primary), the client calls [`Router::refresh`] to wait for a newer
+//! map. All waiting callers share at most one in-flight request, and its response wakes them all.
 
 mod refresh;
 #[cfg(test)]
@@ -21,7 +21,7 @@ use crate::watch::{FollowOptions, follow_map_by};
 use crate::wire::{NodeStatus, RouteNode};
 use refresh::{Demand, refresh_on_demand};
 
-/// Routes by a map that tasks of its own keep fresh. Cloning is cheap; the tasks end with the last clone.
+/// Routes keys with a map that background tasks keep up to date. Cloning is cheap. The tasks stop when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Router {
     cache: MapCache,
@@ -30,12 +30,12 @@ pub struct Router {
 }
 
 impl Router {
-    /// Starts to follow the map; must be called within a tokio runtime.
+    /// Starts following the map. Must be called within a tokio runtime.
     pub fn start(control: ControlClient, shutdown: CancellationToken) -> Self {
         Self::start_by(FollowOptions::default(), control, shutdown)
     }
 
-    /// As [`Router::start`], with these options.
+    /// Like [`Router::start`], with custom options.
     pub fn start_by(options: FollowOptions, control: ControlClient, shutdown: CancellationToken) -> Self {
         let (cache, demand) = (MapCache::new(), Arc::new(Demand::default()));
         let follow = follow_map_by(options, control.clone(), cache.clone(), shutdown.clone());
@@ -44,35 +44,35 @@ impl Router {
         Self { cache, demand, _tasks: Arc::new(tasks) }
     }
 
-    /// The cache that is kept fresh.
+    /// Returns the underlying map cache.
     pub fn cache(&self) -> &MapCache {
         &self.cache
     }
 
-    /// How old the map may be, and why.
+    /// Returns how stale the map may be, and why.
     pub fn freshness(&self) -> Freshness {
         self.cache.freshness()
     }
 
-    /// The route of `key`; `None` until a map was read. Takes no lock and allocates nothing.
+    /// Returns the route of `key`, or `None` until a map has been loaded. Takes no lock and does not allocate.
     #[inline]
     pub fn route(&self, key: &str) -> Option<Routed> {
         self.cache.route(key)
     }
 
-    /// The shard of `key`; `None` until a map was read.
+    /// Returns the shard of `key`, or `None` until a map has been loaded.
     pub fn shard_of_key(&self, key: &str) -> Option<ShardId> {
         self.cache.load().map(|map| map.shard_of_key(key))
     }
 
-    /// The primary of `shard`; `None` if it has none, or that node is down.
+    /// Returns the primary of `shard`, or `None` if the shard has none or that node is down.
     pub fn primary(&self, shard: ShardId) -> Option<RouteNode> {
         let map = self.cache.load()?;
         let primary = map::shard_of(&map, shard)?.primary()?;
         primary.to_wire().filter(|_| primary.status() != Some(NodeStatus::Down))
     }
 
-    /// Waits until the map is newer than `seen`, at most `wait_ms`, and returns whether it is. Does not request one.
+    /// Waits up to `wait_ms` for a map newer than `seen`, and returns whether there is one. Does not request a map.
     pub async fn newer_than(&self, seen: Option<Revision>, wait_ms: u64) -> bool {
         let mut held = self.cache.subscribe();
         let newer = |version: &Option<map::MapVersion>| version.map(|version| version.revision) > seen;
@@ -80,8 +80,8 @@ impl Router {
         matches!(waited, Ok(Ok(_)))
     }
 
-    /// As [`Router::newer_than`], and requests the newer map. For clients that a data node refused because it knows a newer epoch
-    /// than the map of revision `seen`.
+    /// Like [`Router::newer_than`], but also requests the newer map. Call this when a data node rejects a request because it
+    /// knows a newer epoch than the map at revision `seen`.
     pub async fn refresh(&self, seen: Option<Revision>, wait_ms: u64) -> bool {
         let _waiting = self.demand.register(seen);
         self.newer_than(seen, wait_ms).await

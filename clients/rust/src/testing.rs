@@ -1,15 +1,17 @@
-//! An in-memory coordinator for tests of data nodes. It uses the API's wire types, and the test makes its decisions.
+//! An in-memory mock of the coordinator, for tests of data nodes. It uses the API's wire types.
 //!
-//! A [`Coordinator`] is an [`Exchange`], so a [`ControlClient`] over it works in process ([`Coordinator::client`]), and with it
-//! [agents](crate::agent) and [routers](crate::router). It registers nodes, grants leases by docs/design.md ("Leases"), checks
-//! heartbeats and reports as the real one does, drives migrations by the reports, and answers long polls and watches.
+//! A [`Coordinator`] implements [`Exchange`], so a [`ControlClient`] can use it in-process ([`Coordinator::client`]), and so can
+//! [agents](crate::agent) and [routers](crate::router). Like the real coordinator, it registers nodes, grants leases
+//! (docs/internals/design.md, "Leases"), validates heartbeats and reports, advances migrations on reports, and serves long polls
+//! and watches.
 //!
-//! The test makes the decisions that the real one makes by itself: on which nodes shards are founded ([`Coordinator::found`]),
-//! which nodes are down ([`Coordinator::expire`]), and which shards migrate. It can also inject [`Faults`].
+//! The test makes the decisions that the real coordinator makes automatically: the initial placement of shards
+//! ([`Coordinator::found`]), which nodes are down ([`Coordinator::expire`]), and which shards migrate. It can also inject
+//! [`Faults`].
 //!
-//! Caveats: there is one control node, which never loses its leadership, and its state ends with the process. Nothing is
-//! throttled or timed out, a migration starts at once, a lost copy is readmitted only by [`Coordinator::migrate`], and placement
-//! rules are not checked. Each change looks at all rows, which is fine for some hundred shards.
+//! Caveats: there is one control node, which never loses leadership and persists nothing. Nothing is throttled or times out, and
+//! migrations start immediately. Only [`Coordinator::migrate`] readmits a lost copy. Placement rules are not checked. Each change
+//! scans all rows, which is fine for a few hundred shards.
 
 mod answer;
 mod faults;
@@ -37,9 +39,9 @@ use crate::wire::{Assignment, HeldShard, Migration, Node, Problem, Report, Repor
 pub use faults::{Faults, Lost};
 use rows::Rows;
 
-/// Timeout of [`Coordinator::until`], far beyond what any machine needs.
+/// Timeout of [`Coordinator::until`], far longer than any machine needs.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval at which it checks its condition, since tests also wait for what is no committed change.
+/// How often `until` checks its condition. It polls, since tests also wait for state that is never committed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The settings of the cluster.
@@ -47,22 +49,22 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 pub struct CoordinatorOptions {
     /// The number of shards.
     pub num_shards: u32,
-    /// Copies of each shard.
+    /// The number of copies of each shard.
     pub replication_factor: u32,
-    /// Length of a lease, in milliseconds.
+    /// Duration of a lease, in milliseconds.
     pub lease_ms: u64,
-    /// How often nodes are to send heartbeats, in milliseconds.
+    /// The heartbeat interval, in milliseconds.
     pub heartbeat_interval_ms: u64,
 }
 
 impl Default for CoordinatorOptions {
-    /// 4 shards of 2 copies; leases of 800 ms, heartbeats each 100 ms.
+    /// Uses 4 shards with 2 copies each, leases of 800 ms, and a heartbeat every 100 ms.
     fn default() -> Self {
         Self { num_shards: 4, replication_factor: 2, lease_ms: 800, heartbeat_interval_ms: 100 }
     }
 }
 
-/// A report with its result.
+/// A received report and its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Taken {
     /// The node that sent it.
@@ -75,7 +77,7 @@ pub struct Taken {
     pub result: ReportResult,
 }
 
-/// The coordinator. Clones share it.
+/// The mock coordinator. Clones share its state.
 #[derive(Clone)]
 pub struct Coordinator {
     inner: Arc<Inner>,
@@ -96,7 +98,7 @@ impl Coordinator {
         Self { inner: Arc::new(Inner { rows: Mutex::new(rows), published, faults }) }
     }
 
-    /// A client that talks to it.
+    /// Returns a client that is connected to this coordinator.
     ///
     /// # Errors
     /// As [`ControlClient::over`].
@@ -105,8 +107,8 @@ impl Coordinator {
         ControlClient::over(options, Arc::new(self.clone()))
     }
 
-    /// Founds all shards that are not assigned yet on the registered nodes, in turn. Shard 0 gets the first nodes by name, with
-    /// the first as primary.
+    /// Assigns all unassigned shards to the registered nodes, round-robin. Shard 0 gets the first nodes in order of id, with the
+    /// first as its primary.
     pub fn found(&self) {
         self.change(Rows::found);
     }
@@ -114,7 +116,7 @@ impl Coordinator {
     /// Starts a migration, as `POST /v1/migrations` does. Without `from`, the copy of the primary moves.
     ///
     /// # Errors
-    /// The refusal. Nothing has changed then.
+    /// The reason for the rejection. The state is unchanged.
     pub fn migrate(
         &self,
         shard: ShardId,
@@ -127,7 +129,7 @@ impl Coordinator {
     /// Removes a replica.
     ///
     /// # Errors
-    /// The refusal. Nothing has changed then.
+    /// The reason for the rejection. The state is unchanged.
     pub fn remove(&self, shard: ShardId, from: &NodeId) -> Result<MigrationId, Box<Problem>> {
         self.change(|rows| rows.remove(shard, from)).map_err(|refusal| Box::new(refusal.problem()))
     }
@@ -135,13 +137,13 @@ impl Coordinator {
     /// Cancels a migration.
     ///
     /// # Errors
-    /// `too_late` from the phase handing_over on. Nothing has changed then.
+    /// `too_late` once the migration has reached `handing_over`. The state is unchanged.
     pub fn cancel(&self, migration: MigrationId) -> Result<(), Box<Problem>> {
         self.change(|rows| rows.cancel(migration)).map_err(|refusal| Box::new(refusal.problem()))
     }
 
-    /// Stops granting leases to the node, waits until its lease has run out (1.05 times its length), and declares it down with
-    /// all failovers, as the real coordinator does with a silent node.
+    /// Stops granting leases to the node, waits for its lease to expire (1.05 times the duration), then declares it down and
+    /// fails over its shards. The real coordinator does the same when heartbeats stop.
     pub async fn expire(&self, node: &NodeId) {
         let until = self.rows().stop_granting(node);
         if let Some(until) = until {
@@ -150,7 +152,7 @@ impl Coordinator {
         self.declare_down(node);
     }
 
-    /// Declares the node down at once, with all failovers. Only correct if its lease has run out or its process has ended.
+    /// Declares the node down immediately and fails over its shards. Safe only if its lease has expired or its process has ended.
     pub fn declare_down(&self, node: &NodeId) {
         self.change(|rows| rows.declare_down(node));
     }
@@ -165,52 +167,52 @@ impl Coordinator {
         self.change(|rows| rows.wipe(node));
     }
 
-    /// Forgets the node's incarnation: its next request is refused, and it has to register again.
+    /// Invalidates the node's incarnation. Its next request is rejected, and it must register again.
     pub fn forget_run(&self, node: &NodeId) {
         self.change(|rows| rows.forget_run(node));
     }
 
-    /// Drops the history of changes. Requests for changes since an earlier revision are answered with 410.
+    /// Drops the history of changes. Requests for changes since an earlier revision then fail with 410.
     pub fn compact(&self) {
         self.rows().compact();
     }
 
-    /// Changes the faults from now on.
+    /// Changes the injected faults.
     pub fn fault(&self, change: impl FnOnce(&mut Faults)) {
         self.inner.faults.send_modify(change);
     }
 
-    /// A shard.
+    /// Looks up a shard.
     pub fn shard(&self, shard: ShardId) -> Option<Shard> {
         self.rows().shard_view(shard)
     }
 
-    /// A node.
+    /// Looks up a node.
     pub fn node(&self, node: &NodeId) -> Option<Node> {
         self.rows().node_view(node)
     }
 
-    /// A migration.
+    /// Looks up a migration.
     pub fn migration(&self, migration: MigrationId) -> Option<Migration> {
         self.rows().migration_view(migration)
     }
 
-    /// The assignments of a node, ascending by shard.
+    /// Returns a node's assignments, sorted by shard id.
     pub fn assignments(&self, node: &NodeId) -> Vec<Assignment> {
         self.rows().assignments_of(node)
     }
 
-    /// The copies that the node listed in heartbeats, ascending by shard.
+    /// Returns the copies that the node listed in its heartbeats, sorted by shard id.
     pub fn held(&self, node: &NodeId) -> Vec<HeldShard> {
         self.rows().held_by(node)
     }
 
-    /// The revision of the installed assignments by the node's last heartbeat.
+    /// Returns the `installed_revision` of the node's last heartbeat.
     pub fn installed(&self, node: &NodeId) -> Revision {
         self.rows().installed_at(node)
     }
 
-    /// All reports so far, accepted or refused, in order.
+    /// Returns all reports received so far, accepted or rejected, in order.
     pub fn reports(&self) -> Vec<Taken> {
         self.rows().taken.clone()
     }
@@ -218,7 +220,7 @@ impl Coordinator {
     /// Waits until `condition` holds.
     ///
     /// # Panics
-    /// If it doesn't hold within a minute. The message has `what`.
+    /// If the condition doesn't hold within a minute. The message includes `what`.
     pub async fn until(&self, what: &str, condition: impl Fn(&Self) -> bool) {
         let waiting = async {
             while !condition(self) {
@@ -229,7 +231,7 @@ impl Coordinator {
         assert!(waited.is_ok(), "in vain: {what}; the reports: {:#?}", self.reports());
     }
 
-    /// Waits until the primary of every shard has opened it.
+    /// Waits until every shard has been initialized by its primary.
     ///
     /// # Panics
     /// As [`Coordinator::until`].
@@ -240,7 +242,7 @@ impl Coordinator {
     /// Waits until a migration has ended, and returns it.
     ///
     /// # Panics
-    /// As [`Coordinator::until`], also if there is no such migration.
+    /// As [`Coordinator::until`], which includes the case that the migration does not exist.
     pub async fn until_ended(&self, migration: MigrationId) -> Migration {
         let ended = |coordinator: &Self| coordinator.migration(migration).filter(|m| m.phase.is_ended());
         self.until(&format!("the end of migration {migration}"), |coordinator| ended(coordinator).is_some())
@@ -256,7 +258,7 @@ impl Coordinator {
         self.inner.rows.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Carries out one command, whose changes get one revision.
+    /// Runs one command. All its changes get the same revision.
     fn change<T>(&self, f: impl FnOnce(&mut Rows) -> T) -> T {
         let mut rows = self.rows();
         let result = rows.commit(f);

@@ -1,14 +1,15 @@
-//! Keeps a [`MapCache`] fresh: reads the map, then follows its changes by the first of these ways that works.
+//! Keeps a [`MapCache`] up to date. It loads the map, then follows changes with the first of these methods that works:
 //!
-//! 1. An event stream of `GET /v1/watch`, resumed from the held revision after it broke.
-//! 2. Long polls of `GET /v1/watch`, if control nodes answer other requests, but streams can't be opened or break repeatedly.
-//!    Some proxies buffer streams or cut them off.
-//! 3. `GET /v1/map` at intervals, with the tag of the last answer, if there are no long polls either.
+//! 1. An event stream of `GET /v1/watch`. A broken stream resumes from the cached revision.
+//! 2. Long polls of `GET /v1/watch`, if control nodes serve other requests but streams can't be opened or break repeatedly. Some
+//!    proxies buffer streams or cut them off.
+//! 3. Periodic conditional requests for `GET /v1/map`, if long polls don't work either.
 //!
-//! From 2 and 3 it returns to streams after a while, which doubles each time. Each way continues from the held map, so no change
-//! is lost or applied twice. If the held revision is compacted, the whole map is read. That is also how a client notices a
-//! restored cluster, since events don't carry the generation. All reads are stale reads: an old map is better than none, and the
-//! epochs of the data nodes fence a client that uses it.
+//! After a fallback, it retries streams with a delay that doubles each time. Every method continues from the cached map, so no
+//! change is lost or applied twice. If the cached revision has been compacted, it reloads the whole map. That is also how a
+//! client notices a restored cluster, since events don't carry the generation.
+//!
+//! All reads are stale reads. A stale map is better than none, and data nodes fence its users by epoch.
 
 mod poll;
 mod sse;
@@ -33,17 +34,17 @@ use stream::StreamError;
 /// Timeouts and intervals for following the map.
 #[derive(Clone, Debug)]
 pub struct FollowOptions {
-    /// A stream without an event for so long counts as dead. Control nodes send one every 5 s.
+    /// A stream without an event for this long counts as dead. Control nodes send one every 5 s.
     pub silence_ms: u64,
-    /// A stream that ends sooner counts as failed.
+    /// A stream that lasts less than this counts as failed.
     pub steady_ms: u64,
-    /// After so many failed streams in a row, while control nodes answer, the client changes to polls.
+    /// After this many consecutive stream failures while control nodes are reachable, the client falls back to polling.
     pub stream_failures: u32,
-    /// How long a long poll waits.
+    /// The timeout of a long poll.
     pub long_poll_ms: u64,
-    /// How often the map is read if neither streams nor long polls work.
+    /// How often the map is fetched if neither streams nor long polls work.
     pub poll_every_ms: u64,
-    /// The wait before streams are tried again. It doubles each time that they fail again.
+    /// The delay before streams are retried after a fallback. It doubles each time they fail again.
     pub back_after_ms: u64,
 }
 
@@ -60,15 +61,15 @@ impl Default for FollowOptions {
     }
 }
 
-/// The longest time without trying a stream.
+/// Maximum delay before streams are retried.
 const MAX_BACK_AFTER_MS: u64 = 600_000;
 
-/// Follows the map into `cache` until `shutdown`.
+/// Keeps `cache` up to date until `shutdown`.
 pub async fn follow_map(control: ControlClient, cache: MapCache, shutdown: CancellationToken) {
     follow_map_by(FollowOptions::default(), control, cache, shutdown).await;
 }
 
-/// As [`follow_map`], with these options.
+/// Like [`follow_map`], with custom options.
 pub async fn follow_map_by(
     options: FollowOptions,
     control: ControlClient,
@@ -88,11 +89,11 @@ struct Follower {
     cache: MapCache,
     reader: Reader,
     way: Way,
-    /// Streams that failed in a row.
+    /// Number of consecutive stream failures.
     failures: u32,
-    /// Rises with each failure, so that another control node is tried next.
+    /// Increases with each failure, so that another control node is tried next.
     turn: usize,
-    /// When streams are tried again, and the length of that wait in milliseconds.
+    /// When to retry streams, and the length of that delay in milliseconds.
     retry_streams: Option<(Instant, u64)>,
     backoff: Backoff,
 }
@@ -162,10 +163,13 @@ impl Follower {
             return Ok(Next::AfterPause);
         }
         if compacted {
-            return self.reader.read_map().await.map(|()| Next::Now);
+            // A restored cluster's map stays older than the held one until a data node has raised its generation.
+            let before = self.cache.version();
+            self.reader.read_map().await?;
+            return Ok(if self.cache.version() == before { Next::AfterPause } else { Next::Now });
         }
-        // A read shows whether only streams fail, or no control node answers at all. It also catches up with the changes. After
-        // an event that could not be parsed, the whole map is read.
+        // This read shows whether only streams fail or no control node responds at all. It also catches up on changes. After an
+        // event that could not be parsed, reload the whole map.
         let found = if malformed {
             self.reader.read_map().await.map(|()| Found::Map)?
         } else {
@@ -186,7 +190,7 @@ impl Follower {
         let waited = self.retry_streams.map_or(0, |(_, waited)| waited.saturating_mul(2));
         let wait_ms =
             waited.clamp(self.options.back_after_ms, MAX_BACK_AFTER_MS.max(self.options.back_after_ms));
-        // With jitter, so that clients that lost their streams together don't return together.
+        // Add jitter, so that clients that lost their streams together don't reconnect together.
         let jittered = chance::in_range(wait_ms.div_ceil(2)..=wait_ms);
         self.retry_streams = Some((Instant::now() + Duration::from_millis(jittered), wait_ms));
         tracing::info!(way = ?self.way, "event streams of the map do not work here");
@@ -196,7 +200,7 @@ impl Follower {
         let due = self.retry_streams.is_some_and(|(at, _)| at <= Instant::now());
         if self.way != Way::Stream && due {
             self.way = Way::Stream;
-            // One failure is enough to give them up again.
+            // A single failure triggers the fallback again.
             self.failures = self.options.stream_failures.saturating_sub(1);
         }
     }
@@ -207,7 +211,7 @@ impl Follower {
             Found::Changes => {}
             Found::Map => self.way = Way::Poll,
         }
-        // A control node that answers at once without a change would otherwise be polled without pause.
+        // Back off if the control node responded immediately without a change, to avoid a busy loop.
         let in_vain = self.cache.version() == before && begun.elapsed() < Duration::from_millis(100);
         Ok(if in_vain { Next::AfterPause } else { Next::Now })
     }

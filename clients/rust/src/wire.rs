@@ -1,13 +1,18 @@
 //! The JSON types of the API, shared by control nodes and clients.
 //!
-//! One type for each request and response of docs/api.md, without logic and I/O. Requests of operators with unknown fields are
-//! refused with the field's name. Requests of data nodes may have unknown fields, since a newer data node may send more.
-//! Soft fields are not replicated: they are `Option`, and `null` while the answering control node has no value for them.
+//! There is one type for each request and response of docs/reference/api.md. The types have no logic and do no I/O.
+//!
+//! The server rejects an operator's request that has an unknown field, and names the field. It ignores unknown fields in requests
+//! from data nodes, since a newer data node may send more.
+//!
+//! Soft fields are not replicated. They are `Option`, and `null` while the responding control node has no value for them.
 
 mod admin;
 mod assignment;
+mod awaited;
 mod cluster;
 mod explain;
+mod lenient;
 mod node;
 pub mod operator;
 mod problem;
@@ -18,6 +23,7 @@ mod watch;
 
 pub use admin::*;
 pub use assignment::*;
+pub use awaited::*;
 pub use cluster::*;
 pub use explain::*;
 pub use node::*;
@@ -26,5 +32,5 @@ pub use shard::*;
 pub use trouble::*;
 pub use watch::*;
 
-/// RFC 3339 in UTC on the wire.
+/// A timestamp, serialized as RFC 3339 in UTC.
 pub type Time = chrono::DateTime<chrono::Utc>;

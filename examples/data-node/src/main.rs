@@ -1,4 +1,4 @@
-//! A whole data node, replicated, fenced, migrated under load: redb, and a search by brute force. docs/data-nodes.md takes it apart.
+//! A complete data node on redb with brute-force search: replicated, fenced, migrated live. See docs/operating/data-nodes.md.
 
 use axum::body::{Body, Bytes};
 use axum::extract::{DefaultBodyLimit, Path, Request, State};

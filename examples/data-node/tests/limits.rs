@@ -1,5 +1,5 @@
-//! The short example keeps what the library promises of limits, and answers whatever was stored. One node alone, under a control node
-//! in this process.
+//! Tests that the short example enforces the library's limits, and can search anything that it stored. Runs one data node under
+//! an in-process coordinator.
 #![allow(clippy::unwrap_used, reason = "a test's helpers panic as its tests do")]
 
 #[path = "../../vector-node/tests/three_nodes/coordinator.rs"]
@@ -60,7 +60,7 @@ impl Drop for Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_vector_that_can_be_stored_breaks_a_search() {
+async fn extreme_vectors_do_not_break_search() {
     let node = Node::start().await;
     for (id, vector) in [("near", "[1.0]"), ("far", "[1e25]"), ("farther", "[1e300]")] {
         assert_eq!(node.put(id, vector.to_owned()).await.0, 200);
@@ -73,7 +73,7 @@ async fn no_vector_that_can_be_stored_breaks_a_search() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_too_large_is_refused_with_its_limit() {
+async fn oversized_request_is_rejected_with_the_limit() {
     let node = Node::start().await;
     let large = format!("[{}1.5]", "1.5,".repeat(MAX_VALUE_BYTES / 4));
     let (status, text) = node.put("large", large).await;

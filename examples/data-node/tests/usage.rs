@@ -1,5 +1,5 @@
-//! What the binary says to whom starts it wrongly. tests/cluster/hundred_lines.rs of the coordinator runs it rightly: being here, this
-//! test also makes `cargo test --workspace` build the binary for it.
+//! Tests the binary's usage errors. The coordinator's tests/cluster/hundred_lines.rs tests its normal operation, and relies on
+//! this file to make `cargo test --workspace` build the binary.
 
 use std::process::{Command, Output};
 
@@ -8,7 +8,7 @@ fn data_node(args: &[&str]) -> Output {
 }
 
 #[test]
-fn a_start_without_all_arguments_says_which_there_are() {
+fn missing_arguments_print_usage() {
     for args in [&[][..], &["d1", "127.0.0.1:7201", "data"][..]] {
         let output = data_node(args);
         assert!(!output.status.success());

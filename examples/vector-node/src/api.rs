@@ -1,11 +1,12 @@
-//! HTTP (docs/data-nodes.md): for clients under `/v1`, for other data nodes under `/peer/v1`.
+//! The HTTP API (docs/operating/data-nodes.md): `/v1` for clients, `/peer/v1` for other data nodes.
 //!
-//! Nothing is decided here: what came is checked, handed to the [`DataNode`], and told with a status.
+//! Handlers only validate the request, pass it to the [`DataNode`], and map the result to a status.
 
+mod batch;
 mod body;
 mod problem;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use axum::body::{Body, Bytes};
 use axum::extract::rejection::PathRejection;
@@ -18,30 +19,26 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use ruvector_cluster_client::ids::{Epoch, ShardId};
 use ruvector_cluster_client::node::DataNode;
-use ruvector_cluster_client::replica::{Key, Value};
+use ruvector_cluster_client::replica::Key;
 use ruvector_cluster_client::wire::Role;
 use ruvector_cluster_process::log::last_lines;
 use serde::{Deserialize, Serialize};
 
-use crate::store::{Found, Nearest, Vectors, nearest_of};
-use crate::value::Point;
+use crate::store::{DamagedRow, Found, Nearest, Vectors, nearest_of};
+use crate::value;
+use batch::{Batch, RawPoint};
 use body::{Answer, understand};
 
 pub use problem::ApiError;
 
-/// The epoch of the shard that an answer is about; in a request, the one that the asker routed by.
+/// The header with the shard's epoch. In a request, it is the epoch that the client routed by.
 pub const SHARD_EPOCH: &str = "x-shard-epoch";
-/// Most points, or ids, of one request: of 384 dimensions they still are a body that the node receives, as JSON.
-const MAX_POINTS: usize = 10_000;
-/// Longest id, in bytes.
+/// Maximum length of an id.
 const MAX_ID_BYTES: usize = 512;
-/// Most results of a search.
+/// Maximum number of results of a search.
 const MAX_RESULTS: usize = 10_000;
 
-/// Keys with what is to be written for them.
-type Writes = Vec<(Key, Option<Value>)>;
-
-/// What the handlers share.
+/// Shared state of the handlers.
 #[derive(Clone)]
 pub struct App {
     /// The node.
@@ -50,14 +47,14 @@ pub struct App {
     pub dimensions: usize,
 }
 
-/// A point with its id.
+/// A point with its id, for clients in Rust. The node itself keeps the metadata as text.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct IdPoint {
     /// 1 to 512 bytes.
     pub id: String,
     /// As many components as the node's dimensions.
     pub vector: Vec<f32>,
-    /// Anything.
+    /// Arbitrary JSON fields.
     #[serde(default)]
     pub metadata: Option<BTreeMap<String, serde_json::Value>>,
 }
@@ -65,28 +62,28 @@ pub struct IdPoint {
 /// `POST /v1/vectors`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WriteRequest {
-    /// Of several with one id the last counts.
+    /// If several points have the same id, the last one wins.
     pub points: Vec<IdPoint>,
 }
 
-/// Answer to `POST /v1/vectors`.
+/// The response to `POST /v1/vectors`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteResponse {
-    /// How many points were given.
+    /// The number of points in the request.
     pub written: usize,
 }
 
 /// `POST /v1/delete`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DeleteRequest {
-    /// Each 1 to 512 bytes; one that is not there is no error.
+    /// Each has 1 to 512 bytes. An id that does not exist is not an error.
     pub ids: Vec<String>,
 }
 
-/// Answer to `POST /v1/delete`.
+/// The response to `POST /v1/delete`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteResponse {
-    /// How many ids were given. None of them is there any more.
+    /// The number of ids in the request. None of them exists any more.
     pub deleted: usize,
 }
 
@@ -95,16 +92,16 @@ pub struct DeleteResponse {
 pub struct SearchRequest {
     /// The query.
     pub vector: Vec<f32>,
-    /// How many to find.
+    /// The number of neighbours to return.
     pub k: usize,
 }
 
-/// Answer to `POST /v1/search`.
+/// The response to `POST /v1/search`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SearchResponse {
     /// Ascending by score.
     pub results: Vec<Found>,
-    /// All there are.
+    /// The number of shards searched, which is always all of them.
     pub shards_searched: u32,
 }
 
@@ -113,7 +110,7 @@ pub struct SearchResponse {
 pub struct ShardStats {
     /// The shard.
     pub id: ShardId,
-    /// As assigned; null for a copy that is kept though not assigned.
+    /// The assigned role. Null for a copy that is on disk but not assigned.
     pub role: Option<Role>,
     /// The highest epoch known.
     pub epoch: Epoch,
@@ -126,11 +123,11 @@ pub struct ShardStats {
 /// `GET /v1/stats`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stats {
-    /// Copies here, ascending.
+    /// The copies on this node, in shard order.
     pub shards: Vec<ShardStats>,
 }
 
-/// All routes.
+/// Builds the router with all routes.
 pub fn router(app: App) -> Router {
     Router::new()
         .route("/v1/vectors", post(write_points))
@@ -154,7 +151,7 @@ async fn metrics(State(app): State<App>, headers: HeaderMap) -> Response {
     app.node.metrics(&headers).map(Body::from)
 }
 
-/// The command line knows a data node by this text.
+/// Serves `/readyz`. The CLI recognizes a data node by the response text.
 async fn ready(State(app): State<App>) -> (StatusCode, &'static str) {
     match app.node.is_ready() {
         true => (StatusCode::OK, "data node: ready"),
@@ -167,26 +164,10 @@ async fn answer_peer(State(app): State<App>, head: Parts, body: Bytes) -> Respon
 }
 
 async fn write_points(State(app): State<App>, headers: HeaderMap, body: Bytes) -> Result<Response, ApiError> {
-    let take = move |request| writes_of(request, app.dimensions);
-    let ((written, writes), ignored) = understand(&headers, body, take).await?;
-    let epoch = app.node.try_write(writes, asked_epoch(&headers)?).await?;
+    let take = move |request| Batch::of_points(request, app.dimensions);
+    let (batch, ignored) = understand(&headers, body, take).await?;
+    let (written, epoch) = batch.write(&app.node, asked_epoch(&headers)?).await?;
     Ok(with_epoch(epoch, Json(Answer { answer: WriteResponse { written }, ignored })))
-}
-
-/// How many points were given, and what is to be written for them.
-fn writes_of(request: WriteRequest, dimensions: usize) -> Result<(usize, Writes), ApiError> {
-    if request.points.len() > MAX_POINTS {
-        return Err(ApiError::invalid(format!("at most {MAX_POINTS} points a request")));
-    }
-    let written = request.points.len();
-    let mut points = BTreeMap::new();
-    for IdPoint { id, vector, metadata } in request.points {
-        check_id(&id)?;
-        check_vector(&vector, dimensions)?;
-        let value = Point { vector, metadata }.encode().map_err(|e| ApiError::invalid(e.to_string()))?;
-        points.insert(Key::from(id), Some(value));
-    }
-    Ok((written, points.into_iter().collect()))
 }
 
 async fn read_point(
@@ -198,8 +179,11 @@ async fn read_point(
     check_id(&id)?;
     let (epoch, value) = app.node.try_read(&Key::from(id.as_str()), asked_epoch(&headers)?).await?;
     let value = value.ok_or_else(|| ApiError::not_found(&format!("vector {id}")).with_epoch(epoch))?;
-    let point = Point::decode(&value).map_err(|e| ApiError::damaged(e.to_string()))?;
-    Ok(with_epoch(Some(epoch), Json(IdPoint { id, vector: point.vector, metadata: point.metadata })))
+    let (vector, metadata) = value::decode(&value).map_err(|cause| {
+        let error = DamagedRow { id: id.clone(), cause: cause.to_string() };
+        ApiError::damaged(error.to_string()).with_epoch(epoch)
+    })?;
+    Ok(with_epoch(Some(epoch), Json(RawPoint { id, vector, metadata })))
 }
 
 async fn delete_point(
@@ -218,20 +202,9 @@ async fn delete_points(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let ((deleted, keys), ignored) = understand(&headers, body, keys_of).await?;
-    let epoch = app.node.try_delete(keys, asked_epoch(&headers)?).await?;
+    let (batch, ignored) = understand(&headers, body, Batch::of_ids).await?;
+    let (deleted, epoch) = batch.write(&app.node, asked_epoch(&headers)?).await?;
     Ok(with_epoch(epoch, Json(Answer { answer: DeleteResponse { deleted }, ignored })))
-}
-
-/// How many ids were given, and each of them once.
-fn keys_of(request: DeleteRequest) -> Result<(usize, Vec<Key>), ApiError> {
-    if request.ids.len() > MAX_POINTS {
-        return Err(ApiError::invalid(format!("at most {MAX_POINTS} ids a request")));
-    }
-    request.ids.iter().try_for_each(|id| check_id(id))?;
-    let deleted = request.ids.len();
-    let keys: BTreeSet<Key> = request.ids.into_iter().map(Key::from).collect();
-    Ok((deleted, keys.into_iter().collect()))
 }
 
 async fn search(
@@ -268,17 +241,23 @@ async fn stats(State(app): State<App>) -> Json<Stats> {
 
 fn check_id(id: &str) -> Result<(), ApiError> {
     if id.is_empty() || id.len() > MAX_ID_BYTES {
-        return Err(ApiError::invalid(format!("an id has 1 to {MAX_ID_BYTES} bytes")));
+        return Err(ApiError::invalid(format!(
+            "an id must have 1 to {MAX_ID_BYTES} bytes, and this one has {}",
+            id.len()
+        )));
     }
     Ok(())
 }
 
 fn check_vector(vector: &[f32], dimensions: usize) -> Result<(), ApiError> {
     if vector.len() != dimensions {
-        return Err(ApiError::invalid(format!("a vector has {dimensions} components, not {}", vector.len())));
+        let noun = if dimensions == 1 { "component" } else { "components" };
+        let detail =
+            format!("the vector must have {dimensions} {noun} (--dimensions), but has {}", vector.len());
+        return Err(ApiError::invalid(detail));
     }
-    if vector.iter().any(|component| !component.is_finite()) {
-        return Err(ApiError::invalid("a vector's components are finite".to_owned()));
+    if let Some(at) = vector.iter().position(|component| !component.is_finite()) {
+        return Err(ApiError::invalid(format!("vector[{at}] is beyond the range of a 32-bit float")));
     }
     Ok(())
 }

@@ -10,23 +10,23 @@ use ruvector_cluster_process::arguments::not_utf8;
 use ruvector_cluster_process::{Format, Log, filter, signals};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
-use vector_node::node;
-use vector_node::options::Options;
+use vector_node::CommandLine;
+use vector_node::node::{self, NodeError};
 
-/// Gives memory back that is free: the system's own allocator kept what deleted vectors had taken.
+/// Returns free memory to the OS. The system allocator retains the memory of deleted vectors.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What is logged unless RUST_LOG says otherwise.
+/// The log filter if RUST_LOG is not set.
 const DEFAULT_FILTER: &str = "info,ruvector_core=warn,chitchat=warn";
-/// A bad flag or environment value.
+/// The exit code for a bad option or environment value. The systemd unit does not restart after it.
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
-    // Each thread's part of the heap would begin with some of 2 MiB. Where the kernel refuses, the node takes more memory.
+    // With huge pages, each thread's heap would start with several 2 MiB pages. If this fails, the node only uses more memory.
     #[cfg(target_os = "linux")]
     rustix::thread::disable_transparent_huge_pages(true).ok();
-    // Without a thread or a file for its log nothing else would work either, and there is nowhere to say so.
+    // If the log can't get a thread or a file, nothing else would work either, and there is nowhere to report it.
     let Ok(log) = Log::on_stderr() else { return ExitCode::FAILURE };
     let code = match understand() {
         Ok((options, filter)) => {
@@ -35,7 +35,8 @@ fn main() -> ExitCode {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(error) => {
                     tracing::error!("{error:#}");
-                    ExitCode::FAILURE
+                    let is_usage = error.downcast_ref().is_some_and(NodeError::is_misconfiguration);
+                    if is_usage { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
                 }
             }
         }
@@ -48,22 +49,22 @@ fn main() -> ExitCode {
     code
 }
 
-fn understand() -> Result<(Options, EnvFilter), String> {
+fn understand() -> Result<(CommandLine, EnvFilter), String> {
     let args: Vec<OsString> = std::env::args_os().collect();
     if let Some(name) = not_utf8(&args, &["--data-dir"]) {
         return Err(format!("{name}: is not UTF-8"));
     }
-    let options = Options::parse_from(args);
+    let options = CommandLine::parse_from(args);
     Ok((options, filter::from_environment(DEFAULT_FILTER)?))
 }
 
 #[tokio::main]
-async fn run(options: Options) -> anyhow::Result<()> {
+async fn run(options: CommandLine) -> anyhow::Result<()> {
     let shutdown = CancellationToken::new();
     signals::watch(shutdown.clone()).context("can't wait for signals")?;
     let stopping = shutdown.clone();
-    let mut served = pin!(node::run(options, shutdown));
-    // Not a task of its own: the process could end before it ran.
+    let mut served = pin!(node::run_with(options, shutdown));
+    // Log here rather than in a separate task, which might not run before the process exits.
     tokio::select! {
         biased;
         () = stopping.cancelled() => tracing::info!("stopping"),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use ruvector_cluster_client::ids::{NodeId, Thousandths, check_host_port};
+use ruvector_cluster_process::arguments::{host_port, listen_address, switch};
 
 const AFTER_HELP: &str = "\
 RUST_LOG in the environment says what is logged to stderr, such as `info` or `vector_node=debug,warn`.
@@ -20,7 +21,7 @@ pub struct Options {
     #[arg(long)]
     pub node_id: NodeId,
     /// Where it answers clients and other data nodes. Without --access it has no TLS: keep it on a trusted network.
-    #[arg(long, default_value = "127.0.0.1:7100")]
+    #[arg(long, default_value = "127.0.0.1:7100", value_parser = listen_address)]
     pub listen: SocketAddr,
     /// The host:port told to others; required where `listen` is unspecified (0.0.0.0).
     #[arg(long, value_parser = for_others)]
@@ -55,7 +56,7 @@ pub struct Options {
     pub capacity: Option<Thousandths>,
     /// Whether it gossips, at the UDP port of `listen`: to find control nodes from any node's address, and to be heard of where
     /// the leader does not hear it.
-    #[arg(long, value_enum, default_value_t = Gossip::On)]
+    #[arg(long, value_name = "on|off", default_value = "on", value_parser = gossip)]
     pub gossip: Gossip,
 }
 
@@ -69,10 +70,10 @@ pub enum Gossip {
 }
 
 impl Options {
-    /// The address told to others.
+    /// Returns the address that the node advertises.
     ///
     /// # Errors
-    /// A sentence when it isn't known.
+    /// A message if it can't be determined.
     pub fn advertised(&self) -> Result<String, String> {
         match &self.advertise {
             Some(addr) => Ok(addr.clone()),
@@ -89,14 +90,20 @@ impl Options {
 }
 
 fn for_others(addr: &str) -> Result<String, String> {
+    let addr = host_port(addr);
     check_host_port(addr).map(|()| addr.to_owned())
 }
 
-/// A name or a URL is taken as it is. Of an IP address it is known whether it can be meant.
+fn gossip(text: &str) -> Result<Gossip, String> {
+    switch(text).map(|is_on| if is_on { Gossip::On } else { Gossip::Off })
+}
+
+/// Parses a control node's address. Host names and URLs are accepted as given. An IP address must be one that can be connected
+/// to.
 fn coordinator(addr: &str) -> Result<String, String> {
-    let host_port = addr.split_once("://").map_or(addr, |(_, rest)| rest).trim_end_matches('/');
-    if host_port.parse::<SocketAddr>().is_ok() {
-        check_host_port(host_port)?;
+    let addr = addr.trim().trim_end_matches("/ui/").trim_end_matches("/ui");
+    if host_port(addr).parse::<SocketAddr>().is_ok() {
+        check_host_port(host_port(addr))?;
     }
     Ok(addr.to_owned())
 }
@@ -119,7 +126,17 @@ mod tests {
     }
 
     #[test]
-    fn an_unspecified_address_needs_one_to_tell_others() {
+    fn addresses_may_be_urls_and_gossip_is_a_switch() {
+        let line = "vector-node --node-id d1 --data-dir D --dimensions 4 --listen http://0.0.0.0:7101/ --advertise http://d1:7101/ \
+                    --gossip False --coordinators";
+        let options = Options::try_parse_from(line.split_whitespace().chain(["a:1, b:2/ui/"])).unwrap();
+        assert_eq!((options.listen.port(), options.gossip), (7101, Gossip::Off));
+        assert_eq!(options.advertised().unwrap(), "d1:7101");
+        assert_eq!(options.coordinators, ["a:1", "b:2"]);
+    }
+
+    #[test]
+    fn unspecified_listen_address_requires_advertise() {
         let line =
             "vector-node --node-id d1 --listen 0.0.0.0:1 --coordinators a:1 --data-dir D --dimensions 4";
         let options = Options::try_parse_from(line.split_whitespace()).unwrap();
@@ -127,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_nobody_can_reach_is_refused_with_its_flag_and_the_remedy() {
+    fn unreachable_address_is_rejected_with_flag_and_remedy() {
         let parsed = |more: &[&str]| {
             let line = ["vector-node", "--node-id", "d1", "--data-dir", "D", "--dimensions", "4"];
             Options::try_parse_from(line.iter().chain(more))

@@ -1,13 +1,16 @@
-//! The database of one copy: ruvector-core, each row stamped with the position of its write.
+//! The database of one copy: ruvector-core, with each row stamped with the position of its write.
 //!
-//! What ruvector-core 2.4 gives (read in its source): `insert_batch` is one redb transaction, durable when it returns; so
-//! is each `delete`. Its index is in memory and rebuilt when opened. What it lacks: positions (the stamp goes into the
-//! metadata, hence into the same transaction); a log of writes, atomicity over several keys and quick deletes (the client
-//! library's journal before it); and overwriting: its HNSW keeps the old vector of an overwritten id in the graph and finds it
-//! again under the new id, and an insert without metadata keeps the old ones. So the flat index is used, which is exact, and
-//! every row has metadata.
+//! According to the source of ruvector-core 2.4, `insert_batch` and each `delete` are one redb transaction, durable on return.
+//! The index is in memory, and is rebuilt on open. This module works around what it lacks:
 //!
-//! Its pool keeps databases by path for as long as somebody uses them; the library gives each copy a path of its own.
+//! - It has no write positions. The stamp goes into the metadata, and so into the same transaction.
+//! - It has no write log, no atomicity across keys and no fast deletes. The client library's journal in front of it provides
+//!   them.
+//! - It does not overwrite cleanly. Its HNSW index keeps the old vector of an overwritten id and still returns it for that id,
+//!   and an insert without metadata keeps the old metadata. So this module uses the exact flat index, and gives every row
+//!   metadata.
+//!
+//! ruvector-core pools open databases by path while they are in use. The library gives each copy its own path.
 
 #[cfg(test)]
 mod tests;
@@ -15,36 +18,38 @@ mod tests;
 use std::collections::HashMap;
 use std::path::Path;
 
+use ruvector_cluster_client::clock::{Clock as _, SystemClock};
 use ruvector_cluster_client::ids::{Epoch, Position};
 use ruvector_cluster_client::node::{Row, ShardStore, Stamp, StoreFault, View};
+use ruvector_cluster_client::recurring::Recurring;
 use ruvector_cluster_client::replica::{Key, Value};
 use ruvector_core::distance::euclidean_distance;
 use ruvector_core::types::DbOptions;
-use ruvector_core::{DistanceMetric, SearchQuery, SearchResult, VectorDB, VectorEntry};
+use ruvector_core::{DistanceMetric, RuvectorError, SearchQuery, SearchResult, VectorDB, VectorEntry};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::value::{Point, PointError};
+use crate::value::{self, Point};
 
-/// Metadata fields of a row: the stamp, and the point's own metadata as JSON text, so that they stay as they were.
+/// The metadata fields of a row: the stamp, and the point's own metadata, stored as JSON text to preserve it exactly.
 const EPOCH: &str = "epoch";
 const N: &str = "n";
 const TEXT: &str = "metadata";
 
-/// What is looked for.
+/// A nearest-neighbour query.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Nearest {
     /// As many components as the node's dimensions.
     pub vector: Vec<f32>,
-    /// How many.
+    /// The number of neighbours to return.
     pub k: usize,
 }
 
-/// Something found.
+/// A search result.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Found {
     /// Its id.
     pub id: String,
-    /// Euclidean distance; the largest `f32` for one that is larger still, so that it has a form in JSON.
+    /// The Euclidean distance, capped at the largest `f32` so that JSON can represent it.
     #[serde(deserialize_with = "finite")]
     pub score: f32,
 }
@@ -52,25 +57,56 @@ pub struct Found {
 /// One shard's vectors.
 pub struct Vectors {
     db: VectorDB,
+    /// Rate-limits the log messages about rows that searches skip.
+    unreadable: Recurring,
 }
 
-/// What a database may not be.
+/// Why a database can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum VectorsError {
-    /// It was made for other vectors.
+    /// It was created for another number of dimensions.
     #[error("the database has {has} dimensions, the node {wants}")]
     Dimensions {
-        /// Its.
+        /// The database's dimensions.
         has: usize,
-        /// The node's.
+        /// The node's dimensions.
         wants: usize,
     },
-    /// Something else wrote it.
+    /// A row has no stamp, so another program wrote it.
     #[error("the row of {0:?} has no stamp")]
     Unstamped(String),
-    /// It was listed a moment ago.
+    /// A row that was just listed can't be found.
     #[error("the row of {0:?} is missing")]
     Missing(String),
+}
+
+/// A row that can't be decoded, in a database that works.
+#[derive(Debug, thiserror::Error)]
+#[error("the stored point {id:?} can't be read ({cause}): write it again, or delete it")]
+pub(crate) struct DamagedRow {
+    pub(crate) id: String,
+    pub(crate) cause: String,
+}
+
+impl Vectors {
+    /// The distance of a row from `query`. `None` if the row can't be compared with it.
+    fn measure(&self, row: &Row, query: &[f32]) -> Option<Found> {
+        let cause = match value::split(&row.value) {
+            Ok((vector, _)) if vector.len() == query.len() => {
+                return Some(Found { id: row.key.to_string(), score: distance(query, &vector) });
+            }
+            Ok((vector, _)) => format!("it has {} dimensions, and the query {}", vector.len(), query.len()),
+            Err(error) => error.to_string(),
+        };
+        self.report(&DamagedRow { id: row.key.to_string(), cause });
+        None
+    }
+
+    fn report(&self, error: &DamagedRow) {
+        if let Some(times) = self.unreadable.came(SystemClock.boot_ms()) {
+            tracing::error!(%error, times, "a search skipped a point");
+        }
+    }
 }
 
 impl ShardStore for Vectors {
@@ -97,7 +133,7 @@ impl ShardStore for Vectors {
         if has != *dimensions {
             return Err(VectorsError::Dimensions { has, wants: *dimensions }.into());
         }
-        Ok(Self { db })
+        Ok(Self { db, unreadable: Recurring::default() })
     }
 
     fn stamps(&self) -> Result<Vec<Stamp>, StoreFault> {
@@ -112,14 +148,20 @@ impl ShardStore for Vectors {
     }
 
     fn get(&self, key: &str) -> Result<Option<Value>, StoreFault> {
-        let Some(entry) = self.db.get(key)? else { return Ok(None) };
-        let metadata = text(&entry).map(serde_json::from_str).transpose().map_err(PointError::from)?;
-        Ok(Some(Point { vector: entry.vector, metadata }.encode()?))
+        let entry = match self.db.get(key) {
+            Ok(Some(entry)) => entry,
+            Ok(None) => return Ok(None),
+            Err(RuvectorError::SerializationError(cause)) => {
+                return Err(DamagedRow { id: key.to_owned(), cause }.into());
+            }
+            Err(error) => return Err(error.into()),
+        };
+        Ok(Some(value::encode(&entry.vector, text(&entry).unwrap_or(""))?))
     }
 
     fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
         if !put.is_empty() {
-            let entries: Result<Vec<VectorEntry>, PointError> = put.iter().map(entry).collect();
+            let entries: Result<Vec<VectorEntry>, StoreFault> = put.iter().map(entry).collect();
             self.db.insert_batch(entries?)?;
         }
         for key in remove {
@@ -128,14 +170,14 @@ impl ShardStore for Vectors {
         Ok(())
     }
 
-    /// The `k` nearest, exactly.
+    /// Returns the exact `k` nearest neighbours. A row that can't be decoded is skipped and logged.
     fn search(view: &View<'_, Self>, query: &Nearest) -> Result<Vec<Found>, StoreFault> {
         let Nearest { vector, k } = query;
         let asked = k.saturating_add(view.outdated());
         let all = SearchQuery { vector: vector.clone(), k: asked, filter: None, ef_search: None };
         let hits = view.store().db.search(all)?;
         if hits.len() == asked && hits.last().is_some_and(|hit| !hit.score.is_finite()) {
-            // Some of those that overflow were left out, and which was chance.
+            // Distances overflowed, so the index dropped arbitrary rows among those.
             return search_each(view, query);
         }
         let score = |hit: &SearchResult| match &hit.vector {
@@ -144,30 +186,24 @@ impl ShardStore for Vectors {
         };
         let current = hits.into_iter().filter(|hit| view.is_current(&hit.id));
         let mut found: Vec<Found> = current.map(|hit| Found { score: score(&hit), id: hit.id }).collect();
-        for row in view.fresh() {
-            found.extend(measure(row, vector)?);
-        }
+        found.extend(view.fresh().iter().filter_map(|row| view.store().measure(row, vector)));
         Ok(nearest_of(found, *k))
     }
 }
 
-/// The same by a look at each row.
+/// Searches by scanning every row.
 fn search_each(view: &View<'_, Vectors>, Nearest { vector, k }: &Nearest) -> Result<Vec<Found>, StoreFault> {
     let mut found = Vec::new();
     for row in view.rows() {
-        found.extend(measure(&row?, vector)?);
+        match row {
+            Ok(row) => found.extend(view.store().measure(&row, vector)),
+            Err(fault) => view.store().report(&*fault.downcast::<DamagedRow>()?),
+        }
     }
     Ok(nearest_of(found, *k))
 }
 
-/// How far a row is, where it has as many components.
-fn measure(row: &Row, vector: &[f32]) -> Result<Option<Found>, PointError> {
-    let point = Point::decode(&row.value)?;
-    let is_alike = point.vector.len() == vector.len();
-    Ok(is_alike.then(|| Found { id: row.key.to_string(), score: distance(vector, &point.vector) }))
-}
-
-/// Euclidean distance, also where its square has no `f32`.
+/// Returns the Euclidean distance, even if its square overflows `f32`.
 fn distance(a: &[f32], b: &[f32]) -> f32 {
     let near = euclidean_distance(a, b);
     if near.is_finite() {
@@ -177,12 +213,12 @@ fn distance(a: &[f32], b: &[f32]) -> f32 {
     (squares.sum::<f64>().sqrt() as f32).min(f32::MAX)
 }
 
-/// Data nodes of older builds write `null` for a distance that has no `f32`.
+/// Deserializes a score. Data nodes of older builds send `null` for a distance that overflows `f32`.
 fn finite<'de, D: Deserializer<'de>>(score: D) -> Result<f32, D::Error> {
     Ok(Option::deserialize(score)?.unwrap_or(f32::MAX))
 }
 
-/// The `k` nearest of all that was found.
+/// Returns the `k` nearest results.
 #[must_use]
 pub fn nearest_of(mut found: Vec<Found>, k: usize) -> Vec<Found> {
     found.sort_by(|a, b| a.score.total_cmp(&b.score).then_with(|| a.id.cmp(&b.id)));
@@ -199,14 +235,14 @@ fn stamp(entry: &VectorEntry) -> Option<Position> {
     Some(Position { epoch: Epoch(metadata.get(EPOCH)?.as_u64()?), n: metadata.get(N)?.as_u64()? })
 }
 
-fn entry(row: &Row) -> Result<VectorEntry, PointError> {
-    let point = Point::decode(&row.value)?;
+fn entry(row: &Row) -> Result<VectorEntry, StoreFault> {
+    let (vector, own) = value::split(&row.value)?;
     let mut metadata = HashMap::from([
         (EPOCH.to_owned(), row.position.epoch.0.into()),
         (N.to_owned(), row.position.n.into()),
     ]);
-    if let Some(own) = &point.metadata {
-        metadata.insert(TEXT.to_owned(), serde_json::to_string(own)?.into());
+    if !own.is_empty() {
+        metadata.insert(TEXT.to_owned(), std::str::from_utf8(own)?.into());
     }
-    Ok(VectorEntry { id: Some(row.key.to_string()), vector: point.vector, metadata: Some(metadata) })
+    Ok(VectorEntry { id: Some(row.key.to_string()), vector, metadata: Some(metadata) })
 }

@@ -1,4 +1,4 @@
-//! The binaries' refusals. (That this test exists also makes cargo build the binaries, which the cluster tests start.)
+//! Tests the binaries' usage errors. This file also makes cargo build the binaries, which the cluster tests start.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -21,7 +21,7 @@ fn a_vector_node_names_the_flag_that_is_bad() {
 }
 
 #[test]
-fn a_vector_node_refuses_what_cannot_be_meant_and_ignores_what_is_not_its_own() {
+fn vector_node_rejects_bad_values_and_ignores_unrelated_variables() {
     let run = |flags: &[&[u8]], name: &str, value: &[u8]| {
         let line = [
             "--node-id",
@@ -50,14 +50,14 @@ fn a_vector_node_refuses_what_cannot_be_meant_and_ignores_what_is_not_its_own() 
         assert_eq!(output.status.code(), Some(2), "{}", complaint(&output));
         assert!(complaint(&output).contains(named), "{named}: {}", complaint(&output));
     }
-    // It gets as far as its data directory, which is none.
+    // Startup gets as far as the data directory, which is not a directory.
     let output = run(&[b"--listen", b"127.0.0.1:0", b"--advertise", b"d1:7101"], "FULLNAME", b"J\xfcrgen");
     assert_eq!(output.status.code(), Some(1), "{}", complaint(&output));
     assert!(complaint(&output).contains("/dev/null"), "{}", complaint(&output));
 }
 
 #[test]
-fn the_demo_names_the_file_that_it_misses() {
+fn demo_names_the_missing_file() {
     let line = ["--bin-dir", "/nowhere", "--digits", "/nowhere/digits.csv", "--work-dir", "/nowhere"];
     let output = run(env!("CARGO_BIN_EXE_demo-client"), &line);
     assert_eq!(output.status.code(), Some(1));

@@ -1,18 +1,18 @@
-//! Histograms that record nothing, in place of the crate `base2histogram` (`[patch.crates-io]` in the workspace's Cargo.toml).
+//! No-op histograms that replace the crate `base2histogram` (`[patch.crates-io]` in the workspace's Cargo.toml).
 //!
-//! openraft 0.10.0-alpha.37 records how long its stages take, and lets them be read with its feature `runtime-stats` alone, which is off
-//! here. The first histogram of a process fills tables of 25.6 MiB nevertheless, more than all else that an idle control node holds.
-//! openraft 0.10.2 has a stand-in of its own: with it this crate goes.
+//! openraft 0.10.0-alpha.37 records the duration of its stages. It exposes them only with the feature `runtime-stats`, which is
+//! off here. The first histogram of a process still fills 25.6 MiB of tables, more than all other memory of an idle control node.
+//! openraft 0.10.2 has its own stub, so remove this crate when upgrading to it.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Records nothing.
+/// A histogram that records nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
 impl<T> Histogram<T> {
-    /// An empty one, which it stays.
+    /// Creates a histogram, which always stays empty.
     #[allow(clippy::new_without_default, reason = "openraft asks for nothing else")]
     pub fn new() -> Self {
         Self(PhantomData)
@@ -24,32 +24,32 @@ impl<T> Histogram<T> {
     /// Does nothing.
     pub fn record_n(&mut self, _value: u64, _count: u64) {}
 
-    /// What an empty histogram has.
+    /// Returns the percentiles of an empty histogram.
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats::default()
     }
 }
 
-/// Percentiles of what was recorded: all 0.
+/// Percentiles of the recorded values. All are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PercentileStats {
-    /// Values recorded.
+    /// The number of recorded values.
     pub samples: u64,
-    /// The 0.1th.
+    /// The 0.1th percentile.
     pub p0_1: u64,
-    /// The 1st.
+    /// The 1st percentile.
     pub p1: u64,
-    /// The 5th.
+    /// The 5th percentile.
     pub p5: u64,
-    /// The 10th.
+    /// The 10th percentile.
     pub p10: u64,
     /// The median.
     pub p50: u64,
-    /// The 90th.
+    /// The 90th percentile.
     pub p90: u64,
-    /// The 99th.
+    /// The 99th percentile.
     pub p99: u64,
-    /// The 99.9th.
+    /// The 99.9th percentile.
     pub p99_9: u64,
 }
 
@@ -64,7 +64,7 @@ impl fmt::Display for PercentileStats {
 pub struct AsciiChart;
 
 impl AsciiChart {
-    /// An empty one, which it stays.
+    /// Creates a chart, which always stays empty.
     #[allow(clippy::new_without_default, reason = "openraft asks for nothing else")]
     pub fn new() -> Self {
         Self
@@ -77,7 +77,7 @@ impl AsciiChart {
         self
     }
 
-    /// The chart, as text.
+    /// Returns a displayable chart, which prints nothing.
     #[must_use]
     pub fn detailed(&self) -> Self {
         *self

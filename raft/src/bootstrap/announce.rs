@@ -1,6 +1,6 @@
-//! A member announces its cluster to those of its seeds that are no members: one may be a founder that lost its disk.
+//! A member announces its cluster to seeds that are not members, since one may be an initial member that lost its disk.
 //!
-//! What a fresh node makes of that is in [`super::announcements`].
+//! [`super::announcements`] is the receiving side.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::member::MemberInfo;
 use crate::node::core::Core;
 use crate::transport::RpcKind;
 
-/// Between two announcements.
+/// The interval between announcements.
 pub(super) const ANNOUNCE_EVERY: Duration = Duration::from_millis(500);
 
 /// Announces the cluster for as long as this node is a member.
@@ -34,7 +34,7 @@ pub(crate) async fn run(core: Arc<Core>) {
     }
 }
 
-/// Sends a hello with this member's addresses to a seed that belongs to no cluster.
+/// Sends a hello with this member's addresses to a seed, if that seed belongs to no cluster.
 async fn announce(core: &Core, seed: &str) {
     let Ok(hello) = ask_hello(core, seed).await else { return };
     let Ok(body) = codec::encode("announcement", &core.info()) else { return };

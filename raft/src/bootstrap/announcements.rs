@@ -1,14 +1,14 @@
-//! The signs of a running cluster that reach a fresh node, so that it joins that one instead of founding another.
+//! Records evidence of a running cluster, so that a fresh node joins it instead of bootstrapping a second one.
 //!
-//! A founder that lost its disk may have been given no address but its own, as all founders were: it finds nobody, and could
-//! found a second cluster beside the one that runs. But the others know its address. Members announce themselves to those of
-//! their seeds that are no members (see [`super::announce`]); and until the old member is removed, messages for its Raft id come
-//! here and name the cluster.
+//! An initial member that lost its disk may have its own address as its only seed, because all initial members were given that
+//! seed. It finds no peers, and could bootstrap a second cluster. But the other members know its address. They announce
+//! themselves to seeds that are not members (see [`super::announce`]). And until the old member is removed, messages for its Raft
+//! id arrive here and carry the cluster id.
 //!
-//! So a fresh node with a single seed listens for [`LISTEN`] before it founds a cluster, or promises itself to one. One with more seeds
-//! learns it from those, and may be at an address that another cluster used before.
+//! So a fresh node with a single seed listens for [`LISTEN`] before it proposes a cluster or promises to join one. A node with
+//! several seeds learns of the cluster from them, and may have an address that another cluster used before.
 //!
-//! Caveat: a cluster whose members were all given other seeds announces nothing after the old member was removed.
+//! Caveat: if no member has this node as a seed, the cluster announces nothing once the old member is removed.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,23 +20,23 @@ use super::promise::PromiseError;
 use crate::codec;
 use crate::member::MemberInfo;
 
-/// Two announcements of each member ([`super::announce::ANNOUNCE_EVERY`]), and what they take.
+/// Covers two announcements from each member ([`super::announce::ANNOUNCE_EVERY`]) and their latency.
 const LISTEN: Duration = Duration::from_millis(1_200);
-/// A member whose last announcement is older may be gone.
+/// Announcements expire after this time, since their sender may be gone.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
-/// Members that are kept: more than any cluster has voters.
+/// The maximum number of recorded members. No cluster has this many voters.
 const MAX_MEMBERS: usize = 16;
 
-/// The signs of a running cluster that reached this node.
+/// The evidence of a running cluster that this node has received.
 pub(crate) struct Announcements {
-    /// When this node began to listen.
+    /// When this node started listening.
     since: Instant,
     received: Mutex<Received>,
 }
 
 #[derive(Default)]
 struct Received {
-    /// The members that announced themselves, by Raft id, and when each last did.
+    /// The members that announced themselves, by Raft id, with the time of the last announcement.
     members: BTreeMap<u64, (MemberInfo, Instant)>,
     /// The cluster that last sent a message for another Raft id to this address.
     cluster: Option<(String, Instant)>,
@@ -53,12 +53,12 @@ impl Announcements {
         self.received.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a message of that cluster for the Raft id that another directory had at this address.
+    /// Records that a cluster sent a message for the Raft id of an earlier data directory at this address.
     pub(crate) fn record_cluster(&self, cluster_id: &str) {
         self.received().cluster = Some((cluster_id.to_owned(), Instant::now()));
     }
 
-    /// Records a member's announcement. A hello without one has an empty body.
+    /// Records a member's announcement. Ignores a plain hello, which has an empty body.
     pub(crate) fn record_member(&self, body: &[u8]) {
         if body.is_empty() {
             return;
@@ -71,7 +71,7 @@ impl Announcements {
         }
     }
 
-    /// Client addresses (`host:port`) of the members that announced themselves.
+    /// Returns the client addresses (`host:port`) of the members that announced themselves recently.
     pub(super) fn member_addrs(&self) -> Vec<String> {
         let received = self.received();
         let recent = received.members.values().filter(|(_, at)| at.elapsed() < FORGET_AFTER);
@@ -79,7 +79,7 @@ impl Announcements {
         urls.filter_map(|url| url.split_once("://")).map(|(_, addr)| addr.to_owned()).collect()
     }
 
-    /// Refuses to take part in founding a cluster while one may run that this node, with these seeds, should join instead.
+    /// Fails while a cluster may be running that this node should join instead of bootstrapping a new one.
     pub(crate) fn check_no_cluster(&self, seeds: &[String]) -> Result<(), PromiseError> {
         if seeds.len() != 1 {
             return Ok(());

@@ -1,5 +1,5 @@
-//! Founding a cluster: the fresh node with the lowest id proposes its first membership, and all of its members promise themselves to it
-//! (see [`super::promise`]).
+//! Bootstraps a new cluster. The fresh node with the lowest id proposes the initial membership, and every proposed member
+//! promises to join it (see [`super::promise`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::node::core::Core;
 use crate::transport::{Envelope, RpcKind};
 use crate::types::Peer;
 
-/// A proposer that crashed between binding its directory and starting Raft starts it now.
+/// Initializes Raft on a proposer that crashed between binding its data directory and initializing Raft.
 pub(super) async fn resume(core: &Core) -> Result<(), BootstrapError> {
     let Some(promised) = core.founding.promised().await else { return Ok(()) };
     let cluster_id = core.founding.cluster_id();
@@ -25,14 +25,14 @@ pub(super) async fn resume(core: &Core) -> Result<(), BootstrapError> {
     Ok(())
 }
 
-/// Asks the proposer that this node is promised to for its release. `joining`: this node found a running cluster.
+/// Asks the proposer to release this node from its promise. `joining` means that this node found a running cluster.
 pub(super) async fn ask_for_release(core: &Core, seeds: &Seeds, joining: bool) {
     let Some((promise, request)) = core.founding.release_request(joining).await else { return };
     let proposer = promise.proposer;
     let released = if proposer == core.raft_id {
         core.founding.give_up(&request).await
     } else {
-        // It may have moved.
+        // The proposer's address may have changed.
         let seen = seeds.found.get(&proposer).map(|hello| &hello.member.peer_url);
         let promised = promise.members.get(&proposer).map(|peer| &peer.peer_url);
         let Some(peer_url) = seen.or(promised) else { return };
@@ -62,7 +62,7 @@ async fn send_request(
     codec::decode("release", &answer.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
 }
 
-/// Founds a cluster with the fresh nodes that were found, if this one has the lowest id of the founders and all agree.
+/// Bootstraps a cluster with the discovered fresh nodes, if this node has the lowest id and all of them agree.
 pub(super) async fn found(core: &Arc<Core>, seeds: Seeds) -> Result<(), BootstrapError> {
     core.announcements.check_no_cluster(&core.config.seeds)?;
     let founders = founders(core, &seeds)?;
@@ -121,13 +121,13 @@ fn founders(core: &Core, seeds: &Seeds) -> Result<BTreeMap<u64, Peer>, Bootstrap
         Some(expected) if founders.len() < expected => {
             wait(format!("{} of {expected} control nodes found; no answer from {silent}", founders.len()))
         }
-        // Further nodes join the cluster that these found.
+        // Any further nodes join the cluster later.
         Some(expected) => Ok(founders.into_iter().take(expected.min(core.config.max_voters)).collect()),
         None => Ok(founders.into_iter().take(core.config.max_voters).collect()),
     }
 }
 
-/// Asks all other members of the proposal for their promises. One refusal, and nothing starts.
+/// Requests a promise from every other proposed member. Fails unless all of them promise.
 async fn gather_promises(core: &Core, proposal: &Proposal) -> Result<(), BootstrapError> {
     let body =
         codec::encode("promise", proposal).map_err(|error| BootstrapError::Waiting(error.to_string()))?;

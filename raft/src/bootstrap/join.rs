@@ -1,4 +1,4 @@
-//! Asking a running cluster to take this node in as a member, or, where it is one, to take its new addresses.
+//! Join requests: asks a running cluster to add this node, or to update its addresses if it is already a member.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::member::MemberInfo;
 use crate::node::core::Core;
 use crate::transport::RpcKind;
 
-/// Asks one seed after the other: one may have been removed, and not know it.
+/// Tries each seed in turn, because a seed may have been removed without knowing it.
 pub(super) async fn join(core: &Arc<Core>, seeds: &Seeds, cluster_id: &str) -> Result<(), BootstrapError> {
     if let Some(bound) = core.founding.cluster_id()
         && bound != *cluster_id
@@ -37,10 +37,10 @@ pub(super) async fn join(core: &Arc<Core>, seeds: &Seeds, cluster_id: &str) -> R
     wait(not_yet)
 }
 
-/// Asks a member, then the leader that it names. Returns why this node was not taken in; None when it was.
+/// Sends a join request to a member, following a redirect to the leader. Returns `None` on success, else the reason.
 pub(super) async fn join_through(core: &Core, member: &MemberInfo) -> Result<Option<String>, BootstrapError> {
     let mut asked = member.clone();
-    // A member that does not lead names the leader; one more hop is enough, or the next attempt begins anew.
+    // A follower redirects to the leader. If one redirect is not enough, the next attempt starts over.
     for _ in 0..2 {
         match send_request(core, &asked.peer_url, asked.raft_id).await {
             Ok(JoinAnswer::Joined { cluster_id }) => {

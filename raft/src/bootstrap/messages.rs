@@ -1,4 +1,4 @@
-//! The messages by which nodes found a cluster or join one.
+//! The messages for bootstrapping and joining a cluster.
 
 use std::collections::BTreeMap;
 
@@ -31,19 +31,19 @@ impl<'de> Deserialize<'de> for Opaque {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) member: MemberInfo,
-    /// The cluster that its directory is bound to.
+    /// The cluster that the node's data directory is bound to.
     pub(crate) cluster_id: Option<String>,
-    /// How many founders it is configured to expect.
+    /// The configured number of initial members.
     pub(crate) bootstrap_expect: Option<usize>,
-    /// What founders must agree on.
+    /// The settings that all initial members must agree on.
     pub(crate) settings: Opaque,
-    /// The disk of its log is full: it should not be given leadership. Older versions don't say.
+    /// Whether the log's disk is full, in which case the node should not become leader. Older builds omit this field.
     #[serde(default)]
     pub(crate) disk_full: bool,
-    /// The newest commands that it understands. Older builds don't say, and understand the first.
+    /// The highest command version that the node supports. Older builds omit this field, and support version 1.
     #[serde(default = "first_command_version")]
     pub(crate) command_version: u32,
-    /// Whether the node that asked is a member of its cluster; absent where it is not sure.
+    /// Whether the requester is a member of the responder's cluster. Absent if the responder is not sure.
     #[serde(default, rename = "knows_you", skip_serializing_if = "Option::is_none")]
     pub(crate) asker_is_member: Option<bool>,
 }
@@ -52,7 +52,7 @@ fn first_command_version() -> u32 {
     1
 }
 
-/// A first membership, to which its members promise themselves.
+/// A proposed initial membership, which its members promise to join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal {
     pub(crate) cluster_id: String,
@@ -62,7 +62,7 @@ pub(crate) struct Proposal {
 }
 
 impl Proposal {
-    /// What a node that is promised to it waits for.
+    /// Describes what a node that has promised to this proposal is waiting for.
     pub(super) fn why_waiting(&self) -> String {
         let proposer = self.members.get(&self.proposer);
         let (name, url) = proposer.map_or(("?", "?"), |peer| (peer.name.as_str(), peer.peer_url.as_str()));
@@ -72,28 +72,29 @@ impl Proposal {
     }
 }
 
-/// A node that is promised to a proposal asks its proposer for its release.
+/// Asks a proposer to release the sender from its promise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReleaseRequest {
     pub(crate) cluster_id: String,
-    /// A proposer that it had to refuse.
+    /// A competing proposer that the sender had to refuse.
     pub(crate) rival: Option<u64>,
-    /// It found a running cluster, and wants to join that.
+    /// Whether the sender found a running cluster and wants to join it.
     pub(crate) joining: bool,
 }
 
-/// The proposer's answer.
+/// The proposer's response to a release request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReleaseAnswer {
-    /// It will never start that proposal.
+    /// Whether the proposer guarantees never to start that proposal.
     pub(crate) released: bool,
 }
 
-/// A node asks to be a member, or, as one, announces its new addresses.
+/// Asks to become a member, or announces a member's new addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JoinRequest {
     pub(crate) member: MemberInfo,
-    /// By its own log it is a member. Where that is outdated, and it was removed, it may not join again. Older builds don't say.
+    /// Whether the sender is a member according to its own log. If it has been removed since, it may not rejoin. Older builds
+    /// omit this field.
     #[serde(default)]
     pub(crate) is_member: bool,
     /// As in [`Hello`].
@@ -101,17 +102,17 @@ pub(crate) struct JoinRequest {
     pub(crate) command_version: u32,
 }
 
-/// The answer to a [`JoinRequest`].
+/// The response to a [`JoinRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
 pub(crate) enum JoinAnswer {
-    /// It is a member.
+    /// The sender is a member.
     Joined { cluster_id: String },
-    /// Another node leads; None where no leader is known.
+    /// Redirects to the leader. `None` if no leader is known.
     Elsewhere { leader: Option<MemberInfo> },
-    /// It cannot, until an operator acts.
+    /// The sender can't join until an operator acts.
     Refused { why: String },
-    /// Not now.
+    /// The sender should retry later.
     Later { why: String },
 }
 
@@ -120,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hello_keeps_the_fields_that_older_builds_read() {
+    fn hello_stays_readable_by_older_builds() {
         let member = MemberInfo {
             name: "n1".to_owned(),
             raft_id: 7,

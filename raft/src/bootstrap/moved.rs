@@ -1,9 +1,10 @@
-//! A member that came back under other addresses announces them to its cluster, which sends to the old ones.
+//! A member that restarts with new addresses announces them, because its cluster still sends to the old ones.
 //!
-//! Until then no leader reaches it, and the leader that it knew may lead no more: that may have been this node itself. So it asks
-//! first the members that it knows, then the seeds, and goes on to the leader that these name.
+//! Until then no leader can reach it. Its last known leader may be outdated, and may even be the node itself. So it asks the
+//! known members first and then the seeds, and follows their redirects to the leader.
 //!
-//! Its own log does not say whether it was removed meanwhile. The leader does, which takes new addresses of members alone.
+//! The node's own log doesn't show whether it was removed in the meantime. The leader knows, and accepts new addresses only from
+//! members.
 
 use super::join::{join_through, request};
 use super::messages::JoinAnswer;
@@ -13,7 +14,7 @@ use crate::error::FatalError;
 use crate::member::MemberInfo;
 use crate::node::core::Core;
 
-/// `Ok` when the members know this node, which is one of them, by its addresses.
+/// Announces this member's addresses if they changed. Returns `Ok` once the membership has the current ones.
 pub(super) async fn announce_addresses(core: &Core) -> Result<(), BootstrapError> {
     let Some(entry) = core.own_entry() else { return Ok(()) };
     let info = core.info();
@@ -24,7 +25,7 @@ pub(super) async fn announce_addresses(core: &Core) -> Result<(), BootstrapError
         let why = format!("this data directory is that of {}, not of {}", entry.name, info.name);
         return Err(BootstrapError::Fatal(FatalError::Refused(why)));
     }
-    // A leader would look for itself at its old address.
+    // A leader handles its own request locally. Otherwise it would be redirected to its old address.
     if core.leader().is_some_and(|leader| leader.raft_id == core.raft_id) {
         return match core.answer_join(&core.links.envelope(None), request(core)).await {
             JoinAnswer::Joined { .. } => Ok(()),
@@ -43,10 +44,10 @@ pub(super) async fn announce_addresses(core: &Core) -> Result<(), BootstrapError
     wait("looking for its cluster's leader, to announce its new addresses")
 }
 
-/// Announces them again, for a member that no leader reaches though there is one: the leader that took them may not have lasted, and the
-/// next one sends to where this node was before.
+/// Repeats the announcement for a member that the current leader doesn't reach. The leader that accepted the new addresses may
+/// have been deposed, and its successor sends to the old ones.
 pub(crate) async fn announce_addresses_again(core: &Core) {
-    // Where that is refused, this node is not a member, and finds that out by itself.
+    // A refusal means that this node is not a member, which it detects separately.
     drop(are_taken(core, others(core)).await);
 }
 
@@ -55,7 +56,7 @@ fn others(core: &Core) -> impl Iterator<Item = MemberInfo> {
     members.filter(|member| member.raft_id != core.raft_id)
 }
 
-/// Whether one of these members, or the leader that it named, has taken the new addresses.
+/// Returns whether one of these members, or the leader it redirects to, accepted the new addresses.
 async fn are_taken(core: &Core, members: impl Iterator<Item = MemberInfo>) -> Result<bool, BootstrapError> {
     for member in members {
         match join_through(core, &member).await? {

@@ -1,27 +1,27 @@
-//! Where a node is on its way into a cluster, and what keeps it from being in one.
+//! The bootstrap phase of a node, and the errors of a bootstrap attempt.
 
 use super::promise::PromiseError;
 use crate::error::FatalError;
 
-/// Where a node is on its way into a cluster.
+/// The bootstrap phase of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Not yet in a cluster, or its cluster has not answered yet.
+    /// The node is not in a cluster yet, or its cluster has not responded yet.
     Waiting {
-        /// For what, in a sentence; names flags that disagree.
+        /// What the node is waiting for, as a sentence. Names any conflicting flags.
         why: String,
     },
-    /// A member of its cluster.
+    /// The node is a member of its cluster.
     Running,
 }
 
-/// Why an attempt did not end with this node as a member.
+/// Why a bootstrap attempt did not make this node a member.
 pub(super) enum BootstrapError {
-    /// It is tried again. For what it waits, in a sentence.
+    /// The attempt is retried. Holds what the node is waiting for, as a sentence.
     Waiting(String),
-    /// It waits for announcements, as for a moment at each first start with a single seed. Not worth a line in the log.
+    /// The node is listening for announcements, as it briefly does on every first start with a single seed. Not logged.
     Listening,
-    /// It is not tried again.
+    /// The attempt is not retried.
     Fatal(FatalError),
 }
 
@@ -35,7 +35,7 @@ impl From<PromiseError> for BootstrapError {
     }
 }
 
-/// The attempt ends here, and is repeated.
+/// Ends the current attempt with a retryable error.
 pub(super) fn wait<T>(why: impl Into<String>) -> Result<T, BootstrapError> {
     Err(BootstrapError::Waiting(why.into()))
 }

@@ -1,19 +1,17 @@
-//! The durable promise of a fresh node to one proposer of a first membership.
+//! A fresh node's durable promise to one proposer of an initial membership.
 //!
-//! Invariants
-//! 1. A cluster id stands for one proposal: its members are never others.
-//! 2. A node is promised to one proposal at most. Only its proposer ends that, by saying that it gave the proposal up.
-//! 3. A proposal that was given up is never started: the proposer promises itself last of all, and only to one that it has not given up.
-//! 4. A node that asks a running cluster to take it in is promised to nobody, and promises nothing meanwhile. Nor does one
-//!    that belongs to a cluster.
+//! Invariants:
+//! 1. A cluster id identifies one proposal, whose members never change.
+//! 2. A node holds at most one promise. Only the proposer can release it, by reporting that it withdrew the proposal.
+//! 3. A withdrawn proposal never starts: the proposer promises last, and only to a proposal that it has not withdrawn.
+//! 4. A node that is joining a running cluster holds no promise and makes none. Neither does a node that belongs to a cluster.
 //!
-//! So of all proposals only one can be promised by all of its members, and two clusters can't begin with a common node.
+//! So at most one of the competing proposals collects promises from all its members, and no node can bootstrap two clusters.
 //!
-//! Two proposers that each hold a node which the other one needs would wait for ever. Therefore a promised node asks its proposer
-//! again and again to be released. The proposer gives up a proposal that it cannot start any more, since it is promised to
-//! another one or belongs to a cluster; and one that holds up a proposer with a lower id, or a node that found a running cluster.
-//! Of the proposers that wait for each other the lowest never gives up, and the others let it go first, each time for twice as
-//! long.
+//! Two proposers would deadlock if each held a promise that the other needs. So a node that has promised keeps asking its
+//! proposer for a release. The proposer withdraws a proposal that it can no longer start, because it has promised to another
+//! proposer or belongs to a cluster. It also withdraws one that blocks a proposer with a lower id, or a node that found a running
+//! cluster. Among deadlocked proposers, the one with the lowest id never withdraws, and the others back off exponentially.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +26,7 @@ use crate::codec;
 use crate::config::SettingsDiff;
 use crate::types::Peer;
 
-/// Why a promise was not given.
+/// Why a node refused to promise.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PromiseError {
     #[error("it belongs to cluster {0}")]
@@ -54,7 +52,7 @@ pub(crate) enum PromiseError {
     Storage(String),
 }
 
-/// The promise and the cluster that this directory is bound to.
+/// The bootstrap state of a data directory: its promise and its cluster binding.
 pub(crate) struct Founding {
     raft_id: u64,
     settings: Bytes,
@@ -68,20 +66,20 @@ struct State {
     promise: Option<Proposal>,
     /// The lowest id of the proposers that were refused because of the promise.
     rival: Option<u64>,
-    /// It asks a running cluster to let it join.
+    /// Whether a request to join a running cluster is in flight.
     is_joining: bool,
     draft: Draft,
 }
 
 /// The proposal that this node would make.
 struct Draft {
-    /// Drawn anew in each run, so that the proposals of earlier runs are given up.
+    /// Random for each run of the process, which implicitly withdraws the proposals of earlier runs.
     cluster_id: u128,
-    /// The members that were asked to promise themselves to it.
+    /// The members that were asked for a promise.
     members: Option<BTreeMap<u64, Peer>>,
-    /// Until then other proposers go first.
+    /// The end of the backoff, during which other proposers go first.
     yields_until: Option<Instant>,
-    /// How long it yields the next time.
+    /// The length of the next backoff.
     next_yield: Duration,
 }
 
@@ -97,7 +95,7 @@ impl Draft {
         format!("{:032x}", self.cluster_id)
     }
 
-    /// A cluster id is never proposed again with other members.
+    /// Switches to a new cluster id, because an id must never be proposed with different members.
     fn replace(&mut self) {
         self.cluster_id = self.cluster_id.wrapping_add(1);
         self.members = None;
@@ -133,22 +131,22 @@ impl Founding {
         self.identity.get().cluster_id
     }
 
-    /// Whether this directory has been a member's.
+    /// Returns whether this data directory has ever belonged to a member.
     pub(crate) fn was_member(&self) -> bool {
         self.identity.get().was_member
     }
 
-    /// Saves, durably, that it is one.
+    /// Durably records that this node is a member.
     pub(crate) async fn remember_member(&self) -> Result<(), PromiseError> {
         self.identity.remember_member().await.map_err(|error| PromiseError::Storage(error.to_string()))
     }
 
-    /// The newest promise.
+    /// Returns the latest promise.
     pub(crate) async fn promised(&self) -> Option<Proposal> {
         self.state.lock().await.promise.clone()
     }
 
-    /// The proposal that this node may make now for these members; None while other proposers go first.
+    /// Returns this node's proposal for these members, or `None` while it is backing off.
     pub(crate) async fn draft(&self, members: BTreeMap<u64, Peer>) -> Option<Proposal> {
         let mut state = self.state.lock().await;
         let draft = &mut state.draft;
@@ -164,15 +162,15 @@ impl Founding {
         })
     }
 
-    /// The settings in which `theirs` differ from this node's.
+    /// Returns the settings in which `theirs` differ from this node's.
     pub(crate) fn differences(&self, theirs: &[u8]) -> Vec<String> {
         (self.settings_diff)(&self.settings, theirs)
     }
 
-    /// Promises this node to a proposal; durable when this returns.
+    /// Promises this node to a proposal. The promise is durable on return.
     ///
     /// # Errors
-    /// [`PromiseError`]; an earlier promise then stands.
+    /// [`PromiseError`]. Any earlier promise remains valid.
     pub(crate) async fn promise(&self, proposal: Proposal) -> Result<(), PromiseError> {
         let mut state = self.state.lock().await;
         if let Some(cluster_id) = self.cluster_id() {
@@ -205,7 +203,7 @@ impl Founding {
         Ok(())
     }
 
-    /// The request of a promised node to be released, with its promise. `joining`: it found a running cluster.
+    /// Returns this node's promise and the request to release it. `joining` means that this node found a running cluster.
     pub(crate) async fn release_request(&self, joining: bool) -> Option<(Proposal, ReleaseRequest)> {
         let state = self.state.lock().await;
         let promise = state.promise.clone().filter(|_| self.cluster_id().is_none())?;
@@ -213,7 +211,7 @@ impl Founding {
         Some((promise, request))
     }
 
-    /// The proposer's answer to a release request: true when it has given that proposal up, and will never start it.
+    /// Handles a release request on the proposer. Returns true if the proposal is withdrawn and will never start.
     pub(crate) async fn give_up(&self, request: &ReleaseRequest) -> bool {
         let mut state = self.state.lock().await;
         if let Some(bound) = self.cluster_id() {
@@ -232,8 +230,7 @@ impl Founding {
         gives_up
     }
 
-    /// Forgets the promise to a proposal that its proposer has given up. Nothing is written: after a crash
-    /// the node reads the promise, and asks again.
+    /// Forgets the promise to a withdrawn proposal, in memory only. After a crash the node reloads the promise and asks again.
     pub(crate) async fn release(&self, given_up: &ReleaseRequest) {
         let mut state = self.state.lock().await;
         if state.promise.take_if(|promise| promise.cluster_id == given_up.cluster_id).is_some() {
@@ -241,8 +238,8 @@ impl Founding {
         }
     }
 
-    /// Binds the directory to the cluster that this node promised itself to, if that is `cluster_id`. True when it is
-    /// bound to that one now.
+    /// Binds the data directory to `cluster_id` if this node has promised to that cluster. Returns whether the directory is now
+    /// bound to it.
     pub(crate) async fn adopt(&self, cluster_id: &str) -> Result<bool, PromiseError> {
         let state = self.state.lock().await;
         if let Some(bound) = self.cluster_id() {
@@ -255,8 +252,8 @@ impl Founding {
         Ok(true)
     }
 
-    /// Begins to join a running cluster: this node promises nothing until [`Founding::stop_joining`]. Returns the promise that
-    /// prevents it, if there is one: that proposal may still start.
+    /// Starts joining a running cluster, and refuses promises until [`Founding::stop_joining`]. If an existing promise prevents
+    /// joining, returns that proposal, which may still start.
     pub(crate) async fn begin_joining(&self) -> Option<Proposal> {
         let mut state = self.state.lock().await;
         let promise = state.promise.clone().filter(|_| self.cluster_id().is_none());
@@ -264,12 +261,12 @@ impl Founding {
         promise
     }
 
-    /// The attempt to join has ended.
+    /// Ends the attempt to join.
     pub(crate) async fn stop_joining(&self) {
         self.state.lock().await.is_joining = false;
     }
 
-    /// Binds the directory to a cluster that took this node as a member.
+    /// Binds the data directory to a cluster that accepted this node as a member.
     pub(crate) async fn join(&self, cluster_id: &str) -> Result<(), PromiseError> {
         let _state = self.state.lock().await;
         self.bind(cluster_id).await

@@ -1,4 +1,4 @@
-//! Asking the seeds, and where they are not enough other addresses, which control nodes are there.
+//! Discovers control nodes by querying the seeds and, if those are not enough, other addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::transport::{Envelope, RpcKind, Transport, TransportError};
 
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The control nodes that were found, by Raft id, without this one, and the seeds that did not answer.
+/// The other control nodes that were discovered, by Raft id, and the seeds that did not respond.
 #[derive(Default)]
 pub(super) struct Seeds {
     pub(super) found: BTreeMap<u64, Hello>,
@@ -25,7 +25,7 @@ pub(super) struct Seeds {
 }
 
 impl Seeds {
-    /// The cluster that some of them belong to.
+    /// Returns the id of the cluster that any discovered node belongs to.
     pub(super) fn running(&self) -> Result<Option<&str>, BootstrapError> {
         let clusters: BTreeMap<&str, &Hello> =
             self.found.values().filter_map(|hello| Some((hello.cluster_id.as_deref()?, hello))).collect();
@@ -40,7 +40,7 @@ impl Seeds {
     }
 }
 
-/// Asks the seeds, and other addresses where those leave founders or a running cluster to be found.
+/// Queries the seeds. Also queries other addresses if the seeds yield neither enough initial members nor a running cluster.
 pub(super) async fn find_nodes(core: &Core) -> Seeds {
     let mut seeds = ask_all(core, &core.config.seeds).await;
     let found_all = core.config.bootstrap_expect.is_some_and(|expected| seeds.found.len() + 1 >= expected);
@@ -48,7 +48,7 @@ pub(super) async fn find_nodes(core: &Core) -> Seeds {
     if core.config.seeds.is_empty() || is_running || found_all {
         return seeds;
     }
-    // This node's own answer does not count: it may be the one seed of a cluster that runs, and have lost its disk.
+    // This node's own response doesn't count: it may be the only seed of a running cluster, and have lost its disk.
     let is_answered = !seeds.found.is_empty();
     if is_answered && core.config.bootstrap_expect.is_none() {
         return seeds;
@@ -88,8 +88,8 @@ async fn ask_all(core: &Core, addrs: &[String]) -> Seeds {
     seeds
 }
 
-/// Asks the control node with that client address for its hello. Its peer listener is 1,000 ports above unless its flags say otherwise;
-/// then its client API answers.
+/// Requests the hello of the control node with this client address. Tries the default peer port (client port + 1,000) first, and
+/// falls back to the client API.
 pub(super) async fn ask_hello(core: &Core, seed: &str) -> Result<Hello, TransportError> {
     let transport = core.links.transport();
     let unreadable = |why: String| TransportError::NoAnswer { peer: seed.to_owned(), why };
@@ -109,7 +109,7 @@ pub(super) async fn ask_hello(core: &Core, seed: &str) -> Result<Hello, Transpor
     }
 }
 
-/// Asks the control node whose client API is at `addr` (`host:port`) who it is, also before a node of one's own is started.
+/// Requests the identity of the control node whose client API is at `addr` (`host:port`). Needs no running local node.
 ///
 /// # Errors
 /// [`GreetError`].

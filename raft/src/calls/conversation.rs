@@ -1,7 +1,7 @@
-//! The asking side of one conversation: its calls, which of them the transport has taken, and where their answers go.
+//! The client side of a multiplexed stream. Tracks its calls and which of them were written, and routes the responses.
 //!
-//! Nothing is written before the other side has taken the conversation up. A call that is given up before it is written never is.
-//! So whatever is not [`State::unwritten`] may have been acted on, and nothing else has.
+//! Nothing is written before the peer has accepted the stream. A call that is cancelled before it is written is never written. So
+//! the peer may have processed exactly those calls that are not in [`State::unwritten`].
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -19,12 +19,12 @@ use super::message::{self, Answer};
 use super::{CALLS_AT_ONCE, Lane};
 use crate::transport::{Envelope, Messages, Refusal, RpcKind, Transport, TransportError};
 
-/// So many looks in a row that found the other side silent, though it owes answers, end the conversation. It is pinged at each.
+/// The stream is closed after this many consecutive checks with responses outstanding and none received. Each check sends a ping.
 const SILENT_LOOKS: u32 = 4;
 
 impl Lane {
-    /// Between two looks. Far above what an answer takes on a busy machine, since a conversation that is begun anew costs more
-    /// than one that is late.
+    /// Returns the interval between liveness checks. It is far above the response time of a busy machine, because reopening a
+    /// stream costs more than a late response.
     fn look_every(self) -> Duration {
         match self {
             Self::Urgent => Duration::from_millis(150),
@@ -44,16 +44,17 @@ pub(super) struct Conversation {
 #[derive(Default)]
 struct State {
     last_number: u64,
-    /// The other side has taken it up.
+    /// Whether the peer has accepted the stream.
     open: bool,
-    /// Another one stands in its place: what has been asked is answered, then it ends.
+    /// Whether a newer stream has replaced this one. It closes once its pending calls are answered.
     retired: bool,
-    /// Messages that the transport has not taken yet, by number.
+    /// The messages that the transport has not consumed yet, by call number.
     unwritten: BTreeMap<u64, Bytes>,
     waiting: BTreeMap<u64, Waiting>,
-    /// A ping is to be written.
+    /// Whether a ping is due.
     ping: bool,
-    /// Something was queued or written since the last answer. Queued too: the transport may have stopped reading.
+    /// Whether anything was queued or written since the last response. Queued counts because the transport may have stopped
+    /// reading.
     unanswered: bool,
     over: Option<Over>,
     writer: Option<Waker>,
@@ -64,7 +65,7 @@ struct Waiting {
     parts: BytesMut,
 }
 
-/// How a conversation ended.
+/// When and why a stream closed.
 #[derive(Clone)]
 pub(super) struct Over {
     pub(super) at: Instant,
@@ -72,13 +73,13 @@ pub(super) struct Over {
 }
 
 impl Over {
-    /// An older build is there, which knows no such conversations.
+    /// Returns whether the peer is an older build that doesn't support multiplexed streams.
     pub(super) fn is_unknown(&self) -> bool {
         matches!(self.error, TransportError::Refused { refusal: Refusal::Malformed(_), .. })
     }
 }
 
-/// The error of a call that was not handed to the transport.
+/// Converts the error for a call that was not written, and so had no effect.
 fn unwritten(error: TransportError) -> TransportError {
     match error {
         TransportError::NoAnswer { peer, why } => TransportError::Unreachable { peer, why },
@@ -86,7 +87,7 @@ fn unwritten(error: TransportError) -> TransportError {
     }
 }
 
-/// The error of a call that was.
+/// Converts the error for a call that was written, and so has an unknown outcome.
 fn written(error: TransportError) -> TransportError {
     match error {
         TransportError::Unreachable { peer, why } => TransportError::NoAnswer { peer, why },
@@ -116,12 +117,12 @@ impl Conversation {
         TransportError::NoAnswer { peer: self.peer_url.clone(), why: why.to_owned() }
     }
 
-    /// How it ended, once it has.
+    /// Returns when and why the stream closed, or `None` until it has.
     pub(super) fn over(&self) -> Option<Over> {
         self.lock().over.clone()
     }
 
-    /// Asks, once there is a place and the conversation is open.
+    /// Sends a request once a permit is free and the stream is open, and waits for the response.
     pub(super) async fn ask(
         &self,
         kind: RpcKind,
@@ -173,13 +174,13 @@ impl Conversation {
         Ok((Call { conversation: self, number }, answer))
     }
 
-    /// Gives a call up. One that is reported as unwritten must never be written, so that it is removed under the same lock.
+    /// Cancels a call that timed out. Checks and dequeues it under one lock, so a call reported as unwritten is never written.
     fn too_late(&self, number: u64) -> TransportError {
         let late = self.no_answer("no answer in time");
         if self.lock().forget(number) { unwritten(late) } else { late }
     }
 
-    /// Lets it end once what was asked is answered.
+    /// Closes the stream once its pending calls are answered.
     pub(super) fn retire(&self) {
         let mut state = self.lock();
         state.retired = true;
@@ -199,13 +200,13 @@ impl State {
         }
     }
 
-    /// Nobody waits for that call any more. Whether it was not written; then it never is.
+    /// Cancels a call. Returns true if it was still unwritten, in which case it never will be written.
     fn forget(&mut self, number: u64) -> bool {
         self.take(number);
         self.unwritten.remove(&number).is_some()
     }
 
-    /// Who waits for that call, if anybody does.
+    /// Removes and returns the waiter for this call, if any.
     fn take(&mut self, number: u64) -> Option<Waiting> {
         let waiting = self.waiting.remove(&number);
         if self.retired && self.waiting.is_empty() {
@@ -221,7 +222,7 @@ impl State {
         for (number, waiting) in std::mem::take(&mut self.waiting) {
             let error = error.clone();
             let error = if self.unwritten.contains_key(&number) { unwritten(error) } else { written(error) };
-            // The caller may have gone.
+            // The caller may have cancelled.
             drop(waiting.answer.send(Err(error)));
         }
         self.unwritten.clear();
@@ -229,13 +230,13 @@ impl State {
         self.wake_writer();
     }
 
-    /// Takes an answer of `peer`. None: it is malformed.
+    /// Handles a response from `peer`. Returns `None` if it is malformed.
     fn receive(&mut self, peer: &str, message: Bytes) -> Option<()> {
         self.unanswered = false;
         let (number, answered) = match message::read_answer(message)? {
             Answer::Pong => return Some(()),
             Answer::Part { number, part } => {
-                // Nobody may be waiting for it any more.
+                // The call may have been cancelled.
                 if let Some(waiting) = self.waiting.get_mut(&number) {
                     waiting.parts.extend_from_slice(&part);
                 }
@@ -258,13 +259,13 @@ impl State {
         Some(())
     }
 
-    /// Whether an answer is owed; also one that nobody waits for any more.
+    /// Returns whether a response is outstanding, including one to a cancelled call.
     fn is_owed(&self) -> bool {
         self.unanswered || !self.waiting.is_empty()
     }
 }
 
-/// A call that somebody waits for; when dropped, nobody does.
+/// A guard for a pending call. Dropping it cancels the call.
 struct Call<'c> {
     conversation: &'c Conversation,
     number: u64,
@@ -276,7 +277,7 @@ impl Drop for Call<'_> {
     }
 }
 
-/// What the transport reads.
+/// The stream of outgoing messages, which the transport consumes.
 struct Writer(Arc<Conversation>);
 
 impl Stream for Writer {
@@ -296,7 +297,7 @@ impl Stream for Writer {
                 state.unanswered = true;
                 return Poll::Ready(Some(message));
             }
-            // Until then the other side is pinged, or it would seem silent.
+            // A retired stream stays writable until its last response. Without pings, the peer would seem unresponsive.
             if state.retired && state.waiting.is_empty() {
                 return Poll::Ready(None);
             }
@@ -306,7 +307,7 @@ impl Stream for Writer {
     }
 }
 
-/// Ends the conversation when its task ends, also when that is aborted.
+/// Closes the stream when its task ends or is aborted.
 pub(super) struct Ending(pub(super) Arc<Conversation>);
 
 impl Drop for Ending {
@@ -315,7 +316,7 @@ impl Drop for Ending {
     }
 }
 
-/// Opens the conversation and receives its answers until it ends.
+/// Opens the stream and receives responses until it closes.
 pub(super) async fn run(
     ending: Ending,
     transport: Arc<dyn Transport>,
@@ -385,9 +386,9 @@ impl Conversation {
 mod tests {
     use super::*;
 
-    /// It could be written between the two, and a forwarded write without a key was then carried out twice.
+    /// If the call were written after the timeout, a forwarded write without an idempotency key could be applied twice.
     #[tokio::test]
-    async fn a_late_call_that_is_reported_as_unwritten_is_not_written_after_that() {
+    async fn call_reported_as_unwritten_is_never_written() {
         let conversation = Conversation::new("http://n1", Lane::App);
         let mut writer = Writer(conversation.clone());
         conversation.begin_writing();
@@ -402,9 +403,9 @@ mod tests {
         assert!(matches!(error, TransportError::NoAnswer { .. }), "{error:?}");
     }
 
-    /// It could not be pinged any more, and was given up as silent while the other side was at work.
+    /// Without pings, a peer that is still working on a call would be treated as unresponsive.
     #[tokio::test]
-    async fn a_retired_conversation_is_written_to_until_its_last_call_is_answered() {
+    async fn retired_stream_stays_writable_until_last_response() {
         let conversation = Conversation::new("http://n1", Lane::App);
         let mut writer = Writer(conversation.clone());
         conversation.begin_writing();

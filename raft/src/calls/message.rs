@@ -1,14 +1,14 @@
-//! One message of a conversation of calls: what it is (one byte), the number of its call (eight bytes, little-endian), and the rest.
+//! The wire format of a multiplexed stream: message type (one byte), call number (eight bytes, little-endian), body.
 //!
-//! Questions are pings or of a kind; answers are pongs, a part of an answer, its last part, or a refusal as JSON. Numbers are the
-//! asker's, from 1; those of pings and pongs mean nothing.
+//! A request is a ping or an RPC. A response is a pong, a part of a response, its last part, or a refusal as JSON. The caller
+//! assigns call numbers, starting at 1. Pings and pongs don't use the number.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::transport::{Refusal, RpcKind};
 
 const HEAD_BYTES: usize = 9;
-/// An answer is sent in parts of this size, so that a large one does not hold up the small ones beside it.
+/// Responses are split into parts of this size, so that a large one doesn't block small ones.
 pub(super) const PART_BYTES: usize = 32 << 10;
 
 const PING: u8 = 0;
@@ -21,11 +21,11 @@ const PART: u8 = 1;
 const LAST: u8 = 2;
 const REFUSED: u8 = 3;
 
-/// From the side that opened the conversation.
+/// A message from the side that opened the stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Question {
     Ping,
-    /// None: of a kind that only a newer build knows.
+    /// An RPC. `kind` is `None` if only a newer build knows it.
     Call {
         number: u64,
         kind: Option<RpcKind>,
@@ -33,7 +33,7 @@ pub(super) enum Question {
     },
 }
 
-/// From the other.
+/// A message from the side that accepted the stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     Pong,
@@ -58,7 +58,7 @@ pub(super) fn ping() -> Bytes {
     message(PING, 0, b"")
 }
 
-/// None where the kind is none that a conversation carries.
+/// Returns the wire code of this kind, or `None` if multiplexed streams don't carry it.
 fn code(kind: RpcKind) -> Option<u8> {
     match kind {
         RpcKind::App => Some(APP),
@@ -100,7 +100,7 @@ pub(super) fn answer(answer: &Answer) -> Bytes {
         Answer::Part { number, part } => message(PART, *number, part),
         Answer::Last { number, part } => message(LAST, *number, part),
         Answer::Refused { number, refusal } => {
-            // An empty one is not understood, and so counts as no answer.
+            // The caller can't parse an empty body, and treats it as no response.
             message(REFUSED, *number, &serde_json::to_vec(refusal).unwrap_or_default())
         }
     }
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_keep_their_bytes() {
+    fn wire_format_is_stable() {
         assert_eq!(question(RpcKind::App, 0x0102, b"x").unwrap(), &[1, 2, 1, 0, 0, 0, 0, 0, 0, b'x'][..]);
         assert_eq!(question(RpcKind::ReadIndex, 1, b"").unwrap(), &[2, 1, 0, 0, 0, 0, 0, 0, 0][..]);
         assert_eq!(question(RpcKind::Append, 1, b"").unwrap(), &[3, 1, 0, 0, 0, 0, 0, 0, 0][..]);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_survive_the_wire_and_malformed_ones_are_refused() {
+    fn messages_round_trip_and_malformed_ones_are_rejected() {
         let asked = question(RpcKind::App, 7, b"body").unwrap();
         let body = Bytes::from_static(b"body");
         let call = Question::Call { number: 7, kind: Some(RpcKind::App), body: body.clone() };

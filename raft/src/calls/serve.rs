@@ -1,4 +1,4 @@
-//! The side that answers: calls run beside each other, and each is answered when it is done.
+//! The server side of a multiplexed stream. Runs calls concurrently, and responds to each when it completes.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use super::{CALLS_AT_ONCE, Lane};
 use crate::runtime::Scope;
 use crate::transport::{Messages, Refusal, RpcKind};
 
-/// Parts of answers that wait to be written: with [`PART_BYTES`] each.
+/// The capacity of the response queue, in parts of up to [`PART_BYTES`].
 const UNWRITTEN_PARTS: usize = 64;
 
-/// Answers `questions`, which came in `lane`, by `act`. Of more than [`CALLS_AT_ONCE`] no further one is read.
+/// Handles the requests of one `lane` with `act`. Stops reading while [`CALLS_AT_ONCE`] calls are in flight.
 ///
-/// Calls that run when the conversation ends run on to their end, as a write that is under way does.
+/// Calls in flight when the stream closes run to completion, like any write in flight.
 pub(crate) fn serve<F, A>(scope: &Arc<Scope>, lane: Lane, questions: Messages, act: F) -> Messages
 where
     F: Fn(RpcKind, Bytes) -> A + Send + Sync + 'static,
@@ -41,7 +41,7 @@ where
             () = send.closed() => return,
             question = questions.next() => question,
         };
-        // A malformed question ends the conversation: the other side counts its calls as unanswered.
+        // A malformed request closes the stream. The peer then treats its pending calls as unanswered.
         let Some(question) = question.and_then(Result::ok).and_then(message::read_question) else { return };
         match question {
             Question::Ping => {
@@ -73,7 +73,7 @@ where
     }
 }
 
-/// Sends an answer in its parts, until the other side has gone.
+/// Sends a response in parts. Stops if the peer disconnects.
 async fn send_answer(send: &mpsc::Sender<Bytes>, number: u64, answered: Result<Bytes, Refusal>) {
     let mut rest = match answered {
         Ok(answer) => answer,

@@ -12,21 +12,21 @@ use crate::transport::{Listening, Messages, PeerHandler, Refusal};
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// What the other side makes of a conversation.
+/// How the peer treats a multiplexed stream.
 #[derive(Clone, Copy, PartialEq)]
 enum Manner {
     Serves,
-    /// As a build that does not know the kind.
+    /// Refuses it, like a build that doesn't support such streams.
     Refuses,
-    /// Does not take it up.
+    /// Never accepts it.
     Hesitates,
-    /// Takes it up, and says nothing.
+    /// Accepts it, and never responds.
     Silent,
-    /// Takes it up, and reads nothing: what is asked is not even written.
+    /// Accepts it, and never reads, so requests are not even written.
     Deaf,
 }
 
-/// Answers "wait" once released, "large" with much, anything else with itself.
+/// A peer that answers "wait" once released, answers "large" with a large body, and echoes anything else.
 struct Peer {
     name: &'static str,
     scope: Arc<Scope>,
@@ -112,7 +112,7 @@ impl PeerHandler for Peer {
     }
 }
 
-/// A node that asks, and one that is asked.
+/// A caller and its peer.
 struct Pair {
     calls: Calls,
     peer: Arc<Peer>,
@@ -168,7 +168,7 @@ fn is_no_answer(answered: &Result<String, TransportError>) -> bool {
 }
 
 #[tokio::test]
-async fn calls_are_answered_in_any_order_in_one_conversation() {
+async fn calls_share_one_stream_and_complete_in_any_order() {
     for pair in Pair::both().await {
         let waiting = pair.ask("wait", SOON);
         let others = async {
@@ -185,7 +185,7 @@ async fn calls_are_answered_in_any_order_in_one_conversation() {
 }
 
 #[tokio::test]
-async fn a_refusal_of_one_call_is_that_calls_alone() {
+async fn refused_call_does_not_affect_others() {
     for pair in Pair::both().await {
         let refused = pair.ask("refuse", SOON).await;
         assert!(
@@ -198,7 +198,7 @@ async fn a_refusal_of_one_call_is_that_calls_alone() {
 }
 
 #[tokio::test]
-async fn a_conversation_that_breaks_leaves_open_what_was_written_to_it() {
+async fn broken_stream_leaves_written_calls_unknown() {
     for mut pair in Pair::both().await {
         let listening = pair.listening.take();
         let cut = async {
@@ -207,14 +207,14 @@ async fn a_conversation_that_breaks_leaves_open_what_was_written_to_it() {
         };
         let (waited, ()) = tokio::join!(pair.ask("wait", SOON), cut);
         assert!(is_no_answer(&waited), "{waited:?}");
-        // Nobody listens there any more.
+        // The listener is gone.
         let after = pair.ask("a", SOON).await;
         assert!(is_unreachable(&after), "{after:?}");
     }
 }
 
 #[tokio::test]
-async fn a_refused_conversation_refuses_its_calls_with_the_reason() {
+async fn refused_stream_fails_its_calls_with_the_reason() {
     for pair in Pair::both().await {
         let refused = pair.ask_of(13, RpcKind::App, b"a", SOON).await;
         assert!(
@@ -226,7 +226,7 @@ async fn a_refused_conversation_refuses_its_calls_with_the_reason() {
 }
 
 #[tokio::test]
-async fn an_unwritten_call_is_reported_as_undelivered_and_is_never_delivered() {
+async fn unwritten_call_is_unreachable_and_never_delivered() {
     for pair in Pair::both().await {
         pair.peer.manner.send_replace(Manner::Hesitates);
         let late = pair.ask("a", Duration::from_millis(100)).await;
@@ -238,7 +238,7 @@ async fn an_unwritten_call_is_reported_as_undelivered_and_is_never_delivered() {
 }
 
 #[tokio::test]
-async fn an_older_build_is_sent_requests() {
+async fn older_build_gets_separate_requests() {
     for pair in Pair::both().await {
         pair.peer.manner.send_replace(Manner::Refuses);
         for _ in 0..3 {
@@ -254,7 +254,7 @@ async fn an_older_build_is_sent_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_older_build_that_was_replaced_gets_a_conversation() {
+async fn upgraded_peer_gets_a_stream() {
     let pair = Pair::in_memory().await;
     pair.peer.manner.send_replace(Manner::Refuses);
     assert_eq!(pair.ask("abc", SOON).await.unwrap(), "one rpc app of 3");
@@ -264,7 +264,7 @@ async fn an_older_build_that_was_replaced_gets_a_conversation() {
 }
 
 #[tokio::test]
-async fn a_call_that_is_late_harms_no_other_and_its_answer_is_dropped() {
+async fn timed_out_call_does_not_affect_others() {
     for pair in Pair::both().await {
         let late = pair.ask("wait", Duration::from_millis(50)).await;
         assert!(is_no_answer(&late), "{late:?}");
@@ -276,9 +276,9 @@ async fn a_call_that_is_late_harms_no_other_and_its_answer_is_dropped() {
     }
 }
 
-/// On a busy machine heartbeats were late, each of them began a conversation anew, and none was ever answered.
+/// If each late heartbeat reopened the stream, none would ever be answered on a busy machine.
 #[tokio::test]
-async fn an_urgent_call_that_is_late_ends_no_conversation() {
+async fn timed_out_urgent_call_keeps_stream_open() {
     for pair in Pair::both().await {
         let late = pair.ask_of(2, RpcKind::Append, b"wait", Duration::from_millis(50)).await;
         assert!(is_no_answer(&late), "{late:?}");
@@ -308,18 +308,18 @@ async fn an_urgent_conversation_is_begun_anew_after_one(manner: Manner) {
 }
 
 #[tokio::test]
-async fn an_urgent_conversation_without_a_sign_of_life_is_begun_anew_though_nobody_waits_for_long() {
+async fn silent_urgent_stream_is_reopened_despite_short_timeouts() {
     an_urgent_conversation_is_begun_anew_after_one(Manner::Silent).await;
 }
 
-/// Found by simulation: its heartbeats and read indices waited to be written for ever, and nobody owed an answer to them.
+/// Queued calls must count as outstanding. Otherwise heartbeats and read-index requests would wait forever to be written.
 #[tokio::test]
-async fn a_conversation_that_nobody_reads_any_more_is_begun_anew() {
+async fn unread_stream_is_reopened() {
     an_urgent_conversation_is_begun_anew_after_one(Manner::Deaf).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_node_is_given_up_and_a_slow_one_is_not() {
+async fn silent_peer_times_out_but_slow_peer_does_not() {
     let pair = Pair::in_memory().await;
     pair.peer.manner.send_replace(Manner::Silent);
     let begun = Instant::now();
@@ -335,7 +335,7 @@ async fn a_silent_node_is_given_up_and_a_slow_one_is_not() {
 }
 
 #[tokio::test]
-async fn a_node_that_comes_back_under_another_address_is_asked_there() {
+async fn calls_follow_address_change() {
     for mut pair in Pair::both().await {
         let other = Peer::new("other");
         let addr = "127.0.0.1:0".parse().unwrap();
@@ -362,7 +362,7 @@ async fn a_node_that_comes_back_under_another_address_is_asked_there() {
             };
             tokio::join!(moved, there)
         };
-        // What was asked at the old address is answered there.
+        // The call sent to the old address is still answered there.
         assert_eq!(waited.unwrap(), "one app wait");
         assert_eq!(answer.unwrap(), "other app a");
         drop(pair.listening.take());
@@ -370,7 +370,7 @@ async fn a_node_that_comes_back_under_another_address_is_asked_there() {
 }
 
 #[tokio::test]
-async fn a_large_question_is_a_request_of_its_own() {
+async fn large_request_is_sent_separately() {
     for pair in Pair::both().await {
         let body = vec![b'x'; QUESTION_LIMIT_BYTES + 1];
         let answer = pair.ask_of(2, RpcKind::App, &body, SOON).await.unwrap();
@@ -380,7 +380,7 @@ async fn a_large_question_is_a_request_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_large_answer_arrives_whole_and_holds_up_no_small_one() {
+async fn large_response_arrives_intact_without_blocking_small_ones() {
     for pair in Pair::both().await {
         let envelope = Envelope { from: 1, to: Some(2), cluster_id: None };
         let asked = pair.calls.ask(2, &pair.url, RpcKind::App, envelope, Bytes::from_static(b"large"), SOON);
@@ -400,7 +400,7 @@ async fn a_large_answer_arrives_whole_and_holds_up_no_small_one() {
 }
 
 #[tokio::test]
-async fn calls_beyond_the_bound_wait_and_are_reported_as_undelivered() {
+async fn calls_over_limit_wait_and_time_out_as_unreachable() {
     let pair = Pair::in_memory().await;
     let waiting = futures::future::join_all((0..CALLS_AT_ONCE).map(|_| pair.ask("wait", SOON)));
     let beyond = async {
@@ -417,7 +417,7 @@ async fn calls_beyond_the_bound_wait_and_are_reported_as_undelivered() {
 }
 
 #[tokio::test]
-async fn the_answering_side_begins_no_more_than_the_bound() {
+async fn server_limits_calls_in_flight() {
     let peer = Peer::new("one");
     let question = |number| message::question(RpcKind::App, number, b"wait").unwrap();
     let asked = Arc::new(AtomicUsize::new(0));
@@ -428,7 +428,7 @@ async fn the_answering_side_begins_no_more_than_the_bound() {
     });
     let answers = peer.serve(Lane::App, questions.boxed());
     peer.has_begun(CALLS_AT_ONCE).await;
-    // One is read, and waits for a place.
+    // One more request is read, and waits for a permit.
     while asked.load(Ordering::SeqCst) <= CALLS_AT_ONCE {
         tokio::task::yield_now().await;
     }
@@ -440,7 +440,7 @@ async fn the_answering_side_begins_no_more_than_the_bound() {
 }
 
 #[tokio::test]
-async fn a_kind_that_only_a_newer_build_knows_is_refused_by_itself() {
+async fn unknown_kind_is_refused_without_closing_stream() {
     let peer = Peer::new("one");
     let newer = Bytes::from_static(&[9, 1, 0, 0, 0, 0, 0, 0, 0]);
     let other_lane = message::question(RpcKind::Append, 2, b"").unwrap();

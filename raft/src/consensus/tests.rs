@@ -34,12 +34,12 @@ async fn start() -> Started {
     Started { consensus: Consensus::new(raft, stopping.subscribe()), stopping, scope, disk }
 }
 
-/// Answered once the vote is on the disk.
+/// Returns a vote request, which is answered only once the vote is on disk.
 fn any_vote() -> VoteRequest<TypeConfig> {
     VoteRequest::new(Vote::new(5, 7), None)
 }
 
-/// openraft's error for a core that has ended, where it does not panic.
+/// Asserts that calls on a stopped core return openraft's fatal error instead of panicking.
 async fn assert_ended(consensus: &Consensus) {
     let read = consensus.get_read_linearizer(ReadPolicy::ReadIndex).await;
     assert!(matches!(read, Err(RaftError::Fatal(_))), "{:?}", read.map(drop));
@@ -48,7 +48,7 @@ async fn assert_ended(consensus: &Consensus) {
     consensus.shutdown().await;
 }
 
-/// Keeps the core's task from ending, after everybody can see that it has failed, for as long as its other end is held.
+/// Blocks the core's task from exiting after its failure is visible, until the test drops the channel's sender.
 #[derive(Debug)]
 struct HoldsTheEnd {
     ending: Mutex<Option<oneshot::Sender<()>>>,
@@ -79,7 +79,7 @@ impl MetricsRecorder for HoldsTheEnd {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
-async fn a_call_that_is_dropped_while_a_failed_core_ends_spoils_no_later_one() {
+async fn call_dropped_while_core_fails_does_not_break_later_calls() {
     let Started { consensus, disk, .. } = start().await;
     let ((ending, mut ends), (go_on, goes_on)) = (oneshot::channel(), mpsc::channel());
     let holds = HoldsTheEnd { ending: Mutex::new(Some(ending)), goes_on: Mutex::new(goes_on) };
@@ -96,9 +96,9 @@ async fn a_call_that_is_dropped_while_a_failed_core_ends_spoils_no_later_one() {
     assert_ended(&consensus).await;
 }
 
-/// As where a disk hangs while a node stops.
+/// This happens when the disk hangs during shutdown.
 #[tokio::test]
-async fn an_end_that_is_not_waited_for_spoils_no_later_call() {
+async fn cancelled_shutdown_does_not_break_later_calls() {
     let Started { consensus, stopping, scope, disk } = start().await;
     disk.set_stalled(true);
     let mut voting = Box::pin(consensus.vote(any_vote()));

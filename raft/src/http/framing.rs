@@ -1,4 +1,4 @@
-//! Messages in a byte stream: each behind its length, four bytes little-endian.
+//! Frames messages in a byte stream. Each has a length prefix of four bytes, little-endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::stream::BoxStream;
@@ -7,7 +7,7 @@ use futures::{FutureExt, StreamExt};
 use super::MESSAGE_LIMIT_BYTES;
 use crate::transport::{Messages, TransportError};
 
-/// A chunk takes further messages until it has this many bytes.
+/// Messages are added to a chunk until it reaches this size.
 const CHUNK_BYTES: usize = 32 << 10;
 
 fn put(out: &mut BytesMut, message: &Bytes) {
@@ -59,7 +59,7 @@ impl<E: Send + 'static> Writer<E> {
     }
 }
 
-/// Encodes messages, each behind its length; those that are ready together become one chunk.
+/// Encodes length-prefixed messages. Messages that are ready together are coalesced into one chunk.
 pub(super) fn frames<E: Send + 'static>(
     messages: BoxStream<'static, Result<Bytes, E>>,
 ) -> BoxStream<'static, Result<Bytes, E>> {
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_that_are_ready_together_are_one_piece_and_an_error_comes_after_them() {
+    async fn ready_messages_share_a_chunk_and_precede_the_error() {
         let texts = [&b"a"[..], b"", b"ccc"].map(Bytes::from_static);
         let sent: Vec<Piece> = texts.iter().cloned().map(Ok).chain([Err(broke())]).collect();
         let pieces: Vec<Piece> = frames(futures::stream::iter(sent).boxed()).collect().await;
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_piece_does_not_grow_without_end_and_waits_for_nothing() {
+    async fn chunks_are_bounded_and_not_delayed() {
         let large = Bytes::from(vec![7; CHUNK_BYTES]);
         let sent = [large.clone(), large.clone(), Bytes::from_static(b"x")].map(Ok::<_, TransportError>);
         let open = futures::stream::iter(sent).chain(futures::stream::pending());

@@ -1,4 +1,4 @@
-//! The listening side.
+//! The server side of the HTTP/2 transport.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use tokio_util::sync::CancellationToken;
 use super::{HEADER_CLUSTER, HEADER_FROM, HEADER_TO, HEADER_WIRE, MESSAGE_LIMIT_BYTES, framing};
 use crate::transport::{Envelope, Listening, PeerHandler, Refusal, RpcKind, TransportError, WIRE_VERSION};
 
-/// Four from each other control node, some more while one restarts or joins, and room for clients that connect by mistake.
+/// Allows four connections per peer, extra ones while a peer restarts or joins, and clients that connect by mistake.
 const MAX_CONNECTIONS: usize = 256;
-/// Requests at once on one of them; the other side holds back further ones.
+/// The maximum number of concurrent requests per connection. The peer queues further ones.
 const MAX_STREAMS: u32 = 200;
-/// How long a message's body may take to arrive: the longest one, at some MiB a second.
+/// The timeout for receiving a body. It allows for the largest message at a few MiB per second.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const BIND_PATIENCE: Duration = Duration::from_secs(1);
 const BIND_RETRY: Duration = Duration::from_millis(10);
@@ -33,7 +33,7 @@ struct Server {
     closed: CancellationToken,
 }
 
-/// Binds and serves until the answer is dropped.
+/// Binds `addr` and serves until the returned value is dropped.
 pub(super) async fn listen(
     addr: SocketAddr,
     tls: Option<Tls>,
@@ -51,7 +51,7 @@ pub(super) async fn listen(
     Ok(Listening::new(addr, closed.drop_guard()))
 }
 
-/// A listener that was closed a moment ago, in this process or by the one before it, may still hold the port.
+/// Binds with retries, because a listener just closed by this process or its predecessor may still hold the port.
 async fn bind(addr: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
     let give_up = tokio::time::Instant::now() + BIND_PATIENCE;
     loop {
@@ -105,7 +105,7 @@ async fn answer(server: Server, kind: &str, request: Request) -> Result<Response
     Ok(body.into_response())
 }
 
-/// Headers by which a browser names the page that sends a request. A page whose host name resolves to this address could set all others.
+/// Headers that identify a browser request. A page whose host name resolves to this address could set all other headers.
 const BROWSER_HEADERS: [&str; 2] = ["origin", "sec-fetch-site"];
 
 fn envelope(headers: &HeaderMap) -> Result<Envelope, Refusal> {

@@ -34,7 +34,7 @@ fn from(from: u64) -> Envelope {
 const SOON: Duration = Duration::from_secs(5);
 
 #[tokio::test]
-async fn a_message_arrives_with_its_envelope_and_a_refusal_keeps_its_reason() {
+async fn envelope_and_refusal_reason_are_transmitted() {
     let (transport, _listening, url) = served().await;
     let answer = transport.rpc(&url, RpcKind::App, from(5), Bytes::from_static(b"hi"), SOON).await.unwrap();
     assert_eq!(answer, r#"app 5 Some("c1") hi"#);
@@ -44,7 +44,7 @@ async fn a_message_arrives_with_its_envelope_and_a_refusal_keeps_its_reason() {
 }
 
 #[tokio::test]
-async fn a_conversation_answers_each_message_while_it_is_still_open() {
+async fn open_stream_responds_to_each_message() {
     let (transport, _listening, url) = served().await;
     let (send, receive) = tokio::sync::mpsc::channel(1);
     let messages = tokio_stream::wrappers::ReceiverStream::new(receive).boxed();
@@ -58,7 +58,7 @@ async fn a_conversation_answers_each_message_while_it_is_still_open() {
 }
 
 #[tokio::test]
-async fn a_missing_listener_differs_from_a_missing_answer() {
+async fn missing_listener_differs_from_timeout() {
     let (transport, listening, url) = served().await;
     let late = transport
         .rpc(&url, RpcKind::Vote, from(5), Bytes::new(), Duration::from_millis(50))
@@ -76,7 +76,7 @@ async fn a_missing_listener_differs_from_a_missing_answer() {
 }
 
 #[tokio::test]
-async fn closing_the_listener_ends_what_is_in_flight() {
+async fn closing_listener_aborts_requests_in_flight() {
     let (transport, listening, url) = served().await;
     let (_send, receive) = tokio::sync::mpsc::channel(1);
     let messages = tokio_stream::wrappers::ReceiverStream::new(receive).boxed();
@@ -92,9 +92,9 @@ async fn closing_the_listener_ends_what_is_in_flight() {
 }
 
 #[tokio::test]
-async fn a_request_that_a_closing_listener_drops_is_not_reported_as_refused() {
+async fn request_aborted_by_closing_listener_is_not_reported_as_refused() {
     let (transport, listening, url) = served().await;
-    // The connection is there, so that the message is delivered before the listener closes.
+    // Open the connection first, so that the message is delivered before the listener closes.
     transport.rpc(&url, RpcKind::Hello, from(5), Bytes::new(), SOON).await.unwrap();
     let begun = transport.rpc(&url, RpcKind::Vote, from(5), Bytes::new(), SOON);
     let closed = async {
@@ -118,8 +118,8 @@ async fn another_wire_version_is_refused() {
 }
 
 #[tokio::test]
-async fn an_unknown_kind_is_refused_as_not_understood() {
-    // An older build answers so to a kind that it does not know: `calls.rs` falls back on requests then.
+async fn unknown_kind_is_refused_as_malformed() {
+    // This is how an older build responds to an unknown kind. `calls.rs` then falls back to separate requests.
     let (_transport, _listening, url) = served().await;
     let client = Client::builder().http2_prior_knowledge().no_proxy().build().unwrap();
     let request = client.post(format!("{url}/peer/v1/of-a-newer-build"));
@@ -128,9 +128,9 @@ async fn an_unknown_kind_is_refused_as_not_understood() {
     assert!(matches!(refused, TransportError::Refused { refusal: Refusal::Malformed(_), .. }), "{refused:?}");
 }
 
-/// A page whose name stands for this address may send any header.
+/// A page whose host name resolves to this address can set all of the protocol's headers.
 #[tokio::test]
-async fn a_web_page_is_no_control_node() {
+async fn browser_requests_are_refused() {
     let (_transport, _listening, url) = served().await;
     let client = Client::builder().http2_prior_knowledge().no_proxy().build().unwrap();
     for (name, value) in [("origin", "http://127.0.0.1"), ("sec-fetch-site", "same-origin")] {
@@ -141,10 +141,10 @@ async fn a_web_page_is_no_control_node() {
     }
 }
 
-/// A connection is driven by the runtime that first used it: here one that stands still, as that of the clients does while they
-/// take all time of its threads. Heartbeats went over it once a client's request had asked a control node who it is.
+/// The runtime that first uses a connection drives it. Here that runtime is stalled, like the client runtime under full load.
+/// Heartbeats must not use a connection that a client's request has opened.
 #[tokio::test]
-async fn heartbeats_share_no_connection_with_what_clients_may_ask() {
+async fn heartbeats_share_no_connection_with_client_requests() {
     let (transport, _listening, url) = served().await;
     let transport = Arc::new(transport);
     let clients = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

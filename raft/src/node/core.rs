@@ -1,7 +1,7 @@
-//! What the tasks of one control node share.
+//! The state that the tasks of one control node share.
 //!
-//! This module knows none of those tasks: `start` puts them together. It reads the node's own state, saves the promise and the cluster
-//! that bind the data directory, and stops the node.
+//! This module doesn't depend on those tasks, which `start` spawns. It reads the node's state, persists the promise and the
+//! cluster binding of the data directory, and stops the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -33,17 +33,17 @@ use crate::runtime::Scope;
 use crate::transport::{Listening, RpcKind, TransportError};
 use crate::types::Peer;
 
-/// How long a member may take to answer whether it is there.
+/// The timeout for probing a member.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// Answers the messages that the same layer on another control node sends by [`Node::call`](crate::Node::call).
+/// Handles the application messages that other control nodes send with [`Node::call`](crate::Node::call).
 #[async_trait]
 pub trait AppHandler: Send + Sync + 'static {
-    /// Answers one message of the control node with that Raft id.
+    /// Handles one message from the control node `from_raft_id`, and returns the response.
     async fn handle(&self, from_raft_id: u64, body: Bytes) -> Bytes;
 }
 
-/// What a node's tasks share.
+/// The state that a node's tasks share.
 pub(crate) struct Core {
     pub(crate) config: NodeConfig,
     pub(crate) raft_id: u64,
@@ -55,15 +55,15 @@ pub(crate) struct Core {
     pub(crate) app: Arc<dyn AppHandler>,
     pub(crate) scope: Arc<Scope>,
     pub(crate) phase: watch::Sender<Phase>,
-    /// Held while this node, as leader, changes the membership: one change at a time.
+    /// Serializes the membership changes that this node makes as leader.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// The cluster goes on without this node.
+    /// Whether the cluster has removed this node.
     pub(crate) removed: watch::Sender<bool>,
-    /// The signs of a running cluster that reached this node before it belonged to one.
+    /// The evidence of a running cluster that this node received before it belonged to one.
     pub(crate) announcements: Announcements,
-    /// When the last message of a leader came, in this run.
+    /// When the last message from a leader arrived. `None` if none has since startup.
     pub(super) leader_contact: watch::Sender<Option<Instant>>,
-    /// Client addresses at which control nodes may be, beside the seeds.
+    /// Client addresses at which to look for control nodes, in addition to the seeds.
     pub(super) more_seeds: Mutex<Vec<String>>,
     pub(super) info: MemberInfo,
     pub(super) peer_addr: SocketAddr,
@@ -81,7 +81,7 @@ pub(crate) struct Core {
     pub(super) space: watch::Receiver<Space>,
 }
 
-/// What must be dropped when the node ends, so that its directory and port are free.
+/// The resources that the node drops when it stops, to release its data directory and port.
 pub(super) struct Files {
     pub(super) _listening: Listening,
     pub(super) _storage: Storage,
@@ -120,12 +120,12 @@ impl Core {
         self.leadership.subscribe()
     }
 
-    /// Called for each message of a leader.
+    /// Records the arrival of a message from a leader.
     pub(crate) fn record_leader_contact(&self) {
         self.leader_contact.send_replace(Some(Instant::now()));
     }
 
-    /// This node as the newest membership describes it.
+    /// Returns this node's entry in the latest membership.
     pub(crate) fn own_entry(&self) -> Option<Peer> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -159,14 +159,14 @@ impl Core {
         membership.nodes().map(describe).collect()
     }
 
-    /// Asks a member for its hello now, rather than going by its last contact.
+    /// Sends a member a hello to check that it is reachable now, instead of relying on its last contact.
     pub(crate) async fn probe(&self, member: &MemberInfo) -> Result<Bytes, TransportError> {
         let envelope = self.links.envelope(Some(member.raft_id));
         let transport = self.links.transport();
         transport.rpc(&member.peer_url, RpcKind::Hello, envelope, Bytes::new(), PROBE_TIMEOUT).await
     }
 
-    /// Starts Raft with a first membership. Doing it again does nothing.
+    /// Initializes Raft with the initial membership. Idempotent.
     pub(crate) async fn initialize(&self, members: BTreeMap<u64, Peer>) -> Result<(), FatalError> {
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
@@ -174,13 +174,14 @@ impl Core {
         }
     }
 
-    /// As [`Founding::promise`], to its end even when the caller goes away: a save that is dropped half way is final.
+    /// Runs [`Founding::promise`] to completion even if the caller is cancelled. A cancelled save would block all later saves.
     pub(crate) async fn promise(self: &Arc<Self>, proposal: Proposal) -> Result<(), PromiseError> {
         let core = self.clone();
         self.complete_save(async move { core.founding.promise(proposal).await }).await
     }
 
-    /// As [`Founding::adopt`], to its end even when the caller goes away. True when this node belongs to that cluster now.
+    /// Runs [`Founding::adopt`] to completion even if the caller is cancelled. Returns whether this node now belongs to that
+    /// cluster.
     pub(crate) async fn adopt(self: &Arc<Self>, cluster_id: &str) -> Result<bool, PromiseError> {
         let (core, cluster_id) = (self.clone(), cluster_id.to_owned());
         self.complete_save(async move {
@@ -193,7 +194,7 @@ impl Core {
         .await
     }
 
-    /// Runs a save to the directory to its end. After a failure nothing more can be written there, and the node stops.
+    /// Runs a save to completion. Stops the node on failure, because nothing more can be written then.
     async fn complete_save<T: Send + 'static>(
         &self,
         save: impl Future<Output = Result<T, PromiseError>> + Send + 'static,
@@ -206,7 +207,7 @@ impl Core {
         saved
     }
 
-    /// Reports why this node must stop, and logs it; of several reasons the first.
+    /// Reports and logs a fatal error. Only the first one is kept.
     pub(crate) fn stop_with(&self, error: FatalError) {
         if *self.stopping.borrow() {
             return;

@@ -1,10 +1,11 @@
-//! A leader whose disk is full hands its leadership over to a voter that has room.
+//! Transfers leadership from a leader with a full disk to a voter with free space.
 //!
-//! It can take no writes; another voter may. Reads go on here, and so do leases, as long as it leads: from the moment that it
-//! hands over until another one leads, openraft answers no read and confirms no heartbeat, and nothing takes that back in
-//! the same term. So it asks first, and goes on leading where nobody would be better: where no voter has room, answers and
-//! has the whole log, or where the log waits for room at a quorum, so that votes and a new leader's first entry would wait too,
-//! and its reads with them.
+//! Such a leader can't accept writes, but it still serves reads and leases. From the start of a transfer until a new leader is
+//! elected, openraft serves no read and confirms no heartbeat, and the transfer can't be cancelled within the term. So the leader
+//! probes the voters first, and stays leader in two cases:
+//! - No voter responds, has free space, and has the whole log.
+//! - The log is blocked on full disks at a quorum. Votes and a new leader's first entry would then block too, and so would its
+//!   reads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,16 +19,16 @@ use crate::bootstrap::messages::Hello;
 use crate::codec;
 use crate::member::{Member, MemberRole};
 
-/// Between two attempts: long against an election, short against an operator who makes room.
+/// The pause between attempts. It is long compared to an election, and short compared to an operator freeing space.
 pub(super) const PAUSE: Duration = Duration::from_secs(2);
 /// How long the last entries before the disk became full may take to commit.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Watches the disk until the node ends.
+/// Watches the free disk space until the node stops.
 pub(super) async fn run(core: Arc<Core>) {
     let mut space = core.space.clone();
     let mut leadership = core.leadership_watch();
-    // The leadership for which the log has the line that nobody can take over.
+    // The leadership for which the lack of a successor was already logged.
     let mut logged = None;
     loop {
         if space.wait_for(|space| *space == Space::Full).await.is_err() {
@@ -57,7 +58,7 @@ pub(super) async fn run(core: Arc<Core>) {
     }
 }
 
-/// The voter that would do better than this leader.
+/// Returns a voter with free space and the whole log, if there is one.
 async fn successor(core: &Core) -> Option<u64> {
     let last = committed_end(core).await?;
     let able = |member: &Member| {
@@ -67,15 +68,20 @@ async fn successor(core: &Core) -> Option<u64> {
     };
     let voters: Vec<Member> = core.members().into_iter().filter(able).collect();
     let have_room = join_all(voters.iter().map(|voter| has_room(core, voter))).await;
+    if core.raft.last_log_index().await.ok()? != Some(last) {
+        return None;
+    }
     let roomy = voters.iter().zip(have_room).filter(|(_, has_room)| *has_room);
     roomy.map(|(voter, _)| voter).max_by_key(|voter| voter.matched).map(|voter| voter.info.raft_id)
 }
 
-/// The end of the log, once a quorum has all of it on disk.
+/// Waits until the whole log is committed, and returns its last index.
 async fn committed_end(core: &Core) -> Option<u64> {
+    // The write that filled the disk may be missing from the metrics, which would then show a committed log.
+    let appended = core.raft.last_log_index().await.ok()?;
     let settled = |metrics: &openraft::RaftMetrics<_>| {
         let committed = metrics.cluster_committed.as_ref().max(metrics.local_committed.as_ref());
-        committed.map(|committed| committed.index()) >= metrics.last_log_index
+        committed.map(|committed| committed.index()) >= metrics.last_log_index.max(appended)
     };
     let waiting = core.raft.wait(Some(SETTLE_PATIENCE)).metrics(settled, "all of the log is committed").await;
     waiting.ok()?.last_log_index

@@ -1,4 +1,4 @@
-//! Requests to other control nodes, and the hello with which this one answers theirs.
+//! Requests to other control nodes, and this node's hello response.
 
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ use crate::transport::{RpcKind, TransportError};
 
 fn call_failed(error: TransportError) -> CallError {
     match error {
-        // A refusal comes before the message is acted on.
+        // A peer refuses a message before it processes it.
         TransportError::Unreachable { .. } | TransportError::Refused { .. } => CallError::Unreachable(error),
         TransportError::NoAnswer { .. } => CallError::NoAnswer(error),
     }
 }
 
 impl Node {
-    /// The body of `GET /v1/hello`: who this node is, for those that know its client address alone. JSON.
+    /// Returns the JSON body of `GET /v1/hello`, which identifies this node to callers that know only its client address.
     #[must_use]
     pub fn hello(&self) -> Bytes {
         serde_json::to_vec(&self.core.hello()).map(Bytes::from).unwrap_or_default()
     }
 
-    /// Asks the control node whose client API is at `addr` (`host:port`) who it is.
+    /// Requests the identity of the control node whose client API is at `addr` (`host:port`).
     ///
     /// # Errors
     /// [`GreetError`].
@@ -36,7 +36,7 @@ impl Node {
         bootstrap::greet(self.core.links.transport().as_ref(), addr, timeout).await
     }
 
-    /// Asks the control node whose peer listener is at `peer_url` who it is.
+    /// Requests the identity of the control node whose peer listener is at `peer_url`.
     ///
     /// # Errors
     /// [`CallError`].
@@ -54,16 +54,16 @@ impl Node {
         Ok(hello.member)
     }
 
-    /// The version of commands that all members have to understand, as the state machine last published it here.
+    /// Returns the command version that all members must support, as last published by the local state machine.
     #[must_use]
     pub fn version_in_force(&self) -> u32 {
         (self.core.config.version_in_force)()
     }
 
-    /// The newest commands that all members understand, learners too. Asks each of them.
+    /// Queries all members, including learners, and returns the highest command version that all of them support.
     ///
     /// # Errors
-    /// The first member that did not answer.
+    /// The first member that did not respond.
     pub async fn command_version(&self) -> Result<u32, MemberInfo> {
         let core = &self.core;
         let others = core.members().into_iter().map(|member| member.info);
@@ -77,10 +77,10 @@ impl Node {
         versions.await.into_iter().try_fold(own, |lowest, version| Ok(lowest.min(version?)))
     }
 
-    /// Sends a message to the same layer on another member, and returns its answer.
+    /// Sends an application message to a member, and returns its response.
     ///
     /// # Errors
-    /// [`CallError`]; it says whether the other node may have acted on the message.
+    /// [`CallError`], which tells whether the peer may have processed the message.
     pub async fn call(&self, to_raft_id: u64, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
         let core = &self.core;
         if to_raft_id == core.raft_id {

@@ -1,4 +1,4 @@
-//! Proposals.
+//! Proposes commands to the Raft log.
 
 use std::time::Duration;
 
@@ -14,21 +14,22 @@ use crate::machine::Outcome;
 use crate::member::Leadership;
 use crate::types::{Command, TypeConfig};
 
-/// Proposals that may wait for their outcome at once; more are refused, so that a slow disk shows as an error and not as a
-/// growing queue.
+/// The maximum number of proposals in flight. Further ones are rejected, so that a slow disk causes errors instead of a growing
+/// queue.
 pub(super) const MAX_PROPOSALS: usize = 8_192;
-/// The largest command, in bytes. Clients' requests end at 16 MiB and become smaller commands.
+/// The maximum command size, in bytes. Client requests are limited to 16 MiB, and yield smaller commands.
 const COMMAND_LIMIT_BYTES: usize = 16 << 20;
-/// A leader whose followers are late for a moment refuses writes before appending them; that passes or ends its lead.
+/// How long to retry while the leader lease is expired. A leader whose followers are briefly late rejects writes without
+/// appending them, until it renews the lease or loses leadership.
 const LEASE_PATIENCE: Duration = Duration::from_millis(1_000);
 const LEASE_RETRY: Duration = Duration::from_millis(5);
 
 /// A command that was committed and applied here.
 #[derive(Debug)]
 pub struct Committed {
-    /// Its place in the log.
+    /// The command's log index.
     pub index: u64,
-    /// Log time when it was applied. Milliseconds since 1970 in UTC.
+    /// The log time at which it was applied, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// What the state machine returned.
     pub outcome: Option<Outcome>,
@@ -36,21 +37,21 @@ pub struct Committed {
 
 enum Attempt {
     Done(Committed),
-    /// Nothing was appended, since the lease had run out for the moment.
+    /// Nothing was appended, because the leader lease has expired for now.
     LeaseExpired,
     Failed(ProposeError),
 }
 
 impl Node {
-    /// Proposes a command; answers when it is committed, applied and published here. Only the leader can.
+    /// Proposes a command, and waits until it is committed, applied and published locally. Works only on the leader.
     ///
     /// # Errors
-    /// [`ProposeError`]: all but `Unknown` say that nothing was appended.
+    /// [`ProposeError`]. Every variant except `Unknown` guarantees that nothing was appended.
     pub async fn propose(&self, command: Bytes) -> Result<Committed, ProposeError> {
         self.propose_with(None, command).await
     }
 
-    /// As [`Node::propose`], and refused unless this node still leads in that very term when the command is appended.
+    /// Like [`Node::propose`], but fails unless this node is still the leader of that term when the command is appended.
     ///
     /// # Errors
     /// [`ProposeError`].
@@ -75,14 +76,15 @@ impl Node {
         if *core.stopping.borrow() {
             return Err(ProposeError::Stopped);
         }
-        if *core.space.borrow() == Space::Full {
-            return Err(ProposeError::DiskFull);
-        }
         let Ok(_permit) = core.proposals.try_acquire() else { return Err(ProposeError::Overloaded) };
         let begun = Instant::now();
         let deadline = begun + Duration::from_millis(core.config.timing.propose_timeout_ms);
         let mut stopping = core.stopping.subscribe();
         loop {
+            // Before each attempt: a leader with a full disk relies on an unchanged log when it picks a successor.
+            if *core.space.borrow() == Space::Full {
+                return Err(ProposeError::DiskFull);
+            }
             let attempt = tokio::select! {
                 attempt = self.attempt(fence, command.clone(), deadline) => attempt,
                 _ = stopping.wait_for(|stopping| *stopping) => Attempt::Failed(ProposeError::Unknown),
@@ -103,7 +105,7 @@ impl Node {
         let command = Command { stamp_ms: (core.config.wall_clock)(), body };
         let (responder, outcome) = ProgressResponder::<TypeConfig, _>::complete_only();
         let request = core.raft.write(command, responder, fence.map(|leadership| leadership.term));
-        // Both may wait: the core's queue is bounded, and the outcome takes a quorum.
+        // Both steps can block: the core's queue is bounded, and the outcome needs a quorum.
         let sent = tokio::time::timeout_at(deadline, request).await;
         let outcome = match sent {
             Ok(Ok(())) => tokio::time::timeout_at(deadline, outcome).await,
@@ -117,7 +119,7 @@ impl Node {
                 outcome: written.data.body,
             }),
             Ok(Ok(Err(error))) => self.failed_attempt(error),
-            // The core dropped the proposal without an answer, or time is up.
+            // The core dropped the proposal without a response, or the deadline passed.
             Ok(Err(_)) | Err(_) => Attempt::Failed(ProposeError::Unknown),
         }
     }

@@ -1,11 +1,11 @@
-//! openraft's settings, from a node's. Those that safety rests on are fixed here.
+//! Derives openraft's config from a node's. The settings that safety depends on are hard-coded here.
 
 use openraft::SnapshotPolicy;
 
 use crate::config::NodeConfig;
 use crate::error::StartError;
 
-/// Many times what can be in flight: the queue takes memory only for what is in it.
+/// Far more than can be in flight. The queue allocates memory only for what it holds.
 const NOTIFICATIONS: u64 = 1 << 20;
 
 pub(super) fn of(config: &NodeConfig) -> Result<openraft::Config, StartError> {
@@ -23,12 +23,12 @@ pub(super) fn of(config: &NodeConfig) -> Result<openraft::Config, StartError> {
         // A follower that restarts is back within tens of milliseconds; a dead one costs ten attempts a second.
         backoff: "20ms 40ms 80ms ..100ms".to_owned(),
         enable_pre_vote: Some(true),
-        // A leader without a quorum would go on renewing the leases of those that it reaches, and the others may need their votes. So it
-        // falls silent for a lease and an election, and calls again for as long.
+        // A leader without a quorum would keep renewing its lease on the followers that it reaches, whose votes the other nodes
+        // may need. So it alternates between silence and probing, each for one lease plus one election.
         quorum_loss_probe_interval: Some(timing.election_max_ms.saturating_mul(2)),
-        // The core and the state machine would wait for each other if both of their channels were full.
+        // The core and the state machine would deadlock if both of their channels were full.
         notification_channel_size: Some(NOTIFICATIONS),
-        // A leader that lost its tail at a power failure must not resume its term.
+        // A leader that lost its log tail in a power failure must not resume its term.
         enable_leader_restore: Some(mutants::is_on(mutants::Mutant::LeaderRestore)),
         allow_log_reversion: Some(false),
         ..openraft::Config::default()

@@ -1,17 +1,16 @@
-//! The queue of linearizable reads: a bounded number of readers, each waiting for the next round and for its index.
+//! The bounded queue of linearizable reads that wait for the next read-index round.
 
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::error::ReadError;
 
-/// Readers at once, from when they queue until their index is published; more are refused.
+/// The maximum number of concurrent reads, counted from enqueueing until their index is published. Further reads are rejected.
 pub(super) const MAX_READS: usize = 16_384;
-/// Confirmations of this node's leadership at once. They have permits of their own, so that no number of readers keeps a heartbeat
-/// from being granted.
+/// The maximum number of concurrent leadership confirmations. They have a separate limit, so read load can't block lease grants.
 const MAX_CONFIRMATIONS: usize = 8_192;
 
-/// Takes the index that its reader may read at.
+/// Delivers the read index to a waiting reader.
 pub(super) type Reader = oneshot::Sender<Result<u64, ReadError>>;
 
 pub(super) struct ReadQueue {
@@ -23,17 +22,17 @@ pub(super) struct ReadQueue {
 }
 
 impl ReadQueue {
-    /// The queue, and the end at which rounds take readers from it.
+    /// Creates the queue and the receiver from which rounds take readers.
     pub(super) fn new() -> (Self, mpsc::Receiver<Reader>) {
         let (readers, receiver) = mpsc::channel(MAX_READS + MAX_CONFIRMATIONS);
         let (reads, confirmations) = (Semaphore::new(MAX_READS), Semaphore::new(MAX_CONFIRMATIONS));
         (Self { readers, reads, confirmations }, receiver)
     }
 
-    /// Queues a reader that has a permit.
+    /// Enqueues a reader that holds a permit.
     pub(super) fn push(&self, reader: Reader) -> Result<(), ReadError> {
         self.readers.try_send(reader).map_err(|error| match error {
-            // There is room for every permit, unless many readers have given up a moment ago.
+            // The channel has a slot for every permit, so it is full only if many readers were just cancelled.
             TrySendError::Full(_) => ReadError::Overloaded,
             TrySendError::Closed(_) => ReadError::Stopped,
         })

@@ -1,7 +1,8 @@
-//! Linearizable reads, on any node: many readers share one read-index round that began after all of them arrived.
+//! Linearizable reads on any node. Many readers share one read-index round, which starts after all of them have arrived.
 //!
-//! On the leader a round asks a quorum; elsewhere it asks the leader to do so. Then the node waits until it has published
-//! that index. A few rounds may run at once, so that a reader waits for less than one round before its own begins.
+//! On the leader, a round confirms leadership with a quorum. On other nodes, it asks the leader to do so. The node then waits
+//! until it has published the read index. A few rounds may run concurrently, so a reader waits less than one round for its own to
+//! start.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +21,14 @@ use crate::error::ReadError;
 use crate::member::Leadership;
 use crate::transport::RpcKind;
 
-/// Rounds at once.
+/// The maximum number of concurrent rounds.
 const MAX_ROUNDS: usize = 4;
-/// Between two tries while there is no leader or no quorum.
+/// The retry interval while there is no leader or no quorum.
 const RETRY: Duration = Duration::from_millis(10);
 
 impl Node {
-    /// An index that is published here, and at or above every write that was acknowledged before this call. A read made after this
-    /// returns is linearizable.
+    /// Returns a locally published index that covers every write acknowledged before this call. A read made after this returns is
+    /// linearizable.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -52,11 +53,11 @@ impl Node {
         }
     }
 
-    /// As [`Node::read_index`], and succeeds only when the quorum confirmed this node as the leader of that very term: the leader of a
-    /// later term has an entry of its own at or below the index, which would then be published here.
+    /// Like [`Node::read_index`], but succeeds only if a quorum confirmed this node as the leader of that term. A later leader
+    /// has an entry of its own at or below the read index, so its term would be published here.
     ///
     /// # Errors
-    /// [`ReadError`]; `NoLeader` also when another leadership was confirmed.
+    /// [`ReadError`]. `NoLeader` also means that a different leadership was confirmed.
     pub async fn confirm(&self, leadership: Leadership) -> Result<u64, ReadError> {
         let index = self.queue_read(&self.core.read_queue.confirmations).await?;
         let term = *self.core.published_term.borrow();
@@ -64,7 +65,7 @@ impl Node {
     }
 }
 
-/// Runs rounds until the node ends.
+/// Runs read-index rounds until the node stops.
 pub(super) async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Reader>) {
     let rounds = Arc::new(Semaphore::new(MAX_ROUNDS));
     while let Some(first) = queue.recv().await {
@@ -82,7 +83,7 @@ pub(super) async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Reader>) {
             let deadline =
                 Instant::now() + Duration::from_millis(core_of_round.config.timing.read_timeout_ms);
             let index = core_of_round.find_read_index(deadline).await;
-            // The round is over; waiting for our own progress holds up nobody else.
+            // The round is complete. Waiting for the local apply must not block other rounds.
             drop(permit);
             let published = match index {
                 Ok(index) => core_of_round.wait_published(index, deadline).await.map(|()| index),
@@ -93,7 +94,7 @@ pub(super) async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Reader>) {
     }
 }
 
-/// The mutant: readers that arrive while a round is under way get its answer.
+/// A deliberate bug for mutation tests: readers that arrive during a round get that round's index.
 async fn join_older_round(core: &Arc<Core>, mut readers: Vec<Reader>, queue: &mut mpsc::Receiver<Reader>) {
     let deadline = Instant::now() + Duration::from_millis(core.config.timing.read_timeout_ms);
     let mut answered = core.find_read_index(deadline).await;
@@ -116,7 +117,7 @@ fn answer(readers: Vec<Reader>, published: &Result<u64, ReadError>) {
             Err(ReadError::Stopped) => Err(ReadError::Stopped),
             Err(ReadError::Removed) => Err(ReadError::Removed),
         };
-        // The reader may have given up.
+        // The reader may have been cancelled.
         drop(reader.send(answer));
     }
 }

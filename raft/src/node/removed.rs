@@ -1,9 +1,11 @@
-//! A node that its cluster has removed notices that, and reports it.
+//! Detects and reports that the cluster has removed this node.
 //!
-//! The cluster does not notify it: the leader stops sending to it, and often before it has the entry that removes it. It goes on
-//! as a voter without a leader, whose pre-votes are refused. So a node that has had no message from a leader for a while asks the
-//! others whether it is still a member (see [`super::standing`]). A node that has one, and finds itself among the members, is a
-//! member again. One that was started after it was removed, and so was no member in this run, ends.
+//! The cluster doesn't notify a removed node. The leader stops replicating to it, often before it has the entry that removes it.
+//! The node then remains a voter without a leader, and its pre-votes are rejected. So a node that hasn't heard from a leader for
+//! a while asks its peers whether it is still a member (see [`super::standing`]).
+//!
+//! A node counts as a member again once it hears from a leader and is in the membership. A node that was removed before its
+//! process started stops with a fatal error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,23 +19,23 @@ use crate::bootstrap::moved::announce_addresses_again;
 use crate::bootstrap::phase::Phase;
 use crate::error::{FatalError, REMOVED, REMOVED_BEFORE};
 
-/// Between two checks, and how long a leader may be silent before the others are asked: many elections.
+/// The check interval, and how long the leader may be silent before this node asks its peers. Covers many election timeouts.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Whether the cluster has removed this node, as far as it knows.
+    /// Subscribes to whether the cluster has removed this node, as far as the node knows.
     #[must_use]
     pub fn removed(&self) -> watch::Receiver<bool> {
         self.core.removed.subscribe()
     }
 }
 
-/// Checks until the node ends.
+/// Checks the membership periodically until the node stops.
 pub(super) async fn run(core: Arc<Core>) {
     let mut was_member_in_this_run = false;
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        // Before that it looks for its cluster, and its phase says what it waits for.
+        // During bootstrap, the phase already reports what the node is waiting for.
         if *core.phase.borrow() != Phase::Running {
             continue;
         }
@@ -52,7 +54,7 @@ pub(super) async fn run(core: Arc<Core>) {
     }
 }
 
-/// Whether this node is a member; None where no node that answers is sure.
+/// Returns whether this node is a member, or `None` if no responding peer is sure.
 async fn standing(core: &Core) -> Option<bool> {
     if !core.is_member() {
         return Some(false);
@@ -69,7 +71,7 @@ async fn standing(core: &Core) -> Option<bool> {
     standing
 }
 
-/// Saves in the directory that it is a member's, once the entry that makes it one is committed.
+/// Records in the data directory that this node is a member, once the entry that adds it is committed.
 pub(super) async fn save_membership(core: Arc<Core>) {
     let mut server = core.raft.server_metrics();
     let mut applied = core.applied.clone();

@@ -1,7 +1,7 @@
-//! Whether a control node is a member, as its cluster knows.
+//! Asks the cluster whether a control node is a member.
 //!
-//! A node's own log does not say: a removed one often never gets the entry that removes it. Only a leader that a quorum confirms can be
-//! sure, and a node that is not sure gives no answer.
+//! A node's own log can't tell, because a removed node often never receives the entry that removes it. Only a leader confirmed by
+//! a quorum can be sure. Other nodes leave the question unanswered.
 
 use futures::future::join_all;
 use openraft::ReadPolicy;
@@ -13,7 +13,7 @@ use crate::member::MemberInfo;
 use crate::transport::Envelope;
 
 impl Core {
-    /// Whether this node is a member, by the first of these control nodes that is sure.
+    /// Asks `others` whether this node is a member, and returns the first definite answer.
     pub(crate) async fn ask_for_standing(&self, others: impl Iterator<Item = MemberInfo>) -> Option<bool> {
         let answers = join_all(others.map(async |other| {
             let answer = self.probe(&other).await.ok()?;
@@ -22,12 +22,12 @@ impl Core {
         answers.await.into_iter().flatten().next()
     }
 
-    /// Whether the sender of a message is a member of this cluster; None where this node cannot be sure.
+    /// Returns whether the sender of a message is a member of this cluster, or `None` if this node can't be sure.
     pub(crate) async fn standing_of(&self, sender: &Envelope) -> Option<bool> {
         if sender.cluster_id.is_none() || sender.cluster_id != self.links.cluster_id() {
             return None;
         }
-        // The index that a quorum confirmed need not be waited for: a removal under way is not taken back.
+        // No need to wait until the read index is applied: a removal in flight is not rolled back.
         let _confirmed = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
         Some(self.members().iter().any(|member| member.info.raft_id == sender.from))
     }

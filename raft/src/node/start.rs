@@ -1,9 +1,15 @@
-//! Starting a control node: its files and its listener are opened, openraft starts on them, then the node's tasks do.
+//! Starts a control node: recovers its files, opens its listener, starts openraft, and spawns the node's tasks.
 //!
-//! Tasks beside openraft's own: the writer of rows; one that brings the node into its cluster; one that publishes who leads; one that
-//! hands leadership over when the disk is full; one that runs rounds of reads; one that gives seats to learners while this node leads;
-//! one that notices the node's removal; one that saves that it was a member; one that announces the cluster to seeds that are no members.
-//! All live in the node's scope and end with it.
+//! The tasks run in the node's scope, and stop with it. Besides openraft's own, there is one each to:
+//! - write rows,
+//! - bootstrap or join the cluster,
+//! - publish the leadership,
+//! - transfer leadership when the disk is full,
+//! - run read-index rounds,
+//! - promote learners while this node is the leader,
+//! - detect this node's removal,
+//! - record that this node was a member,
+//! - announce the cluster to seeds that are not members.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -39,10 +45,10 @@ fn storage_failed<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
 }
 
 impl Node {
-    /// Starts on open files and returns; finding the cluster goes on in the background (see [`Node::phase`]).
+    /// Starts a node on open storage. Bootstrap continues in the background after this returns (see [`Node::phase`]).
     ///
     /// # Errors
-    /// [`StartError`]; nothing keeps running then.
+    /// [`StartError`]. No task is left running.
     pub async fn start(
         config: NodeConfig,
         storage: Storage,
@@ -148,7 +154,7 @@ fn spawn_tasks(core: &Arc<Core>, readers: mpsc::Receiver<Reader>) {
     scope.spawn(announce::run(core.clone()));
 }
 
-/// `url`, in which port 0 stands for the port that was bound.
+/// Replaces port 0 in `url` with the bound port.
 fn with_port(url: &str, bound: SocketAddr) -> String {
     match url.strip_suffix(":0") {
         Some(host) => format!("{host}:{}", bound.port()),

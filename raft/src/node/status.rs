@@ -1,4 +1,4 @@
-//! The state of Raft on a node, for operators and monitors.
+//! A node's Raft status, for operators and monitoring.
 
 use std::sync::PoisonError;
 
@@ -15,30 +15,31 @@ pub struct Status {
     pub state: &'static str,
     /// The highest term seen.
     pub term: u64,
-    /// The candidate that this node voted for in that term; none once it follows that term's leader.
+    /// The candidate that this node voted for in that term. `None` once it follows that term's leader.
     pub voted_for: Option<u64>,
-    /// The last entry of the log.
+    /// The index of the last log entry.
     pub last_log: Option<u64>,
-    /// Everything in the log up to here is on this node's disk.
+    /// The log is durable on this node up to this index.
     pub durable: Option<u64>,
     /// The last entry that this node knows to be committed.
     pub committed: Option<u64>,
-    /// Published to readers.
+    /// The last index published to readers.
     pub applied: u64,
-    /// The newest snapshot.
+    /// The index of the latest snapshot.
     pub snapshot: Option<u64>,
     /// The last entry that was purged from the log.
     pub purged: Option<u64>,
     /// The leader.
     pub leader: Option<MemberInfo>,
-    /// The disk of the log is full.
+    /// Whether the log's disk is full.
     pub disk_full: bool,
-    /// What this process has written to its log.
+    /// This process's log write counters.
     pub written: Written,
 }
 
 impl Node {
-    /// The term and the vote that are on disk, the vote as in [`Status::voted_for`]. [`Node::status`] is ahead of them while a vote is written.
+    /// Returns the persisted term and vote, the latter as in [`Status::voted_for`]. [`Node::status`] is ahead of them while a
+    /// vote is being written.
     #[must_use]
     pub fn saved_vote(&self) -> (u64, Option<u64>) {
         let vote = *self.core.saved_vote.lock().unwrap_or_else(PoisonError::into_inner);
@@ -48,7 +49,7 @@ impl Node {
         })
     }
 
-    /// The state of Raft here.
+    /// Returns this node's Raft status.
     #[must_use]
     pub fn status(&self) -> Status {
         let metrics = self.core.raft.metrics().borrow_watched().clone();

@@ -1,4 +1,4 @@
-//! Publishes who leads and which members there are, and reports when openraft has stopped.
+//! Publishes the leader and the members, and reports when openraft has stopped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::core::Core;
 use crate::error::FatalError;
 use crate::member::{Leadership, LeadershipState};
 
-/// Follows openraft's metrics until it stops. It is woken when something about the cluster has changed, not by every entry.
+/// Watches openraft's server metrics until openraft stops. They change with the cluster's state, not with every entry.
 pub(super) async fn run(core: Arc<Core>) {
     let mut server = core.raft.server_metrics();
     let mut term = core.published_term.clone();
@@ -49,7 +49,7 @@ fn state(
     core.links.set_peers(peers);
     let term = server.vote.leader_id.term();
     let leading = server.state == ServerState::Leader && server.current_leader == Some(core.raft_id);
-    // The first entry of a term is its no-op: with any entry of this term applied, that one is.
+    // The first entry of a term is its no-op, so the no-op is applied if any entry of the term is.
     let mine = (leading && published_term == term).then_some(Leadership { term });
     LeadershipState { term, leader, mine }
 }

@@ -58,7 +58,7 @@ async fn apply(machine: &mut MachineStore, entries: Vec<Entry>) {
     machine.apply(entries).await.unwrap();
 }
 
-/// Writes what is pending once and waits for it.
+/// Runs the rows writer until all pending rows are stored.
 async fn store(rows_writer: &RowsWriter, storage: &Storage) {
     let writer = tokio::spawn({
         let (rows_writer, wal) = (rows_writer.clone(), storage.wal.clone());
@@ -70,7 +70,7 @@ async fn store(rows_writer: &RowsWriter, storage: &Storage) {
 }
 
 #[tokio::test]
-async fn a_restart_takes_the_rows_and_their_position() {
+async fn restart_loads_rows_and_position() {
     let (disk, rows) = (SimDisk::new(), MemRows::new());
     let (mut first, storage) = open(Arc::new(disk.clone()), Arc::new(rows.clone()), KvView::default()).await;
     let entries = vec![entry(1, 1, "a=1"), entry(1, 2, "b=2"), entry(1, 3, "a")];
@@ -106,7 +106,7 @@ async fn rows_are_not_stored_before_the_log_has_synced_their_entries() {
 }
 
 #[tokio::test]
-async fn a_large_state_is_not_written_again_before_the_log_has_grown_as_large() {
+async fn snapshot_waits_until_log_is_as_large_as_last_snapshot() {
     let (mut node, _storage) =
         open(Arc::new(SimDisk::new()), Arc::new(MemRows::new()), KvView::default()).await;
     let mut next = 1;
@@ -157,7 +157,7 @@ async fn a_received_snapshot_replaces_a_shorter_log_of_a_later_term_at_a_restart
     is_replaced_by_a_snapshot(vec![entry(3, 1, "x=0")]).await;
 }
 
-/// The snapshot ends at index 2 of term 2.
+/// Asserts that a restart replaces `log` with a received snapshot that ends at index 2 of term 2.
 async fn is_replaced_by_a_snapshot(log: Vec<Entry>) {
     let (other, disk) = (SimDisk::new(), SimDisk::new());
     let (mut leader, _leader_storage) =
@@ -197,7 +197,7 @@ async fn a_vote_is_saved_after_the_appends_before_it() {
     assert_eq!(log.try_get_log_entries(0..9).await.unwrap(), [entry(1, 1, "a=1")]);
 }
 
-/// A closed directory with entries of term 2 under a vote of that term.
+/// Returns a closed directory with entries up to term 2, and a vote of that term.
 async fn voted() -> SimDisk {
     let disk = SimDisk::new();
     let (mut first, storage) =
@@ -215,7 +215,7 @@ async fn refused(disk: SimDisk) -> String {
 }
 
 #[tokio::test]
-async fn a_lost_vote_beside_a_log_is_refused() {
+async fn log_without_vote_is_rejected() {
     let disk = voted().await;
     for name in slot_names(VOTE) {
         disk.remove(&name).await.unwrap();
@@ -235,7 +235,7 @@ async fn a_vote_older_than_the_log_is_refused() {
 }
 
 #[tokio::test]
-async fn the_entry_that_founds_a_cluster_stands_before_any_vote() {
+async fn bootstrap_entry_needs_no_vote() {
     let disk = SimDisk::new();
     let (mut first, storage) =
         open(Arc::new(disk.clone()), Arc::new(MemRows::new()), KvView::default()).await;
@@ -248,7 +248,7 @@ async fn the_entry_that_founds_a_cluster_stands_before_any_vote() {
 }
 
 #[tokio::test]
-async fn rows_without_room_stay_as_they_are_and_the_node_goes_on() {
+async fn full_disk_leaves_rows_unchanged_and_node_running() {
     let (disk, rows) = (SimDisk::new(), MemRows::new());
     let (mut first, storage) = open(Arc::new(disk.clone()), Arc::new(rows.clone()), KvView::default()).await;
     let writer = tokio::spawn({
@@ -260,7 +260,7 @@ async fn rows_without_room_stay_as_they_are_and_the_node_goes_on() {
     first.rows_writer.flush().await;
     rows.set_full(true);
     apply(&mut first.machine, vec![entry(1, 2, "a=2")]).await;
-    // They are given up: nobody waits for them.
+    // The writer has given up, so the flush doesn't block.
     first.rows_writer.flush().await;
     assert!(!writer.is_finished(), "a full disk is no reason to stop");
     writer.abort();
@@ -273,9 +273,9 @@ async fn rows_without_room_stay_as_they_are_and_the_node_goes_on() {
     assert_eq!(view.get("a"), Some(Bytes::from_static(b"1")), "the log has the rest");
 }
 
-/// Entries that are read for a follower while the log is purged: those behind the hole were sent as if they followed the entry before it.
+/// If the log is purged during a read for a follower, the entries after the gap must not be sent as if they were contiguous.
 #[tokio::test]
-async fn what_is_read_for_a_follower_begins_where_it_was_asked_to_or_is_nothing() {
+async fn replication_read_starts_at_requested_index_or_is_empty() {
     let (mut first, _storage) =
         open(Arc::new(SimDisk::new()), Arc::new(MemRows::new()), KvView::default()).await;
     append(&mut first.log, (1..=4).map(|index| entry(1, index, "a=1")).collect()).await;
@@ -286,7 +286,7 @@ async fn what_is_read_for_a_follower_begins_where_it_was_asked_to_or_is_nothing(
 }
 
 #[tokio::test]
-async fn a_snapshot_that_the_log_was_purged_behind_is_made_again_from_the_rows() {
+async fn missing_snapshot_is_rebuilt_from_rows() {
     let (disk, rows) = (SimDisk::new(), MemRows::new());
     let (mut first, storage) = open(Arc::new(disk.clone()), Arc::new(rows.clone()), KvView::default()).await;
     let entries: Vec<_> = (1..=3).map(|index| entry(1, index, "a=1")).collect();
@@ -309,9 +309,9 @@ async fn a_snapshot_that_the_log_was_purged_behind_is_made_again_from_the_rows()
     assert_eq!(storage.snapshots.latest().unwrap().index, 3);
 }
 
-/// Rows that another log left are enough for the directory to be opened; they were replaced by none, and an empty snapshot written.
+/// Rows from a different log suffice to open the directory. Recovery must neither clear them nor write an empty snapshot.
 #[tokio::test]
-async fn a_purged_log_with_neither_snapshot_nor_its_own_rows_is_refused_and_nothing_is_written() {
+async fn purged_log_with_foreign_rows_is_rejected_without_writes() {
     let (disk, rows) = (SimDisk::new(), MemRows::new());
     let (mut first, storage) =
         open(Arc::new(disk.clone()), Arc::new(MemRows::new()), KvView::default()).await;

@@ -1,10 +1,10 @@
-//! What an operator reads when a drain can't finish.
+//! Tests the message that an operator gets when a drain can't finish.
 
 use std::collections::BTreeMap;
 
 use ruvector_cluster_client::ids::{Incarnation, Thousandths};
 use ruvector_cluster_client::wire::{
-    HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, PatchNodeRequest, Report,
+    HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, PatchNodeRequest, RebalancePolicy, Report,
 };
 
 use super::*;
@@ -12,7 +12,7 @@ use crate::metadata::{Answer, COMMAND_VERSION, Change, Command, Envelope, Regist
 
 const NOW_MS: u64 = 1_000_000;
 
-/// Shards of 100 bytes.
+/// A test cluster with shards of 100 bytes.
 struct Cluster {
     state: Metadata,
     leader_view: LeaderView,
@@ -24,7 +24,7 @@ fn id(name: &str) -> NodeId {
 }
 
 impl Cluster {
-    /// Nodes, their racks and the bytes that they may hold; `copies` are of shard 0, 1 and so on, the primary first.
+    /// Builds a cluster from (name, rack, `capacity_bytes`) tuples. `copies` lists each shard's nodes, primary first.
     fn of(nodes: &[(&str, &str, Option<u64>)], copies: &[&[&str]]) -> Self {
         let mut cluster = Self { state: Metadata::new(), leader_view: LeaderView::default(), index: 0 };
         let replication_factor = copies[0].len() as u32;
@@ -93,7 +93,7 @@ impl Cluster {
         plan(&self.state, &self.leader_view, &id(name), NOW_MS)
     }
 
-    /// What is said of a drain that can't finish.
+    /// Returns the rejection message of a drain that can't finish.
     fn refusal(&self, name: &str) -> String {
         let refused = self.drain(name).expect_err("the drain can't finish");
         assert_eq!(refused.code, RejectionCode::Invalid);
@@ -111,26 +111,58 @@ fn assert_says(detail: &str, parts: &[&str]) {
 fn full_nodes_are_named_with_the_bytes_that_they_lack() {
     let nodes = [("a", "r1", None), ("b", "r2", None), ("c", "r3", Some(250))];
     let mut cluster = Cluster::of(&nodes, &[&["a", "b"], &["a", "b"], &["b", "a"]]);
-    // Under the watermark of 0.9 there is room for 225 bytes, for two of three shards.
+    // The watermark of 0.9 leaves 225 bytes, enough for two of the three shards.
     let detail = cluster.refusal("a");
     assert_says(
         &detail,
         &[
             "draining a could not finish: 1 of its 3 copies would stay",
-            "1 of them, of 100 bytes, have nowhere to go",
-            "could take copies were they not full, below disk_watermark: c (lacks 75 bytes for 1 of them)",
+            "1 of them, of 100 B, have nowhere to go",
+            "have too little room below disk_watermark: c (lacks 75 B for 1 of them; it is at 0% of 250 B capacity_bytes)",
             "have a copy already: b",
-            "raise disk_watermark; or add a data node with room for 100 bytes",
+            "register them with a higher capacity_bytes; or add a data node with room for 100 B",
         ],
     );
     let mut policy = cluster.state.policy().clone();
     policy.disk_watermark = Thousandths(1_000);
     cluster.apply(Command::SetPolicy { policy, if_match: None });
-    assert_says(&cluster.refusal("a"), &["c (lacks 50 bytes"]);
+    assert_says(&cluster.refusal("a"), &["c (lacks 50 B"]);
 }
 
 #[test]
-fn nodes_that_take_nothing_are_named_with_what_would_change_that() {
+fn shortfall_includes_the_excess_over_the_watermark() {
+    const GIB: u64 = 1 << 30;
+    let with_free_bytes = |free| {
+        let mut cluster = Cluster::of(&[("a", "r", None), ("b", "r", None)], &[&["a"]]);
+        let (b, view) = (id("b"), &mut cluster.leader_view);
+        view.liveness.observe_registration(&b, Incarnation(1), 0);
+        view.liveness.observe_disk(&b, Incarnation(1), 100 * GIB);
+        std::sync::Arc::make_mut(view.nodes.get_mut(&b).unwrap()).disk_free_bytes = Some(free);
+        cluster
+    };
+    let mut cluster = with_free_bytes(5 * GIB);
+    let parts = [
+        "b (lacks 5.1 GiB for 1 of them; it is at 95% of 100.0 GiB)",
+        "free that much",
+        "disk_watermark=97%`",
+    ];
+    assert_says(&cluster.refusal("a"), &parts);
+    with_free_bytes(5 * GIB + 51 * GIB / 10).drain("a").unwrap();
+    let policy = RebalancePolicy { disk_watermark: Thousandths(970), ..RebalancePolicy::default() };
+    cluster.apply(Command::SetPolicy { policy, if_match: None });
+    cluster.drain("a").unwrap();
+}
+
+#[test]
+fn shortfall_includes_the_excess_over_capacity_bytes() {
+    let cluster = Cluster::of(&[("a", "r", None), ("b", "r", Some(100))], &[&["a"], &["b"], &["b"]]);
+    let detail = cluster.refusal("a");
+    assert_says(&detail, &["b (lacks 210 B for 1 of them; it is at 200% of 100 B capacity_bytes)"]);
+    assert!(!detail.contains("policy set") && !detail.contains("free that much"), "{detail}");
+}
+
+#[test]
+fn ineligible_nodes_are_named_with_remedies() {
     let nodes = [
         ("a", "r", None),
         ("b", "r", None),
@@ -166,7 +198,7 @@ fn nodes_that_take_nothing_are_named_with_what_would_change_that() {
 }
 
 #[test]
-fn the_last_node_of_a_rack_may_go_where_another_rack_has_its_share_and_room() {
+fn last_node_of_a_rack_can_drain_to_another_rack() {
     let nodes = [("a", "r1", None), ("b", "r2", None), ("c", "r2", None)];
     let cluster = Cluster::of(&nodes, &[&["a", "b"], &["a", "c"]]);
     let plan = cluster.drain("a").unwrap();
@@ -174,36 +206,33 @@ fn the_last_node_of_a_rack_may_go_where_another_rack_has_its_share_and_room() {
 }
 
 #[test]
-fn racks_in_which_nodes_are_missing_are_named() {
-    // c lacks room for a's copy, and the only other place is beside b.
+fn crowded_racks_are_named() {
+    // c lacks space for a's copy, and the only other target is in b's rack.
     let nodes = [("a", "r1", None), ("b", "r2", None), ("b2", "r2", None), ("c", "r3", Some(50))];
     let cluster = Cluster::of(&nodes, &[&["a", "b"]]);
     assert_says(
         &cluster.refusal("a"),
         &[
-            "could take copies were they not full, below disk_watermark: c (lacks 55 bytes for 1 of them)",
+            "have too little room below disk_watermark: c (lacks 55 B for 1 of them;",
             "stand where enough copies are already: b2 (zone none, rack r2; 1 of them)",
-            "add a data node in another rack than r2 with room for 100 bytes",
+            "add a data node in another rack than r2 with room for 100 B",
         ],
     );
 }
 
 #[test]
-fn a_single_node_is_told_that_there_is_no_other() {
+fn draining_the_only_node_is_rejected() {
     let cluster = Cluster::of(&[("a", "r", None)], &[&["a"]]);
-    assert_says(
-        &cluster.refusal("a"),
-        &["there is no other node", "add a data node with room for 100 bytes"],
-    );
+    assert_says(&cluster.refusal("a"), &["there is no other node", "add a data node with room for 100 B"]);
 }
 
 #[test]
-fn shards_that_nobody_could_copy_are_told_apart() {
+fn shards_without_a_source_are_listed_separately() {
     let nodes = [("a", "r", None), ("b", "r", None), ("c", "r", None)];
     let mut cluster = Cluster::of(&nodes, &[&["a", "b"], &["b", "a"]]);
     let down = |name: &str| Change::Down { node: id(name), incarnation: Incarnation(1) };
     cluster.apply(Command::Coordinate { changes: vec![down("b")] });
-    // Shard 1 is to be failed over; shard 0 can be copied.
+    // Shard 1 needs a failover. Shard 0 can be copied.
     assert_says(&cluster.refusal("a"), &["1 of its 2 copies", "shard 1 is being opened or failed over"]);
     cluster.apply(Command::Coordinate { changes: vec![down("a")] });
     assert_says(&cluster.refusal("a"), &["no in-sync copy answers that shard 0, 1 could be copied from"]);

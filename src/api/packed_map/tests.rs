@@ -11,7 +11,7 @@ fn state() -> Arc<Metadata> {
 }
 
 #[tokio::test]
-async fn both_codings_say_the_same_of_one_revision() {
+async fn both_encodings_have_the_same_content() {
     let state = state();
     let (_publish, published) = watch::channel(state.clone());
     let maps = Maps::default();
@@ -28,15 +28,15 @@ async fn both_codings_say_the_same_of_one_revision() {
 }
 
 #[tokio::test]
-async fn there_is_no_map_before_the_cluster_is_founded() {
+async fn there_is_no_map_before_bootstrap() {
     let (_publish, published) = watch::channel(Arc::new(Metadata::new()));
     let refused = Maps::default().at_least(Revision(0), Coding::Identity, &published).await.err().unwrap();
     assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
 }
 
-/// Each of many who asked for a map under writes got one of his own made, at once, also where he had hung up.
+/// Otherwise each request under write load would start its own encoding, even after its client disconnected.
 #[tokio::test(flavor = "multi_thread")]
-async fn one_map_is_written_at_a_time_for_all_who_ask_meanwhile_also_when_they_hang_up() {
+async fn concurrent_requests_share_one_encoding_despite_disconnects() {
     let states = states_of(1, 200, 20);
     let (publish, published) = watch::channel(Arc::new(states[0].clone()));
     let maps = Maps::default();
@@ -67,7 +67,7 @@ async fn one_map_is_written_at_a_time_for_all_who_ask_meanwhile_also_when_they_h
     let others: Vec<_> = [Coding::Identity, Coding::Gzip].repeat(10).into_iter().map(ask).collect();
     have_asked.wait_for(|asking| *asking == others.len()).await.unwrap();
     assert!(others.iter().all(|other| !other.is_finished()), "two maps are written at once");
-    // What is published until their turn comes counts.
+    // The waiting requests get the state that is published when they acquire the lock.
     publish.send_replace(Arc::new(states[2].clone()));
     go_on.send(()).unwrap();
     let mut written = Vec::new();

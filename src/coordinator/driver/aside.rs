@@ -1,16 +1,16 @@
-//! Where long computations run: on a thread for such, so that whatever is served meanwhile does not wait.
+//! Runs long computations on a blocking thread, so that they don't delay requests.
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{JoinError, spawn_blocking};
 
-/// Runs work that takes long and waits for nothing.
+/// Runs CPU-bound work on a blocking thread.
 ///
-/// It runs to its end even when nobody waits for it any more, and what it took with it, such as a place among a few, is free then.
+/// The work runs to completion even if the future is dropped. Whatever it owns, such as a permit, is released only then.
 ///
-/// Where there is one thread for all, as in a simulation, it runs there and at once: a second one would bring chance in.
+/// On a single-threaded runtime, as in the simulation, it runs inline. A second thread would add nondeterminism.
 ///
 /// # Errors
-/// When it panicked, or the process ends.
+/// If the work panicked, or the runtime is shutting down.
 pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread => spawn_blocking(work).await,
@@ -27,9 +27,9 @@ mod tests {
 
     use super::*;
 
-    /// A client that hung up freed its place among the plans, while the plan was still being made.
+    /// Otherwise a disconnecting client would release its permit while its plan is still being computed.
     #[tokio::test(flavor = "multi_thread")]
-    async fn work_that_nobody_waits_for_keeps_its_place_until_it_ends() {
+    async fn abandoned_work_holds_its_permit_until_it_ends() {
         let places = Arc::new(Semaphore::new(1));
         let place = places.clone().try_acquire_owned().unwrap();
         let (go_on, may_go_on) = channel::<()>();

@@ -1,13 +1,15 @@
-//! Rounds of the leader: what can't wait in each, what can beside them.
+//! The leader's decision loop: urgent decisions in each round, and background decisions alongside.
 //!
-//! Each round decides verdicts, failovers and steps of migrations, and proposes them. What walks over the whole state (drains
-//! that are complete, copies that nobody wants, the plan) is decided on a snapshot aside, taken under the lock like a round's, while
-//! rounds go on; once it is there, one of its commands is proposed in each round, behind what can't wait. So a failover waits for
-//! one proposal at most, never for a plan.
+//! Each round decides and proposes verdicts, failovers and migration steps. Decisions that walk the whole state (completed
+//! drains, stray copies, the plan) run on another thread while the rounds continue. They use a snapshot that is taken under the
+//! same lock as a round's input. Each round then proposes one of the resulting commands, after its urgent ones. So a failover
+//! waits for at most one proposal, and never for a plan.
 //!
-//! Invariants: one snapshot is decided on at a time, and its commands are proposed or dropped before the next is taken. It holds no
-//! verdict: those would be older than what was heard since. What the state has moved on from meanwhile is dropped
-//! ([`still_meant`]), and what moves on later is refused by its epoch.
+//! Invariants:
+//! - One background decision runs at a time. Its commands are proposed or dropped before the next snapshot is taken.
+//! - A background decision contains no verdicts, since later heartbeats could have made them stale.
+//! - A change that is stale by the time it is proposed is dropped ([`still_meant`]). One that becomes stale later is rejected by
+//!   its epoch.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -27,19 +29,19 @@ use crate::leader_view::{LeaderView, Now};
 use crate::load::LoadWatch;
 use crate::metadata::{Answer, Change, Command, Envelope, Metadata, Outcome, Rejection};
 
-/// Least time between two rounds.
+/// The minimum interval between rounds.
 const ROUND_EVERY: Duration = Duration::from_millis(10);
 
-/// And the most that is made of it where rounds take long: what can't wait is put off by no more.
+/// The cap on that interval when rounds are slow. It bounds the delay of urgent decisions.
 const ROUND_AT_LEAST_EVERY: Duration = Duration::from_millis(100);
 
-/// All is looked at once so often, whether or not something changed.
+/// The interval of background decisions when nothing changes.
 const WHOLE_EVERY: Duration = Duration::from_secs(1);
 
-/// After a change all is looked at again after so long at least, and never for more than a tenth of the time.
+/// The minimum interval of background decisions after a change. They also never take more than a tenth of the time.
 const WHOLE_AFTER: Duration = Duration::from_millis(50);
 
-/// Who asks for what is proposed here.
+/// The actor that is recorded for the coordinator's proposals.
 const ACTOR: &str = "coordinator";
 
 pub(super) struct Driver {
@@ -47,51 +49,51 @@ pub(super) struct Driver {
     pub(super) planner: Planner,
 }
 
-/// What a decision rests on.
+/// The input of a background decision.
 struct Snapshot {
     metadata: Arc<Metadata>,
     leader_view: LeaderView,
     now: Now,
 }
 
-/// What a round decided.
+/// The result of a round's urgent decision.
 struct Urgent {
     commands: Vec<Command>,
-    /// How long until a lease ends.
+    /// The time until the next lease expires.
     next_expiry: Option<Duration>,
-    /// By the state of which decisive revision: once another is published, the next round is due.
+    /// The decisive revision that the round saw. A newer one triggers the next round.
     seen: Revision,
 }
 
-/// A decision that is being made, and how long that took.
+/// A future for a background decision and its computation time.
 type Deciding = Pin<Box<dyn Future<Output = Result<(Decision, Duration), JoinError>> + Send>>;
 
-/// A decision on a snapshot that is being made.
+/// A background decision in progress.
 struct Planning {
     began: Instant,
     base: Revision,
     decision: Deciding,
 }
 
-/// What a decision leaves for the next one's soft state.
+/// The updates that a background decision makes to the leader view.
 struct Learnt {
     levelling: Option<bool>,
     load_watch: Option<LoadWatch>,
 }
 
-/// What can wait, between two looks at the whole.
+/// The schedule and pending commands of background decisions.
 struct Patience {
     planning: Option<Planning>,
-    /// Decided on the state of `base`, not proposed yet.
+    /// Commands that were decided at revision `base` and are not proposed yet.
     waiting: VecDeque<Command>,
     base: Revision,
-    /// What the last snapshot was of.
+    /// The revision of the last snapshot.
     looked_at: Revision,
-    /// Something happened since it was taken.
+    /// Whether anything changed since that snapshot.
     is_dirty: bool,
-    /// After a change, not before.
+    /// The earliest time of the next snapshot after a change.
     not_before: Instant,
-    /// At the latest.
+    /// The time of the next snapshot if nothing changes.
     by: Instant,
 }
 
@@ -108,13 +110,13 @@ impl Patience {
         }
     }
 
-    /// When the next snapshot is to be taken; none while one is decided on.
+    /// Returns when the next snapshot is due, or `None` while a decision is in progress or has pending commands.
     fn due(&self) -> Option<Instant> {
         let is_idle = self.planning.is_none() && self.waiting.is_empty();
         is_idle.then_some(if self.is_dirty { self.not_before } else { self.by })
     }
 
-    /// Returns once what is being decided is; never while nothing is. To drop the wait loses nothing.
+    /// Waits for the decision in progress, or forever if there is none. Cancel safe.
     async fn decided(&mut self) -> Learnt {
         let Some(planning) = &mut self.planning else { return std::future::pending().await };
         let decided = planning.decision.as_mut().await;
@@ -129,13 +131,13 @@ impl Patience {
             }
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
-                // The process ends.
+                // The runtime is shutting down.
                 Err(_) => std::future::pending().await,
             },
         }
     }
 
-    /// The next command, without what the state has moved on from.
+    /// Returns the next pending command, with its stale changes removed.
     fn next(&mut self, metadata: &Metadata) -> Option<Command> {
         while let Some(command) = self.waiting.pop_front() {
             if let Some(command) = still_meant(command, self.base, metadata) {
@@ -147,7 +149,7 @@ impl Patience {
 }
 
 impl Driver {
-    /// Leads whenever this control node does.
+    /// Runs the decision loop whenever this control node leads.
     pub(super) async fn run(self) {
         let mut leadership = self.shared.control.leadership();
         loop {
@@ -169,7 +171,7 @@ impl Driver {
         }
     }
 
-    /// Has a quorum confirm the leadership whenever no heartbeat has done so for an eighth of a lease. Never returns.
+    /// Confirms the leadership with a quorum whenever no heartbeat has done so for an eighth of a lease. Never returns.
     async fn keep_in_touch(&self, leadership: Leadership) {
         let due_ms =
             |leading: &Leading| leading.confirmed_ms + leading.leader_view.liveness.leader_lease_ms() / 8;
@@ -186,7 +188,7 @@ impl Driver {
         }
     }
 
-    /// Decides and proposes until it is dropped, or raft has ended.
+    /// Decides and proposes until the future is dropped or Raft stops.
     async fn lead(&self, leadership: Leadership) {
         let mut published = self.shared.published.clone();
         let Ok(metadata) =
@@ -202,7 +204,7 @@ impl Driver {
             let took = round_began.elapsed();
             patience.is_dirty |= published.borrow().decisive_revision() > patience.looked_at;
             if !self.propose_round(leadership, commands, &mut patience).await {
-                // Whatever it was, all is decided anew.
+                // Whatever the failure was, decide everything again.
                 patience.waiting.clear();
                 patience.is_dirty = true;
                 tokio::time::sleep(WHOLE_AFTER).await;
@@ -214,7 +216,7 @@ impl Driver {
             {
                 return;
             }
-            // To decide takes about a tenth of the time at most, however many nodes there are.
+            // Limit deciding to about a tenth of the time, however many nodes there are.
             let soonest = round_began + (took * 10).clamp(ROUND_EVERY, ROUND_AT_LEAST_EVERY);
             sleep_until(soonest).await;
             let wake = next_expiry.map(|after| round_began + after).into_iter().chain(patience.due()).min();
@@ -247,7 +249,8 @@ impl Driver {
         *leading = Some(Leading { leadership, since_ms, confirmed_ms: since_ms, leader_view });
     }
 
-    /// Looks at what is published and heard, read together; none where this node leads no more. Heartbeats wait meanwhile.
+    /// Calls `look` with the published state and the leader view, read under one lock. Returns `None` if this node no longer
+    /// leads. Heartbeats are blocked while `look` runs.
     fn look<T>(&self, look: impl FnOnce(Arc<Metadata>, &LeaderView, Now) -> T) -> Option<T> {
         let now = self.shared.now();
         let mut leading = self.shared.leading();
@@ -262,7 +265,7 @@ impl Driver {
         Some(look(metadata, leader_view, now))
     }
 
-    /// Decides what can't wait.
+    /// Makes the urgent decisions.
     fn decide_urgent(&self) -> Option<Urgent> {
         self.look(|metadata, leader_view, now| {
             let decision = decide(&metadata, leader_view, now, Scope::Urgent);
@@ -273,7 +276,7 @@ impl Driver {
         })
     }
 
-    /// Begins to decide what can wait, on the state as it is now; false where this node leads no more.
+    /// Starts a background decision on the current state. Returns `false` if this node no longer leads.
     fn begin_planning(&self, patience: &mut Patience) -> bool {
         let copied = |metadata, leader_view: &LeaderView, now| Snapshot {
             metadata,
@@ -302,7 +305,7 @@ impl Driver {
         }
     }
 
-    /// Proposes what can't wait, then one command of what can; false when something had no outcome or was refused.
+    /// Proposes the urgent commands, then one background command. Returns `false` if a proposal failed or a change was rejected.
     async fn propose_round(
         &self,
         leadership: Leadership,
@@ -333,7 +336,7 @@ impl Driver {
     }
 }
 
-/// Logs what was refused: the state moved on between deciding and applying, or deciding and applying disagree.
+/// Logs and counts the rejected changes. Either the state changed between deciding and applying, or the two disagree.
 fn note_rejections(command: &Command, outcome: &Outcome) -> usize {
     let note = |what: &dyn std::fmt::Debug, rejection: &Rejection| {
         debug!(?what, code = rejection.code.as_str(), detail = %rejection.detail, "a decision was refused");
@@ -360,9 +363,9 @@ fn note_rejections(command: &Command, outcome: &Outcome) -> usize {
 mod tests {
     use super::*;
 
-    /// A proposal that took long beside a plan counted as the plan's time, and the next one was put off for ten times that.
+    /// A slow proposal that overlaps a plan must not count as planning time, which delays the next plan tenfold.
     #[tokio::test]
-    async fn a_plan_that_was_not_waited_for_puts_the_next_one_off_by_its_own_time_alone() {
+    async fn next_plan_is_delayed_only_by_planning_time() {
         let began = Instant::now().checked_sub(Duration::from_secs(8)).unwrap();
         let mut patience = Patience::new(began);
         let decided = Ok((Decision::default(), Duration::from_millis(20)));

@@ -1,4 +1,4 @@
-//! The driver over a control cluster of one that applies at once, and can be told to confirm nothing.
+//! Tests the driver against a fake single-node control cluster, which applies immediately and can withhold confirmations.
 
 use std::collections::BTreeMap;
 use std::sync::Condvar;
@@ -12,7 +12,7 @@ use crate::metadata::{
     Answer, COMMAND_VERSION, Change, Command, NodeRow, Register, Rejection, Settings, apply,
 };
 
-/// Long enough for two busy cores; waits end as soon as their condition holds.
+/// A timeout that is long enough for a loaded machine. Waits end as soon as their condition holds.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 struct Alone {
@@ -171,7 +171,7 @@ async fn nodes_are_assigned_shards_and_silent_ones_lose_them() {
 }
 
 #[tokio::test]
-async fn a_leader_that_is_not_confirmed_or_was_deposed_meanwhile_grants_nothing() {
+async fn unconfirmed_or_deposed_leader_grants_no_lease() {
     let (alone, coordinator, shutdown) = Alone::start(60_000);
     let node = alone.register("a");
     let not_leading = coordinator.heartbeat(&node, &request()).await;
@@ -199,7 +199,7 @@ async fn a_leader_that_is_not_confirmed_or_was_deposed_meanwhile_grants_nothing(
 }
 
 #[tokio::test]
-async fn a_leader_that_regains_its_quorum_gives_each_node_a_whole_lease_to_be_heard() {
+async fn regaining_quorum_restarts_the_lease_timers() {
     let (alone, coordinator, shutdown) = Alone::start(1_000);
     let (live, dead) = (alone.register("live"), alone.register("dead"));
     alone.confirms.send_replace(false);
@@ -214,7 +214,7 @@ async fn a_leader_that_regains_its_quorum_gives_each_node_a_whole_lease_to_be_he
 }
 
 #[tokio::test]
-async fn unknown_nodes_and_older_runs_are_told_so() {
+async fn unknown_nodes_and_stale_incarnations_are_rejected() {
     let (alone, coordinator, shutdown) = Alone::start(60_000);
     alone.lead(Some(1));
     until_leading(&coordinator).await;
@@ -228,10 +228,10 @@ async fn unknown_nodes_and_older_runs_are_told_so() {
     shutdown.cancel();
 }
 
-/// Found by review: a registration for another store that waited past its leader's term took the name under a lease that a
-/// leader in between had granted. So the answer names the leadership that waited, and the registration is fenced by it.
+/// Another store's registration must be fenced by the leadership that waited for the lease. Otherwise it could outlast that term,
+/// and take the name while a lease from a later leader is still valid.
 #[tokio::test]
-async fn a_lease_that_is_over_is_over_for_the_leadership_that_waited() {
+async fn lease_over_returns_the_leadership_that_waited() {
     let (alone, coordinator, shutdown) = Alone::start(200);
     alone.lead(Some(1));
     until_leading(&coordinator).await;
@@ -242,9 +242,9 @@ async fn a_lease_that_is_over_is_over_for_the_leadership_that_waited() {
     shutdown.cancel();
 }
 
-/// What a deposed leader had heard was told as what the next one knows.
+/// A deposed leader's view must not be served as that of the next leader.
 #[tokio::test]
-async fn what_was_heard_is_looked_at_under_its_own_leadership_alone() {
+async fn leader_view_is_tied_to_its_leadership() {
     let (alone, coordinator, shutdown) = Alone::start(60_000);
     alone.lead(Some(1));
     until_leading(&coordinator).await;
@@ -253,7 +253,7 @@ async fn what_was_heard_is_looked_at_under_its_own_leadership_alone() {
     shutdown.cancel();
 }
 
-/// Plans that take as long as the test wants.
+/// Lets a test block plans for as long as it wants.
 #[derive(Default)]
 struct Gate {
     state: Mutex<Plans>,
@@ -263,13 +263,13 @@ struct Gate {
 #[derive(Clone, Copy, Debug, Default)]
 struct Plans {
     held: bool,
-    /// Begun and not made yet.
+    /// The number of plans in progress.
     running: usize,
     made: usize,
 }
 
 impl Gate {
-    /// Holds the plans of `planner`.
+    /// Wraps `planner`, so that its plans block at this gate.
     fn before(
         self: &Arc<Self>,
         planner: impl Fn(&Metadata, &LeaderView, Now) -> Decision + Send + Sync + 'static,
@@ -303,7 +303,7 @@ impl Gate {
     }
 }
 
-/// Keeps the node's lease alive until it is aborted.
+/// Renews the node's lease until the task is aborted.
 fn beating(coordinator: &Coordinator, node: &NodeId) -> tokio::task::JoinHandle<()> {
     let (coordinator, node) = (coordinator.clone(), node.clone());
     tokio::spawn(async move {
@@ -315,7 +315,7 @@ fn beating(coordinator: &Coordinator, node: &NodeId) -> tokio::task::JoinHandle<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failover_waits_for_no_plan() {
+async fn failover_does_not_wait_for_a_plan() {
     let gate = Arc::new(Gate::default());
     let planner =
         gate.before(|metadata, leader_view, now| decide(metadata, leader_view, now, Scope::Patient));
@@ -335,11 +335,11 @@ async fn a_failover_waits_for_no_plan() {
     shutdown.cancel();
 }
 
-/// What was decided under one leadership is proposed under no other, however long the deciding took.
+/// A decision is never proposed under a later leadership, however long it took.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plan_that_outlasts_its_leadership_is_dropped() {
     let gate = Arc::new(Gate::default());
-    // The first plan wants something that no other does.
+    // Only the first plan contains this command.
     let is_first = Mutex::new(true);
     let wanted =
         || Command::Coordinate { changes: vec![Change::Drained { node: NodeId::new("x").unwrap() }] };
@@ -361,7 +361,7 @@ async fn a_plan_that_outlasts_its_leadership_is_dropped() {
     shutdown.cancel();
 }
 
-/// The same plan under a leadership that lasts: the test above would see it.
+/// The control case for the test above: the same plan is proposed if the leadership lasts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plan_is_proposed_once_it_is_made() {
     let gate = Arc::new(Gate::default());

@@ -1,4 +1,4 @@
-//! Sizes that heartbeats tell, and what is moved for them.
+//! Tests balancing by the sizes that heartbeats report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ fn migrations(world: &World) -> Vec<NewMigration> {
     asked.collect()
 }
 
-/// From 16 GiB down to 1, the shards of `d1` the biggest of all.
+/// Gives the shards sizes from 16 GiB down to 1 GiB. Those with primary `d1` are the largest.
 fn skew(world: &mut World) {
     let mut shards: Vec<(bool, ShardId)> =
         world.metadata.shards().map(|shard| (shard.primary.as_ref() != Some(&id("d1")), shard.id)).collect();
@@ -32,7 +32,7 @@ fn skew(world: &mut World) {
     world.sizes = (0..).zip(shards).map(|(rank, (_, shard))| (shard, bytes(rank))).collect();
 }
 
-/// The node with the most bytes over the mean, in thousandths.
+/// Returns the fullest node's bytes relative to the mean, in thousandths.
 fn fullest(world: &World) -> u64 {
     let mut bytes: BTreeMap<NodeId, u64> = BTreeMap::new();
     for shard in world.metadata.shards() {
@@ -45,7 +45,7 @@ fn fullest(world: &World) -> u64 {
         + bytes.values().max().unwrap() * 1_000 % all * world.nodes.len() as u64 / all
 }
 
-/// So many moves for bytes the coordinator would make now.
+/// Returns how many moves the coordinator would plan now to balance bytes.
 fn meant(world: &World) -> usize {
     let options = plan_options(&world.metadata, &world.leader_view, world.now());
     let planned = planned(&world.metadata, &world.leader_view, world.metadata.policy(), &options);
@@ -55,7 +55,7 @@ fn meant(world: &World) -> usize {
 }
 
 #[test]
-fn bytes_are_levelled_by_exchanges_to_the_stopping_threshold_and_then_nothing_moves_any_more() {
+fn bytes_are_balanced_by_exchanges_to_the_stop_threshold() {
     for most in [2, 8] {
         let mut world = settled();
         world.set_policy(|policy| policy.max_migrations = most);
@@ -63,7 +63,7 @@ fn bytes_are_levelled_by_exchanges_to_the_stopping_threshold_and_then_nothing_mo
         let before = fullest(&world);
         assert!(before > 1_150, "{before}");
         let (copies, primaries) = (world.copies(), world.primaries());
-        // Nothing is waited for.
+        // Byte balancing starts without a delay.
         world.run_ms(2_000);
         assert!(!migrations(&world).is_empty());
         world.settle();
@@ -84,9 +84,9 @@ fn bytes_are_levelled_by_exchanges_to_the_stopping_threshold_and_then_nothing_mo
     }
 }
 
-/// What is not known may be anything: so nothing is moved for it.
+/// An unknown size could be anything, so it prevents byte balancing.
 #[test]
-fn nothing_is_levelled_by_bytes_until_the_primary_of_every_shard_has_told_its_size() {
+fn byte_balancing_waits_for_all_primary_sizes() {
     let mut world = settled();
     skew(&mut world);
     world.tells_no_sizes = true;
@@ -111,7 +111,7 @@ fn nothing_is_levelled_by_bytes_until_the_primary_of_every_shard_has_told_its_si
     world.leader_view = heard.clone();
     world.leader_view.nodes.remove(&id("d3"));
     assert_eq!(meant(&world), 0);
-    // What a replica says does not matter.
+    // A replica's report doesn't matter.
     world.leader_view = heard.clone();
     let replica = world.metadata.shard(shard).unwrap().replicas.first().unwrap().clone();
     Arc::make_mut(world.leader_view.nodes.get_mut(&replica).unwrap()).held.remove(&shard);
@@ -127,7 +127,7 @@ fn nothing_is_levelled_by_bytes_until_the_primary_of_every_shard_has_told_its_si
 }
 
 #[test]
-fn explain_tells_what_moves_for_bytes_and_that_both_halves_begin_together() {
+fn byte_moves_are_explained_and_exchanges_start_together() {
     let mut world = settled();
     skew(&mut world);
     world.set_policy(|policy| policy.max_migrations = 1);
@@ -153,7 +153,7 @@ fn explain_tells_what_moves_for_bytes_and_that_both_halves_begin_together() {
 }
 
 #[test]
-fn hashed_strategies_level_no_bytes() {
+fn hashed_strategies_do_not_balance_bytes() {
     let mut world = settled();
     skew(&mut world);
     world.set_policy(|policy| policy.enabled = false);
@@ -171,13 +171,13 @@ fn hashed_strategies_level_no_bytes() {
 }
 
 #[test]
-fn a_shard_that_moved_for_its_bytes_rests_before_it_moves_for_them_again() {
+fn shard_moved_for_bytes_cools_down() {
     let mut world = settled();
     skew(&mut world);
     world.run_ms(2_000);
     world.settle();
     let moved: Vec<ShardId> = migrations(&world).iter().map(|asked| asked.shard).collect();
-    // Now they are the large ones.
+    // Make the moved shards the large ones.
     let bytes = |shard: u32| if moved.contains(&ShardId(shard)) { 64 * GIB } else { GIB };
     world.sizes = (0..64).map(|shard| (ShardId(shard), bytes(shard))).collect();
     let moves_again = |world: &mut World, after_ms: u64| {

@@ -1,5 +1,5 @@
-//! Levelling begins above one threshold and ends at another; a shard that moved a moment ago is not levelled again, whoever leads.
-//! What restores a rule waits for neither.
+//! Tests the hysteresis of balancing, and the cool-down of recently moved shards across leader changes. Moves that restore a
+//! placement rule wait for neither.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::metadata::{MigrationRow, Wish};
 
 const COOL_DOWN_MS: u64 = 60_000;
 
-/// A newcomer has just got its share.
+/// Builds a cluster in which a new node has just received its share.
 fn joined() -> World {
     let mut world = settled();
     world.join("d7", "r1");
@@ -24,9 +24,9 @@ fn joined() -> World {
 }
 
 #[test]
-fn a_shard_that_was_levelled_is_not_levelled_again_for_a_minute_whoever_leads() {
+fn cool_down_survives_leader_changes() {
     let mut world = joined();
-    // All that d7 got would go back at once.
+    // Without the cool-down, all of d7's copies would move back immediately.
     world.weigh("d7", Thousandths(100));
     for _ in 0..20 {
         world.run_ms(5_000);
@@ -48,7 +48,7 @@ fn a_shard_that_was_levelled_is_not_levelled_again_for_a_minute_whoever_leads() 
 }
 
 #[test]
-fn a_shard_that_cools_down_says_until_when() {
+fn explain_reports_the_end_of_the_cool_down() {
     let mut world = joined();
     world.weigh("d7", Thousandths(100));
     let now = world.now();
@@ -67,7 +67,7 @@ fn a_shard_that_cools_down_says_until_when() {
 }
 
 #[test]
-fn a_drain_waits_for_no_cool_down() {
+fn drain_ignores_the_cool_down() {
     let mut world = joined();
     world.wish("d7", Wish::Drain);
     world.run_ms(30_000);
@@ -76,13 +76,14 @@ fn a_drain_waits_for_no_cool_down() {
 }
 
 #[test]
-fn levelling_begins_above_the_start_and_goes_on_to_the_stop() {
+fn balancing_runs_from_the_start_to_the_stop_threshold() {
     let mut world = settled();
-    // Of its rack's 64 copies d4 is due 30.5 and has 32: within start_imbalance, beyond stop_imbalance or nearly.
+    // d4's share of its rack's 64 copies is 30.5, and it has 32. That is within `start_imbalance`, and around `stop_imbalance`.
     world.weigh("d1", Thousandths(1_100));
     world.run_ms(120_000);
     assert_eq!(world.decided, [], "it is even enough");
-    // Due 27.8, it has 1.15 times that. One copy less would be below the start; it goes on to the stop, 1.05 times.
+    // Its share is now 27.8, and it has 1.15 times that. One move would get below the start threshold, but balancing continues to
+    // the stop threshold of 1.05.
     world.weigh("d1", Thousandths(1_300));
     world.settle();
     world.assert_whole();
@@ -93,7 +94,7 @@ fn levelling_begins_above_the_start_and_goes_on_to_the_stop() {
 }
 
 #[test]
-fn with_levelling_off_rules_are_restored_and_nothing_is_evened_out() {
+fn disabled_balancing_still_restores_rules() {
     let mut world = settled();
     world.set_policy(|policy| policy.enabled = false);
     world.join("d7", "r1");

@@ -1,8 +1,8 @@
-//! A day of a cluster: nodes join, leave, die, come back and change their weight, and shards change their sizes each hour.
+//! Simulates a day: nodes join, leave, die, return and change their weight, and shard sizes change every hour.
 //!
-//! The bound. After each event let `L` be the fewest copyings that level copies fully from there (`placement::bound`). The
-//! coordinator stops levelling within `stop_imbalance`, so that an event costs about its `L` at most; what it leaves uneven counts
-//! for the next event's. So the day's copyings are at most the sum of all `L`, and in an hour without an event there are none.
+//! The bound: after each event, let `L` be the fewest transfers that balance the copies fully (`placement::bound`). The
+//! coordinator stops balancing within `stop_imbalance`, so an event costs at most about its `L`. Any remaining imbalance counts
+//! towards the next event's `L`. So the day's transfers are at most the sum of all `L`, and an hour without an event has none.
 
 use ruvector_cluster_client::ids::{ShardId, Thousandths};
 use ruvector_cluster_client::wire::MigrationKind;
@@ -37,7 +37,7 @@ const DAY: [Event; 24] = [
     Quiet,
     Dies("d5"),
     Quiet,
-    // The one that died: its copies are elsewhere by now.
+    // The node that died returns. Its copies have been rebuilt elsewhere.
     Joins("d5", "r2"),
     Quiet,
     EndsDrain("d4"),
@@ -55,17 +55,17 @@ const DAY: [Event; 24] = [
 const HOUR_MS: u64 = 3_600_000;
 const MINUTE_MS: u64 = 60_000;
 
-/// An event has been dealt with so long after it: the grace of a node that died, the moves, and a cool-down.
+/// The time to handle an event: a dead node's grace period, the moves, and a cool-down.
 const DEALT_WITH_MS: u64 = 10 * MINUTE_MS;
 
 impl World {
-    /// Sizes as they are in that hour.
+    /// Sets the shard sizes for this hour.
     fn turn_hour(&mut self, hour: u64) {
         let mixed = |shard: u32| (u64::from(shard) + 1).wrapping_mul(hour + 7).wrapping_mul(0x9e37_79b9) >> 7;
         self.sizes = (0..64).map(|shard| (ShardId(shard), 1_000 + mixed(shard) % 9_000)).collect();
     }
 
-    /// Copies begun so far, and hand-overs alone.
+    /// Returns the numbers of transfers and of other migrations started so far.
     fn begun(&self) -> (u64, u64) {
         let copies = |kind: MigrationKind| matches!(kind, MigrationKind::Move | MigrationKind::Add);
         let count =
@@ -73,20 +73,20 @@ impl World {
         (count(true) as u64, count(false) as u64)
     }
 
-    /// The fewest copyings from here to copies that are levelled fully, `after_ms` from now.
+    /// Returns the fewest transfers that would balance the copies fully, `after_ms` from now.
     fn fewest(&self, after_ms: u64) -> u64 {
         let policy = self.metadata.policy();
         let options = PlanOptions::for_operator(self.now_ms + after_ms, policy);
         plan(&self.metadata, &self.leader_view, policy, &options).lower_bound_moves
     }
 
-    /// Lets it happen; the fewest copyings that it calls for.
+    /// Applies the event, and returns the fewest transfers that it requires.
     fn happen(&mut self, event: &Event) -> u64 {
         match event {
             Quiet => {}
             Joins(name, rack) => {
                 self.join(name, rack);
-                // One that comes back is alive only once it is heard.
+                // A returning node is alive only after its first heartbeat.
                 while !self.metadata.is_alive(&id(name)) {
                     self.run_ms(TICK_MS);
                 }
@@ -106,7 +106,7 @@ impl World {
 }
 
 #[test]
-fn a_day_moves_no_more_than_its_events_call_for_and_nothing_in_quiet_hours() {
+fn transfers_of_a_day_stay_within_the_bound() {
     let mut world = settled();
     let (began, _) = world.begun();
     let (mut fewest, mut events) = (0, 0);

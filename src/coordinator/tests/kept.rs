@@ -1,4 +1,5 @@
-//! A move of a shard's only copy: until the new primary was heard, the old copy may be the only one that is found again.
+//! Tests moves of a shard's only copy. Until the new primary has reported its copy, the source's may be the only one that
+//! survives.
 
 use ruvector_cluster_client::ids::{Epoch, NodeId, Revision, ShardId};
 use ruvector_cluster_client::wire::{HeartbeatRequest, HeldShard, MigrationKind, Phase};
@@ -11,7 +12,7 @@ use crate::metadata::{Change, Command, NewMigration, ShardRow};
 
 const SHARD: ShardId = ShardId(0);
 
-/// One copy, whose node hands it over to another one. Answers who gives and who takes.
+/// Builds a cluster in which a shard's only copy is being handed over. Also returns the source and the target.
 fn handing_over(others: &[&str]) -> (World, NodeId, NodeId) {
     let mut world = World::founded(if others.is_empty() { 1 } else { 2 }, 1);
     ["a", "b"].iter().chain(others).for_each(|node| world.join(node, ""));
@@ -25,7 +26,7 @@ fn handing_over(others: &[&str]) -> (World, NodeId, NodeId) {
     (world, from, to)
 }
 
-/// A running node without a copy.
+/// Returns a running node without a copy.
 fn idle(world: &World) -> NodeId {
     let is_idle = |node: &&NodeId| world.nodes[*node].runs && world.metadata.roles_of(node).next().is_none();
     world.nodes.keys().find(is_idle).cloned().unwrap()
@@ -47,9 +48,9 @@ fn shard(world: &World) -> &ShardRow {
     world.metadata.shard(SHARD).unwrap()
 }
 
-/// Found by review: the giver's copy was deleted on its own word, though the target had lost everything a moment before.
+/// The source's report alone must not delete its copy, since the target may have just lost everything.
 #[test]
-fn a_copy_is_not_deleted_before_its_successor_was_heard() {
+fn source_is_kept_until_the_target_reports() {
     let (mut world, from, to) = handing_over(&[]);
     world.kill(to.as_str());
     world.tick_until(|world| shard(world).primary.as_ref() == Some(&to));
@@ -63,7 +64,7 @@ fn a_copy_is_not_deleted_before_its_successor_was_heard() {
 }
 
 #[test]
-fn a_copy_goes_once_its_successor_was_heard() {
+fn source_is_deleted_once_the_target_reports() {
     let (mut world, from, to) = handing_over(&[]);
     world.settle();
     assert_eq!(shard(&world).copies().collect::<Vec<_>>(), [&to]);
@@ -71,7 +72,7 @@ fn a_copy_goes_once_its_successor_was_heard() {
     assert_eq!(world.refused, Vec::<String>::new());
 }
 
-/// Found by review: with one slot, nothing else was moved or rebuilt until one of the two came back.
+/// Otherwise, with one slot, nothing else could be moved or rebuilt until one of the two nodes returns.
 #[test]
 fn a_hand_over_whose_nodes_are_down_holds_no_slot() {
     let (mut world, from, to) = handing_over(&["c", "d"]);
@@ -89,10 +90,10 @@ fn a_hand_over_whose_nodes_are_down_holds_no_slot() {
     assert_eq!(world.refused, Vec::<String>::new());
 }
 
-/// Found by review: to a new leader, a primary that listed no copies yet was one that has its copy. So was one whose epoch was not on
-/// disk, and one of which a heartbeat came late.
+/// A primary doesn't count as having its copy if it has listed no copies yet, if its epoch is not on disk, or if only a delayed
+/// heartbeat shows the copy.
 #[test]
-fn a_primary_has_its_copy_when_it_says_so() {
+fn primary_must_report_its_copy() {
     let (world, from, _) = handing_over(&[]);
     let now = world.metadata.revision();
     let held = HeldShard { id: SHARD, ..HeldShard::default() };
@@ -119,7 +120,40 @@ fn a_primary_has_its_copy_when_it_says_so() {
     assert!(!heard(&[(now, true, &[begins]), (Revision(1), true, &[held])], 0));
 }
 
-/// Whether the copy of `SHARD` that `node` lists, and is not assigned, would be deleted.
+#[test]
+fn only_a_filled_target_is_trusted_without_listing_copies() {
+    let (mut world, from, to) = handing_over(&[]);
+    let is_heard = |world: &World, node: &NodeId, listings: &[bool]| {
+        let (mut leader_view, incarnation) =
+            (LeaderView::default(), world.metadata.node(node).unwrap().incarnation);
+        let installed_revision = world.metadata.revision();
+        let request = HeartbeatRequest {
+            incarnation,
+            installed_revision,
+            partial: false,
+            shards: Vec::new(),
+            disk_free_bytes: None,
+        };
+        leader_view.observe_registration(node, incarnation, 0);
+        for lists_copies in listings {
+            leader_view.observe_heartbeat(node, &request, 1, 0);
+            leader_view.liveness.observe_listing(node, incarnation, *lists_copies);
+        }
+        leader_view.has_heard_primary(&world.metadata, shard(world), 0)
+    };
+    assert!(!is_heard(&world, &from, &[false]), "it is not the target");
+    world.kill(to.as_str());
+    world.tick_until(|world| shard(world).primary.as_ref() == Some(&to));
+    assert!(is_heard(&world, &to, &[false]));
+    assert!(
+        !is_heard(&world, &to, &[true]) && !is_heard(&world, &to, &[true, false]),
+        "its copy may be lost"
+    );
+    world.join(to.as_str(), "");
+    assert!(!is_heard(&world, &to, &[false]), "it has restarted");
+}
+
+/// Returns whether the unassigned copy of `SHARD` that `node` lists would be deleted.
 fn goes(world: &World, node: &NodeId, installed_revision: Revision, epoch: Epoch) -> bool {
     let mut leader_view = world.leader_view.clone();
     leader_view.nodes.remove(node);
@@ -138,9 +172,9 @@ fn goes(world: &World, node: &NodeId, installed_revision: Revision, epoch: Epoch
     decision.commands.iter().any(decided)
 }
 
-/// A heartbeat that was on its way while its copy was deleted had it deleted again, which ended the move that brought a new one there.
+/// A heartbeat that was in flight during a deletion must not trigger a second one, which would abort a new move to that node.
 #[test]
-fn a_copy_without_an_assignment_goes_unless_the_word_of_it_is_old() {
+fn stray_copy_is_retired_unless_the_heartbeat_is_stale() {
     let (mut world, from, _) = handing_over(&[]);
     let (before, epoch) = (world.metadata.revision(), shard(&world).epoch);
     world.settle();
@@ -149,18 +183,19 @@ fn a_copy_without_an_assignment_goes_unless_the_word_of_it_is_old() {
     assert!(!goes(&world, &from, before, epoch));
 }
 
-/// Data nodes that do not know clusters apart can register with one that was founded anew, with the only copies of the old one.
+/// Data nodes that don't check the cluster id can register with a newly bootstrapped cluster while they hold the old one's only
+/// copies.
 #[test]
-fn a_copy_of_a_higher_epoch_than_its_shard_has_is_never_deleted() {
+fn copy_with_a_higher_epoch_is_never_deleted() {
     let (mut world, from, _) = handing_over(&[]);
     world.settle();
     let epoch = shard(&world).epoch;
     assert!(!goes(&world, &from, world.metadata.revision(), Epoch(epoch.0 + 1)));
 }
 
-/// A message that came twice, the second time late, hid a copy from the leader for up to a minute, and held up the move there.
+/// Otherwise a late duplicate heartbeat could hide a copy from the leader for up to a minute, and stall a move to that node.
 #[test]
-fn a_node_whose_word_is_at_odds_with_its_assignments_lists_all_again() {
+fn mismatch_with_assignments_requests_a_full_list() {
     let (mut world, from, to) = handing_over(&[]);
     world.settle();
     let held = HeldShard { id: SHARD, epoch: shard(&world).epoch, ..HeldShard::default() };

@@ -1,4 +1,4 @@
-//! Load that heartbeats tell, and what is moved for it.
+//! Tests balancing by the load that heartbeats report.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ fn migrations(world: &World) -> Vec<NewMigration> {
     asked.collect()
 }
 
-/// Each node's load over the mean, in thousandths.
+/// Returns each node's load relative to the mean, in thousandths.
 fn factors(world: &World) -> BTreeMap<NodeId, u64> {
     let mut load: BTreeMap<NodeId, u64> = world.nodes.keys().map(|node| (node.clone(), 0)).collect();
     for shard in world.metadata.shards() {
@@ -39,12 +39,12 @@ fn hottest(world: &World) -> u64 {
     factors(world).into_values().max().unwrap()
 }
 
-/// The same on every shard.
+/// Gives every shard the same load.
 fn even(world: &mut World, reads: u64, writes: u64) {
     world.load = (0..64).map(|shard| (ShardId(shard), (reads, writes))).collect();
 }
 
-/// Zipf's law with exponent 1, the shards of `d1` the most loaded of all.
+/// Distributes load by Zipf's law with exponent 1. The shards with primary `d1` get the most.
 fn skew(world: &mut World) {
     let mut shards: Vec<(bool, ShardId)> =
         world.metadata.shards().map(|shard| (shard.primary.as_ref() != Some(&id("d1")), shard.id)).collect();
@@ -53,7 +53,7 @@ fn skew(world: &mut World) {
     world.load = (1..).zip(shards).map(|(rank, (_, shard))| (shard, (load(rank), load(rank)))).collect();
 }
 
-/// Seconds of load that varies by a tenth up and down.
+/// Runs for `seconds`, with load that varies by 10 % in either direction.
 fn run_with_noise(world: &mut World, seconds: u64) {
     let steady = world.load.clone();
     for second in 0..seconds {
@@ -87,7 +87,7 @@ fn a_burst_that_is_over_within_the_long_window_moves_nothing() {
 }
 
 #[test]
-fn steady_skew_is_spread_primaryships_first_and_then_nothing_moves_any_more() {
+fn steady_skew_is_balanced_primaries_first_and_converges() {
     let mut world = settled();
     skew(&mut world);
     assert!(hottest(&world) > 1_800, "{:?}", factors(&world));
@@ -107,9 +107,9 @@ fn steady_skew_is_spread_primaryships_first_and_then_nothing_moves_any_more() {
     assert_eq!(migrations(&world), []);
 }
 
-/// Averages began anew at each new primary, so that a shard looked idle once it was handed over.
+/// If averages restarted at each new primary, a shard would look idle after a hand-over.
 #[test]
-fn what_is_known_of_a_shards_load_goes_with_its_primaryship() {
+fn load_averages_follow_the_primary_role() {
     let mut world = settled();
     even(&mut world, 40_000, 20_000);
     world.run_ms(6 * LONG_MS);
@@ -118,7 +118,7 @@ fn what_is_known_of_a_shards_load_goes_with_its_primaryship() {
         world.leader_view.nodes[node].load.shards.get(&shard.id).map(|load| load.reads.sure())
     };
     assert!(sure(&world, &id("d1")).is_some_and(|reads| reads > 39_000));
-    // Its lease runs out, and it is never heard again.
+    // d1's lease expires, and it never sends another heartbeat.
     world.kill("d1");
     world.run_ms(5_000);
     let heir = world.metadata.shard(shard.id).unwrap().primary.clone().unwrap();
@@ -126,9 +126,9 @@ fn what_is_known_of_a_shards_load_goes_with_its_primaryship() {
     assert!(sure(&world, &heir).is_some_and(|reads| reads > 39_000), "{:?}", sure(&world, &heir));
 }
 
-/// What a node told before it died stayed the load of its shards for ever, though nobody asked for them any more.
+/// A dead node's last rates must not remain its shards' load after the requests have stopped.
 #[test]
-fn a_dead_nodes_load_falls_with_what_the_new_primary_tells() {
+fn load_of_a_dead_node_decays_at_the_new_primary() {
     let mut world = settled();
     even(&mut world, 40_000, 20_000);
     world.run_ms(6 * LONG_MS);
@@ -144,9 +144,9 @@ fn a_dead_nodes_load_falls_with_what_the_new_primary_tells() {
     assert!(led.iter().all(|shard| sure(shard) < 100), "{:?}", led.iter().map(sure).collect::<Vec<_>>());
 }
 
-/// While all slots were taken no plan was made, and after a minute levelling counted as ended.
+/// No plan is made while all slots are taken. That must not count as the end of balancing.
 #[test]
-fn levelling_goes_on_while_all_slots_are_taken() {
+fn balancing_continues_while_all_slots_are_taken() {
     let mut world = settled();
     let began_ms = world.now_ms;
     for looked_ms in (0..=SUSTAINED_MS).step_by(10_000) {
@@ -175,7 +175,7 @@ fn levelling_goes_on_while_all_slots_are_taken() {
 }
 
 #[test]
-fn explain_tells_what_moves_for_load_and_what_that_waits_for() {
+fn explain_reports_load_moves_and_their_waits() {
     let mut world = settled();
     skew(&mut world);
     world.set_policy(|policy| policy.max_migrations = 1);
@@ -214,11 +214,11 @@ fn explain_tells_what_moves_for_load_and_what_that_waits_for() {
     }
 }
 
-/// Only the first half was let in by a throttle, so that no exchange ever began.
+/// If the throttle admitted only the first half, no exchange would ever start.
 #[test]
-fn both_halves_of_an_exchange_begin_together_however_slow_copying_may_begin() {
+fn both_halves_of_an_exchange_start_together_under_a_throttle() {
     let mut world = settled();
-    // All that is read is read at one replica's expense: what nodes carry are writes, which only copies take along.
+    // Turn all reads into writes. Write load can be balanced only by moving copies.
     skew(&mut world);
     world.load.values_mut().for_each(|(reads, writes)| (*reads, *writes) = (0, *reads + *writes));
     world.sizes = (0..64).map(|shard| (ShardId(shard), 30_000)).collect();
@@ -236,7 +236,7 @@ fn both_halves_of_an_exchange_begin_together_however_slow_copying_may_begin() {
 }
 
 #[test]
-fn a_cluster_that_is_disabled_shows_hot_nodes_and_moves_nothing() {
+fn disabled_balancing_reports_hot_nodes_and_moves_nothing() {
     let mut world = settled();
     let mut policy = world.metadata.policy().clone();
     policy.enabled = false;

@@ -1,4 +1,4 @@
-//! A decision that took a while, on a state that moved on meanwhile: only what it touches is void.
+//! Tests slow decisions on a state that has changed meanwhile. Only the affected changes are dropped.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::settled;
 use super::world::{World, id};
 use crate::metadata::{Answer, Change, Command, NewMigration};
 
-/// What can wait, decided now.
+/// Makes a background decision now.
 fn planned(world: &mut World) -> (ruvector_cluster_client::ids::Revision, Command) {
     world.leader_view.observe_state(&world.metadata, world.now_ms);
     let now = world.now();
@@ -30,7 +30,7 @@ fn shards(command: &Command) -> BTreeSet<ShardId> {
 }
 
 #[test]
-fn of_a_plan_that_took_long_only_the_moves_that_the_state_moved_on_from_are_void() {
+fn only_stale_moves_of_a_slow_plan_are_dropped() {
     let mut world = settled();
     world.set_policy(|policy| {
         (policy.max_in_per_node, policy.max_out_per_node, policy.max_migrations) = (8, 8, 8);
@@ -39,7 +39,7 @@ fn of_a_plan_that_took_long_only_the_moves_that_the_state_moved_on_from_are_void
     let (base, command) = planned(&mut world);
     let meant = shards(&command);
     assert_eq!(meant.len(), 8);
-    // Meanwhile an operator moves the first, and the primary of others dies.
+    // Meanwhile an operator moves the first shard, and the primary of other shards dies.
     let first = *meant.iter().next().unwrap();
     let to = world.metadata.shard(first).unwrap().replicas[0].clone();
     let ask = NewMigration {
@@ -59,7 +59,7 @@ fn of_a_plan_that_took_long_only_the_moves_that_the_state_moved_on_from_are_void
     let is_touched = |shard: &ShardId| world.metadata.shard(*shard).unwrap().revision > base;
     let touched: BTreeSet<ShardId> = meant.iter().copied().filter(is_touched).collect();
     assert!(touched.contains(&first) && touched.len() > 1 && touched.len() < 8, "{touched:?}");
-    // Unfiltered, each of those is refused by itself, and nothing else is.
+    // Without the filter, `apply` rejects the stale changes individually, and no others.
     let unfiltered = world.metadata.clone();
     let Answer::Coordinated { changes: results } = world.apply(command.clone()) else {
         panic!("answered so")
@@ -77,7 +77,7 @@ fn of_a_plan_that_took_long_only_the_moves_that_the_state_moved_on_from_are_void
 }
 
 #[test]
-fn a_plan_of_which_nothing_is_left_is_not_proposed() {
+fn entirely_stale_plan_is_not_proposed() {
     let mut world = settled();
     world.join("d7", "r1");
     let (base, command) = planned(&mut world);
@@ -88,14 +88,14 @@ fn a_plan_of_which_nothing_is_left_is_not_proposed() {
     assert_eq!(world.metadata.copies_of(&id("d7")), world.copies()[6]);
 }
 
-/// A round of what can't wait alone.
+/// Runs a round with only urgent decisions.
 fn urgent_round(world: &mut World) {
     world.tick_in(Scope::Urgent);
 }
 
-/// A pause was answered, and then the plan that was being made began its moves.
+/// A plan that is in progress must not start moves after a pause has been acknowledged.
 #[test]
-fn no_move_of_an_older_plan_begins_after_a_pause_or_under_another_policy() {
+fn pause_or_policy_change_drops_older_moves() {
     let mut world = settled();
     world.join("d7", "r1");
     let (base, command) = planned(&mut world);

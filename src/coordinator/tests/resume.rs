@@ -1,4 +1,4 @@
-//! Restored from a backup, suspended, and resumed by what the data nodes hold.
+//! Tests restoring from a backup, the suspension, and resuming from the data nodes' copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use super::settled;
 use super::world::{World, id};
 use crate::leader_view::{LastHeartbeat, LeaderView};
 use crate::metadata::{
-    COMMAND_VERSION, Choice, Command, Envelope, HeardNode, Metadata, RESTORE_STEP, RejectionCode, RequestKey,
-    Resume, Wish,
+    COMMAND_VERSION, Choice, Command, Entry, Envelope, Extension, HeardNode, Metadata, RESTORE_STEP,
+    RaiseCheckpoints, RejectionCode, RequestKey, Resume, Wish, apply_entry,
 };
 
 fn resume(world: &mut World, without: &[&str]) {
@@ -24,7 +24,7 @@ fn resume(world: &mut World, without: &[&str]) {
 }
 
 #[test]
-fn copies_that_moved_after_the_backup_are_found_where_they_are_and_nothing_is_copied_again() {
+fn copies_moved_after_the_backup_are_reused() {
     let mut world = settled();
     let backup = world.metadata.clone();
     world.join("d7", "r1");
@@ -41,7 +41,7 @@ fn copies_that_moved_after_the_backup_are_found_where_they_are_and_nothing_is_co
     assert_eq!(restored.waits.first().map(|wait| wait.code.as_str()), Some("suspended"), "{restored:?}");
     let now = world.nodes.iter().map(|(node, data)| (node.clone(), data.held.clone()));
     assert_eq!(now.collect::<BTreeMap<_, _>>(), held, "and nothing is deleted or made");
-    // That d1 was drained is forgotten: it would get copies again.
+    // The backup predates d1's drain, so d1 would get copies again.
     world.apply(Command::SetPaused { paused: true });
     resume(&mut world, &[]);
     assert!(world.metadata.shards().all(|row| row.in_sync.len() == 1 && row.replicas.len() == 2));
@@ -53,7 +53,7 @@ fn copies_that_moved_after_the_backup_are_found_where_they_are_and_nothing_is_co
 }
 
 #[test]
-fn a_node_that_is_given_up_is_down_and_its_copies_are_rebuilt() {
+fn excluded_node_is_down_and_its_copies_are_rebuilt() {
     let mut world = settled();
     let backup = world.metadata.clone();
     world.kill("d2");
@@ -67,14 +67,14 @@ fn a_node_that_is_given_up_is_down_and_its_copies_are_rebuilt() {
     world.settle();
     let counts = world.metadata.shard_counts();
     assert_eq!(counts.active, counts.total, "{counts:?}");
-    // It comes back after all: as a node like any other.
+    // It returns after all, and is treated like any other node.
     world.join("d2", "r2");
     world.run_ms(2_000);
     assert!(world.metadata.is_alive(&id("d2")));
     world.settle();
 }
 
-/// It may have come back after the backup, and have acknowledged what nobody else has.
+/// It may have returned after the backup, and acknowledged writes that no other node has.
 #[test]
 fn a_node_that_was_down_and_empty_in_the_backup_is_waited_for_too() {
     let mut world = settled();
@@ -85,7 +85,7 @@ fn a_node_that_was_down_and_empty_in_the_backup_is_waited_for_too() {
     let backup = world.metadata.clone();
     let row = backup.node(&id("d7")).unwrap();
     assert!(row.is_down() && backup.roles_of(&id("d7")).next().is_none(), "{row:?}");
-    // It comes back, takes copies over, and is not there when the cluster was restored.
+    // It returns and takes over copies, but is absent when the cluster is restored.
     world.apply(Command::SetPaused { paused: false });
     world.join("d7", "r1");
     world.wish("d1", Wish::Drain);
@@ -105,7 +105,7 @@ fn a_node_that_was_down_and_empty_in_the_backup_is_waited_for_too() {
 }
 
 #[test]
-fn a_command_of_a_resume_is_256_kib_long_at_most() {
+fn resume_command_is_at_most_256_kib() {
     let name = |n: u32| NodeId::new(&format!("{n:0>64}")).unwrap();
     let lead = |shard| Choice::Lead {
         shard: ShardId(shard),
@@ -132,7 +132,7 @@ fn a_command_of_a_resume_is_256_kib_long_at_most() {
     let sizes: Vec<usize> = batches.iter().map(|choices| bytes(&plan, choices)).collect();
     assert!(sizes.iter().all(|size| *size <= 256 * 1024), "{sizes:?}");
     assert!(sizes.len() > 3 && sizes[0] > 200 * 1024, "{sizes:?}");
-    // Small ones are cut by their number.
+    // Small choices are split by count.
     plan.choices = (0..1_500).map(|n| Choice::Found { shard: ShardId(n), if_epoch: Epoch(1) }).collect();
     plan.heard.clear();
     assert_eq!(plan.batches().iter().map(|choices| choices.len()).collect::<Vec<_>>(), [1_000, 500]);
@@ -141,7 +141,7 @@ fn a_command_of_a_resume_is_256_kib_long_at_most() {
 }
 
 #[test]
-fn shards_that_were_never_opened_are_assigned_after_the_resume_as_ever() {
+fn uninitialized_shards_are_assigned_normally_after_a_resume() {
     let mut world = World::founded(8, 2);
     let backup = world.metadata.clone();
     world.restore(&backup);
@@ -156,7 +156,7 @@ fn shards_that_were_never_opened_are_assigned_after_the_resume_as_ever() {
     assert!(world.metadata.shards().all(|row| row.epoch > Epoch(RESTORE_STEP)));
 }
 
-/// A restored cluster of three shards on a, b and c, and what the nodes say.
+/// A restored cluster of three shards on a, b and c, and the nodes' reports.
 struct Restored {
     metadata: Metadata,
     leader_view: LeaderView,
@@ -200,7 +200,7 @@ impl Restored {
 }
 
 #[test]
-fn the_highest_epoch_leads_then_the_highest_position_and_a_copy_that_is_being_filled_never() {
+fn primary_is_the_full_copy_with_the_highest_epoch_and_position() {
     let mut restored = Restored::new();
     restored.say("a", &[(0, 5, 900, false), (1, 5, 100, false), (2, 0, 0, true)]);
     restored.say("b", &[(0, 6, 10, false), (1, 5, 101, false), (2, 0, 0, false)]);
@@ -211,7 +211,7 @@ fn the_highest_epoch_leads_then_the_highest_position_and_a_copy_that_is_being_fi
 }
 
 #[test]
-fn what_was_said_in_an_earlier_run_or_in_part_counts_for_nothing() {
+fn stale_or_partial_reports_are_ignored() {
     let mut restored = Restored::new();
     for node in ["a", "b", "c"] {
         restored.say(node, &[(0, 5, 1, false), (1, 5, 1, false), (2, 5, 1, false)]);
@@ -231,7 +231,7 @@ fn what_was_said_in_an_earlier_run_or_in_part_counts_for_nothing() {
 }
 
 #[test]
-fn a_shard_that_nobody_holds_in_full_is_told_and_begins_anew_only_with_leave() {
+fn shard_without_a_full_copy_is_reported_as_unheld() {
     let mut restored = Restored::new();
     restored.say("a", &[(0, 5, 1, false), (2, 0, 0, true)]);
     restored.say("b", &[(0, 5, 1, false)]);
@@ -239,8 +239,25 @@ fn a_shard_that_nobody_holds_in_full_is_told_and_begins_anew_only_with_leave() {
     let plan = plan_resume(&restored.metadata, &restored.leader_view, &BTreeSet::new());
     assert_eq!(plan.unheld, [ShardId(1), ShardId(2)]);
     assert!(matches!(plan.choices[1], Choice::Found { .. }));
-    // Half a copy is more than none, for whoever accepts that.
+    // A partial copy is better than none, if the operator accepts the loss.
     assert_eq!(restored.leader(2).0, id("a"));
     let shard = restored.metadata.shard(ShardId(1)).unwrap();
     assert_eq!(restored.metadata.shard_status(shard), ShardStatus::Unavailable);
+}
+
+#[test]
+fn copies_behind_the_backups_checkpoint_do_not_count() {
+    let mut world = settled();
+    let mut backup = world.metadata.clone();
+    let (shard, index) = (ShardId(0), backup.revision().0 + 1);
+    let shards = vec![(shard, backup.shard(shard).unwrap().epoch, u64::MAX)];
+    let raise = Extension::RaiseCheckpoints(RaiseCheckpoints { shards, stores: Vec::new() });
+    apply_entry(&mut backup, index, 0, &Entry::new("test", None, raise)).outcome.result.unwrap();
+    world.restore(&backup);
+    world.run_ms(2_000);
+    let ResumePlan { heard, without, choices, unheld, .. } =
+        plan_resume(&world.metadata, &world.leader_view, &BTreeSet::new());
+    assert_eq!(unheld, [shard]);
+    world.apply(Command::Resume(Resume { heard, without, accept_data_loss: true, choices, last: true }));
+    assert_eq!(world.metadata.backup_checkpoint(shard), None, "the loss is accepted once");
 }

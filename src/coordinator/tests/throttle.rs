@@ -1,4 +1,4 @@
-//! `max_bytes_per_s`: copies start no faster, whoever leads and whatever they are for; nothing else waits for it.
+//! Tests `max_bytes_per_s`. It limits all transfers, whatever their purpose and across leader changes. It delays nothing else.
 
 use ruvector_cluster_client::ids::{MigrationId, NodeId, ShardId};
 use ruvector_cluster_client::wire::MigrationKind;
@@ -7,10 +7,10 @@ use super::settled;
 use super::world::{TICK_MS, World, id};
 use crate::metadata::{Command, MigrationRow, NewMigration, Wish};
 
-/// How far ahead of their turn copies start.
+/// How early a transfer may start.
 const AHEAD_MS: u64 = 1_000;
 
-/// At rest, shards of `bytes` each.
+/// Builds a stable cluster with shards of `bytes` each.
 fn sized(bytes: u64) -> World {
     let mut world = settled();
     world.sizes = (0..64).map(|shard| (ShardId(shard), bytes)).collect();
@@ -18,7 +18,7 @@ fn sized(bytes: u64) -> World {
     world
 }
 
-/// When copies began after `since`, ascending.
+/// Returns the start times of the transfers since `since_ms`, in ascending order.
 fn starts(world: &World, since_ms: u64) -> Vec<u64> {
     let started = world.metadata.migrations().filter_map(|row| row.started_ms);
     let mut starts: Vec<u64> = started.filter(|started_ms| *started_ms >= since_ms).collect();
@@ -26,7 +26,7 @@ fn starts(world: &World, since_ms: u64) -> Vec<u64> {
     starts
 }
 
-/// Each copy takes `each_ms` of the budget: of any that follow one another none begins before its turn.
+/// Asserts that no transfer starts too early, if each takes `each_ms` of the budget.
 fn assert_spread(starts: &[u64], each_ms: u64) {
     for (first, from_ms) in starts.iter().enumerate() {
         for (last, at_ms) in starts.iter().enumerate().skip(first) {
@@ -40,7 +40,7 @@ fn assert_spread(starts: &[u64], each_ms: u64) {
 }
 
 #[test]
-fn copies_start_no_faster_than_the_policy_says_and_not_much_slower() {
+fn transfers_start_at_about_the_policy_rate() {
     let mut world = sized(1_000);
     let began_ms = world.now_ms;
     world.set_policy(|policy| policy.max_bytes_per_s = 500);
@@ -67,7 +67,7 @@ fn small_copies_start_several_at_once() {
 }
 
 #[test]
-fn a_copy_larger_than_any_budget_starts_when_nothing_else_does_and_lost_copies_wait_too() {
+fn oversized_transfer_starts_alone_and_rebuilds_wait() {
     let mut world = sized(1_000_000_000);
     let began_ms = world.now_ms;
     world.set_policy(|policy| policy.max_bytes_per_s = 1);
@@ -75,7 +75,7 @@ fn a_copy_larger_than_any_budget_starts_when_nothing_else_does_and_lost_copies_w
     world.run_ms(120_000);
     assert_eq!(starts(&world, began_ms).len(), 1, "one copy takes the budget of 30 years");
     assert_eq!(world.primaries()[0], 0, "failovers wait for nothing");
-    // The wait follows from the policy, and is over with it.
+    // The wait is derived from the policy, so it ends when the limit is lifted.
     world.set_policy(|policy| policy.max_bytes_per_s = 0);
     world.settle();
     world.assert_whole();
@@ -83,7 +83,7 @@ fn a_copy_larger_than_any_budget_starts_when_nothing_else_does_and_lost_copies_w
 }
 
 #[test]
-fn a_new_leader_keeps_the_rate_that_the_last_one_kept() {
+fn rate_limit_survives_leader_changes() {
     let mut world = sized(1_000);
     let began_ms = world.now_ms;
     world.set_policy(|policy| policy.max_bytes_per_s = 1_000);
@@ -99,7 +99,7 @@ fn a_new_leader_keeps_the_rate_that_the_last_one_kept() {
 }
 
 #[test]
-fn a_leader_that_knows_no_sizes_waits_for_them_and_not_for_ever() {
+fn wait_for_unknown_sizes_is_bounded() {
     let mut world = sized(1_000);
     world.set_policy(|policy| policy.max_bytes_per_s = 1_000);
     world.tells_no_sizes = true;
@@ -115,9 +115,9 @@ fn a_leader_that_knows_no_sizes_waits_for_them_and_not_for_ever() {
     assert!(world.copies()[6] >= 20, "{:?}", world.copies());
 }
 
-/// Found by review: after a change of leaders what was copied of a shard whose nodes are all gone left every copy in doubt.
+/// A new leader never learns the size of a moved shard whose nodes are all down. That must not block every other transfer.
 #[test]
-fn sizes_that_nobody_will_tell_are_not_waited_for() {
+fn sizes_of_unavailable_shards_are_not_awaited() {
     let mut world = sized(1_000);
     world.set_policy(|policy| policy.max_bytes_per_s = 100_000);
     world.join("d7", "r1");
@@ -130,7 +130,7 @@ fn sizes_that_nobody_will_tell_are_not_waited_for() {
     world.lead();
     world.run_ms(10_000);
     let began_ms = world.now_ms;
-    // What an operator moves starts at once.
+    // An operator's move starts immediately.
     let asked = world.metadata.shards().find_map(|shard| {
         let alive = |node: &&NodeId| world.metadata.is_alive(node);
         let primary = shard.primary.as_ref().filter(alive)?;
@@ -154,7 +154,7 @@ fn sizes_that_nobody_will_tell_are_not_waited_for() {
 }
 
 #[test]
-fn what_was_copied_before_the_policy_was_set_is_not_charged() {
+fn transfers_before_the_limit_are_not_charged() {
     let mut world = sized(1_000_000);
     world.join("d7", "r1");
     world.settle();
@@ -169,7 +169,7 @@ fn what_was_copied_before_the_policy_was_set_is_not_charged() {
 #[test]
 fn lost_copies_are_rebuilt_ahead_of_an_operators_long_queue() {
     let mut world = sized(1_000);
-    // What an operator moves is not levelled back meanwhile.
+    // Disable balancing, so that it doesn't undo the operator's moves.
     world.set_policy(|policy| (policy.max_bytes_per_s, policy.enabled) = (100, false));
     let moves = (0..64).map(ShardId).filter_map(|shard| {
         let row = world.metadata.shard(shard)?;
@@ -200,9 +200,9 @@ fn lost_copies_are_rebuilt_ahead_of_an_operators_long_queue() {
     assert!(world.metadata.active_migrations().any(|row| row.by_operator), "the queue was not long enough");
 }
 
-/// Found here: a node in maintenance kept primaries that were to go to copies which levelling had yet to bring.
+/// A node in maintenance must not keep primaries while it waits for copies that balancing has yet to create.
 #[test]
-fn handing_primaries_over_copies_nothing_and_waits_for_nothing() {
+fn hand_overs_are_not_throttled() {
     let mut world = sized(1_000_000);
     world.set_policy(|policy| policy.max_bytes_per_s = 1);
     world.join("d7", "r1");

@@ -1,4 +1,4 @@
-//! Copies that can't serve although their nodes are alive: what leaves them, what they get, and that it ends with the trouble.
+//! Tests copies that can't serve although their nodes are alive: which roles they lose, what they don't get, and their recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ fn trouble(failing: Vec<FailingCopy>, unreachable: Vec<UnreachableNode>) -> Trou
     trouble
 }
 
-/// All copies on the node fail.
+/// Makes all copies on the node fail with a full disk.
 fn fill_disk(world: &mut World, name: &str) {
     let held = world.nodes[&id(name)].held.iter().map(|shard| failing(*shard, CopyFault::DiskFull)).collect();
     world.nodes.get_mut(&id(name)).unwrap().trouble = trouble(held, Vec::new());
@@ -37,7 +37,7 @@ fn report(of: &str) -> UnreachableNode {
     UnreachableNode { node: id(of), addr: format!("{of}:1"), detail: "connection refused".to_owned() }
 }
 
-/// `by` can't reach `of`.
+/// Makes the nodes in `by` report those in `of` as unreachable.
 fn cut(world: &mut World, by: &[&str], of: &[&str]) {
     for name in by {
         let reports = of.iter().filter(|of| *of != name).map(|of| report(of)).collect();
@@ -53,7 +53,7 @@ fn hand_overs(world: &World) -> Vec<&MigrationRow> {
     world.metadata.migrations().filter(|row| row.kind == MigrationKind::Promote).collect()
 }
 
-/// Whether a decision gave the node a copy, or a primaryship.
+/// Returns whether a decision gave the node a copy or a primary role.
 fn got_something(world: &World, name: &str) -> bool {
     let node = id(name);
     world.decided.iter().any(|change| match change {
@@ -65,7 +65,7 @@ fn got_something(world: &World, name: &str) -> bool {
 }
 
 #[test]
-fn a_primary_whose_disk_is_full_gives_its_place_to_copies_in_sync_at_once() {
+fn primary_with_a_full_disk_hands_over_immediately() {
     let mut world = settled();
     assert!(led(&world, "d1") > 4, "more than may migrate at once");
     fill_disk(&mut world, "d1");
@@ -76,7 +76,7 @@ fn a_primary_whose_disk_is_full_gives_its_place_to_copies_in_sync_at_once() {
 }
 
 #[test]
-fn no_pause_policy_cool_down_or_slot_holds_that_up() {
+fn relief_ignores_pause_policy_cool_down_and_slots() {
     let mut world = settled();
     world.join("d7", "r1");
     world.nodes.get_mut(&id("d7")).unwrap().idles = true;
@@ -89,7 +89,7 @@ fn no_pause_policy_cool_down_or_slot_holds_that_up() {
     fill_disk(&mut world, "d2");
     world.run_ms(4 * TICK_MS);
     assert_eq!(led(&world, "d2"), 0);
-    // Its heirs moved a moment ago.
+    // Some of d3's primaries were handed over just now, so they are cooling down.
     fill_disk(&mut world, "d3");
     world.run_ms(4 * TICK_MS);
     let others_are_fit = world
@@ -117,7 +117,7 @@ fn a_shard_that_is_being_copied_changes_its_primary_first() {
 }
 
 #[test]
-fn where_no_copy_is_fit_nothing_moves() {
+fn nothing_moves_if_no_copy_is_fit() {
     let mut world = settled();
     let before: Vec<_> = world.metadata.shards().map(|row| row.primary.clone()).collect();
     for name in ["d1", "d2", "d3", "d4", "d5", "d6"] {
@@ -129,7 +129,7 @@ fn where_no_copy_is_fit_nothing_moves() {
 }
 
 #[test]
-fn an_unfit_primary_that_takes_no_part_loses_its_place_once_its_lease_is_over() {
+fn unresponsive_unfit_primary_is_replaced_after_its_lease() {
     let mut world = settled();
     world.nodes.get_mut(&id("d1")).unwrap().idles = true;
     fill_disk(&mut world, "d1");
@@ -141,7 +141,7 @@ fn an_unfit_primary_that_takes_no_part_loses_its_place_once_its_lease_is_over() 
 }
 
 #[test]
-fn an_unfit_copy_gets_no_primary_and_its_node_no_copy_and_both_end_with_the_trouble() {
+fn unfit_node_gets_no_copies_or_primaries_until_it_recovers() {
     let mut world = settled();
     fill_disk(&mut world, "d1");
     world.run_ms(1_000);
@@ -159,7 +159,7 @@ fn an_unfit_copy_gets_no_primary_and_its_node_no_copy_and_both_end_with_the_trou
 }
 
 #[test]
-fn a_store_that_fails_again_and_again_does_not_get_its_primaries_back_in_between() {
+fn flapping_store_does_not_regain_its_primaries() {
     let mut world = settled();
     for _ in 0..40 {
         fill_disk(&mut world, "d1");
@@ -174,7 +174,7 @@ fn a_store_that_fails_again_and_again_does_not_get_its_primaries_back_in_between
 }
 
 #[test]
-fn a_new_leader_levels_no_primary_onto_a_copy_that_fails() {
+fn new_leader_moves_no_primary_to_a_failing_copy() {
     let mut world = settled();
     fill_disk(&mut world, "d1");
     world.run_ms(90_000);
@@ -187,7 +187,7 @@ fn a_new_leader_levels_no_primary_onto_a_copy_that_fails() {
 }
 
 #[test]
-fn a_node_that_others_cannot_reach_loses_its_primaries_and_after_the_grace_its_copies() {
+fn unreachable_node_loses_its_primaries_and_later_its_copies() {
     let mut world = settled();
     cut(&mut world, &["d1", "d3", "d4"], &["d2"]);
     world.run_ms(1_500);
@@ -243,7 +243,7 @@ fn reports_of_nodes_that_are_down_and_of_other_addresses_do_not_count() {
 }
 
 #[test]
-fn a_newcomer_where_nobody_answers_gets_nothing() {
+fn unreachable_new_node_gets_nothing() {
     let mut world = settled();
     world.join("d7", "r1");
     cut(&mut world, &["d1", "d5", "d6"], &["d7"]);
@@ -262,13 +262,17 @@ fn a_newcomer_where_nobody_answers_gets_nothing() {
 }
 
 #[test]
-fn many_nodes_out_of_reach_at_once_are_not_rebuilt_while_it_looks_like_a_partition() {
+fn mass_unreachability_delays_rebuilding() {
     let mut world = settled();
     cut(&mut world, &["d3", "d4", "d5", "d6"], &["d1", "d2"]);
     world.set_policy(|policy| policy.mass_failure_share = ruvector_cluster_client::ids::Thousandths(300));
     world.run_ms(60_000);
     assert_eq!((led(&world, "d1"), led(&world, "d2")), (0, 0));
     assert_eq!((world.copies()[0], world.copies()[1]), (32, 32));
+    let shard = world.metadata.shards_of(&id("d1")).next().unwrap();
+    let explained = explain(&world.metadata, Some(&world.leader_view), world.now(), shard).unwrap();
+    assert!(explained.waits.iter().any(|wait| wait.code == "mass_failure"), "{explained:?}");
+    assert!(!explained.summary.contains("are rebuilt"), "{}", explained.summary);
     world.run_ms(300_000);
     world.settle();
     assert_eq!((world.copies()[0], world.copies()[1]), (0, 0), "rebuilt after the hold");
@@ -294,7 +298,7 @@ fn a_failover_prefers_a_copy_that_can_serve() {
 }
 
 #[test]
-fn of_equal_copies_a_fit_one_leads_after_a_restore() {
+fn resume_prefers_a_fit_copy_among_equals() {
     let mut world = settled();
     let backup = world.metadata.clone();
     assert!(led(&world, "d1") > 0);

@@ -1,4 +1,4 @@
-//! A cluster in one thread: the state, one leader's soft state, and data nodes that do at once whatever they are assigned.
+//! A single-threaded test cluster: the state, one leader view, and data nodes that carry out their assignments immediately.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,15 +18,15 @@ use crate::metadata::{
 
 pub(super) const TICK_MS: u64 = 250;
 
-/// A data node, as far as the coordinator sees one.
+/// A simulated data node.
 #[derive(Clone, Debug)]
 pub(super) struct DataNode {
     pub(super) incarnation: Incarnation,
     pub(super) runs: bool,
-    /// Holds its part of migrations back.
+    /// If set, the node doesn't do its part of migrations.
     pub(super) idles: bool,
     pub(super) held: BTreeSet<ShardId>,
-    /// What its heartbeats say is wrong.
+    /// The faults that its heartbeats report.
     pub(super) trouble: Trouble,
 }
 
@@ -35,16 +35,16 @@ pub(super) struct World {
     pub(super) leader_view: LeaderView,
     pub(super) nodes: BTreeMap<NodeId, DataNode>,
     pub(super) now_ms: u64,
-    /// Bytes of shards' copies; 10 where none are given.
+    /// The size of each shard's copies. The default is 10 bytes.
     pub(super) sizes: BTreeMap<ShardId, u64>,
-    /// Heartbeats list no copies.
+    /// If set, heartbeats list no copies.
     pub(super) tells_no_sizes: bool,
-    /// Reads and writes that the primaries of shards answer, thousandths a second.
+    /// The reads and writes at each shard's primary, in thousandths per second.
     pub(super) load: BTreeMap<ShardId, (u64, u64)>,
     index: u64,
-    /// What the leader decided and was applied, in order.
+    /// The changes that the leader decided, in order.
     pub(super) decided: Vec<Change>,
-    /// What was refused: deciding and applying should agree.
+    /// The rejected changes. There should be none, since `decide` and `apply` should agree.
     pub(super) refused: Vec<String>,
 }
 
@@ -78,7 +78,7 @@ impl World {
         world
     }
 
-    /// Another leader takes over: nothing soft is left.
+    /// Simulates a leader change, which discards all soft state.
     pub(super) fn lead(&mut self) {
         self.leader_view = LeaderView::default();
         let nodes = self.metadata.nodes().map(|row| (&row.id, row.incarnation));
@@ -127,7 +127,7 @@ impl World {
         known.runs = true;
     }
 
-    /// All control nodes are lost; a new cluster begins from `backup`, and the data nodes find it.
+    /// Restores a new cluster from `backup`, as after losing all control nodes. The running data nodes register with it.
     pub(super) fn restore(&mut self, backup: &Metadata) {
         self.metadata = backup.restored_as("again").unwrap().unwrap();
         self.index = self.metadata.revision().0;
@@ -157,25 +157,25 @@ impl World {
         self.nodes.get_mut(&id(name)).unwrap().runs = false;
     }
 
-    /// Lets `ms` pass.
+    /// Runs for `ms`.
     pub(super) fn run_ms(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(TICK_MS) {
             self.tick();
         }
     }
 
-    /// Lets `ms` pass in one round: nodes that run were heard all the time.
+    /// Advances by `ms` in one round, as if the running nodes had kept sending heartbeats.
     pub(super) fn pass_ms(&mut self, ms: u64) {
         self.now_ms += ms.saturating_sub(TICK_MS);
         self.tick();
     }
 
-    /// Runs until nothing is decided for three seconds, and says how long that took.
+    /// Runs until nothing is decided for three seconds, and returns how long that took.
     pub(super) fn settle(&mut self) -> u64 {
         self.settle_within(3_000)
     }
 
-    /// Runs until nothing is decided for `calm_ms`, and says how long that took.
+    /// Runs until nothing is decided for `calm_ms`, and returns how long that took.
     pub(super) fn settle_within(&mut self, calm_ms: u64) -> u64 {
         let began_ms = self.now_ms;
         let mut quiet_ms = 0;
@@ -186,7 +186,7 @@ impl World {
         self.now_ms - began_ms
     }
 
-    /// Goes on until that holds.
+    /// Runs until `holds` is true.
     pub(super) fn tick_until(&mut self, holds: impl Fn(&Self) -> bool) {
         let began_ms = self.now_ms;
         while !holds(self) {
@@ -195,7 +195,7 @@ impl World {
         }
     }
 
-    /// One round; how many changes were decided.
+    /// Runs one round, and returns the number of changes decided.
     pub(super) fn tick(&mut self) -> usize {
         self.tick_in(Scope::Whole)
     }
@@ -265,7 +265,7 @@ impl World {
         assert_eq!(answer.lease_ms > 0, granted);
     }
 
-    /// Does and reports what the node is assigned.
+    /// Carries out the node's assignments and reports them.
     fn work(&mut self, node: &NodeId) {
         let assigned = view::assignments(&self.metadata, node).unwrap().assignments;
         let roles: Vec<(ShardId, Role)> = assigned.iter().map(|one| (one.shard, one.role)).collect();
@@ -314,7 +314,7 @@ impl World {
         })
     }
 
-    /// The set that the primary wants: every copy of it that answers.
+    /// Returns the primary's proposal of an in-sync set with all its live copies, if one is needed.
     fn in_sync_report(&self, shard: &ShardRow) -> Option<Report> {
         let migration = shard.migration.and_then(|id| self.metadata.migration(id));
         let admitted = migration.filter(|row| row.phase == Phase::Admitting).and_then(|row| row.to.as_ref());
@@ -340,7 +340,7 @@ impl World {
         })
     }
 
-    /// What must hold after every command.
+    /// Checks the invariants that must hold after every command.
     fn check(&self) {
         let racks: BTreeSet<_> =
             self.metadata.nodes().filter(|row| !row.is_down()).map(|row| &row.rack).collect();
@@ -354,7 +354,7 @@ impl World {
             }
         }
         let policy = self.metadata.policy();
-        // Primaries that can't serve hand over all at once.
+        // Unfit primaries hand over regardless of the slot limit.
         let is_repair = |row: &MigrationRow| row.kind == MigrationKind::Promote;
         let running = self.metadata.live_migrations();
         let running = running.filter(|row| row.phase != Phase::Queued && !is_repair(row));
@@ -369,7 +369,7 @@ impl World {
         self.nodes.keys().map(|node| self.metadata.primaries_of(node)).collect()
     }
 
-    /// Every shard has all its copies in sync on nodes that are alive.
+    /// Asserts that every shard has all its copies in sync on live nodes.
     pub(super) fn assert_whole(&self) {
         let counts = self.metadata.shard_counts();
         assert_eq!(counts.active, counts.total, "{counts:?}");

@@ -1,4 +1,4 @@
-//! Who is believed: on drawn clusters with one fault or several, and on the cases that the rule was made for.
+//! Tests which reports the leader believes, on random clusters with one or more faults and on the rule's motivating cases.
 
 use proptest::prelude::*;
 
@@ -16,7 +16,8 @@ fn found(reports: &[(usize, usize)]) -> Vec<usize> {
     found.into_iter().map(|node| node.as_str()[1..].parse().unwrap()).collect()
 }
 
-/// What `nodes` data nodes report, each of which tries the next three: `is_deaf` can't be reached, `is_mute` reach nobody.
+/// Returns the reports of `nodes` data nodes, each of which contacts the next three. `is_deaf` nodes are unreachable, and
+/// `is_mute` nodes reach nobody.
 fn reports(
     nodes: usize,
     is_deaf: impl Fn(usize) -> bool,
@@ -39,7 +40,7 @@ fn a_reporter_that_others_report_is_not_believed_alone() {
 }
 
 #[test]
-fn two_halves_that_do_not_reach_each_other_are_both_left_alone() {
+fn symmetric_partition_blames_no_node() {
     let across = |by: usize| [2, 3].map(|of| [(by, of), (of, by)]);
     let reports: Vec<(usize, usize)> = [0, 1].into_iter().flat_map(across).flatten().collect();
     assert_eq!(found(&reports), [0; 0]);
@@ -65,13 +66,13 @@ proptest! {
     }
 
     #[test]
-    fn of_a_node_that_nobody_reports_nothing_is_said(links in prop::collection::vec((0..9_usize, 0..9_usize), 0..30)) {
+    fn unreported_node_is_never_blamed(links in prop::collection::vec((0..9_usize, 0..9_usize), 0..30)) {
         let reported: BTreeSet<usize> = links.iter().filter(|(by, of)| by != of).map(|(_, of)| *of).collect();
         prop_assert!(found(&links).iter().all(|node| reported.contains(node)));
     }
 
     #[test]
-    fn names_and_order_decide_nothing(
+    fn result_is_independent_of_names_and_order(
         links in prop::collection::vec((0..9_usize, 0..9_usize), 0..30),
         turn in 1..9_usize,
     ) {
@@ -84,7 +85,7 @@ proptest! {
     }
 }
 
-/// Reports of `d02` by `d01`, while heartbeats of `d02` arrive until `heard_ms`.
+/// Evaluates a report of `d02` by `d01`, if `is_reported`. The last heartbeats arrived at `heard_ms`.
 fn observe(reach: &mut Reach, now_ms: u64, heard_ms: u64, is_reported: bool) {
     let complaint = Complaint { of: id(2), by: id(1), detail: "no answer".to_owned() };
     let heard = |_: &NodeId| Some(LastHeard { incarnation: Incarnation(1), heard_ms });
@@ -97,7 +98,7 @@ fn is_certain(reach: &Reach) -> Option<bool> {
 }
 
 #[test]
-fn a_node_is_unreachable_once_it_is_heard_two_intervals_after_the_first_report() {
+fn unreachability_is_confirmed_after_two_intervals() {
     let mut reach = Reach::default();
     observe(&mut reach, 10_000, 9_900, true);
     assert_eq!(is_certain(&reach), Some(false));
@@ -117,7 +118,7 @@ fn a_process_that_died_is_left_to_its_lease() {
 }
 
 #[test]
-fn a_link_that_comes_and_goes_leaves_the_node_in_doubt_and_needs_no_second_confirmation() {
+fn flapping_link_keeps_the_node_doubtful_and_confirmed() {
     let mut reach = Reach::default();
     for now_ms in [10_000, 11_000, 12_000] {
         observe(&mut reach, now_ms, now_ms, true);
@@ -136,7 +137,7 @@ fn a_link_that_comes_and_goes_leaves_the_node_in_doubt_and_needs_no_second_confi
 }
 
 #[test]
-fn another_run_of_the_node_begins_anew() {
+fn new_incarnation_clears_the_reports() {
     let mut reach = Reach::default();
     for now_ms in [10_000, 11_000, 12_000] {
         observe(&mut reach, now_ms, now_ms, true);

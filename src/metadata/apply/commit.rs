@@ -1,7 +1,8 @@
-//! The end of a command: stamps what it changed, brings the derived indexes up to date, and says what is new.
+//! Finishes a command: stamps the changed rows, updates the derived indexes and lists the changes.
 //!
-//! A node's assignments count as changed when something that they show differs: the shard's row, its migration, or a copy's
-//! address, run or verdict. Costs what changed (of a node's verdict or run: its copies), never what there is.
+//! A node's assignments change when anything visible in them does: the shard's row, its migration, or the address, incarnation or
+//! liveness verdict of a copy's node. The cost is proportional to the changes, not to the size of the state. A change of a node's
+//! verdict or incarnation costs as much as the node has copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,13 +19,13 @@ use crate::metadata::rows::RowKey;
 use crate::metadata::shard::ShardRow;
 use crate::metadata::state::{Held, Holdings, Metadata, counts_of};
 
-/// Deltas remember so many shards that went from a node, at least.
+/// Minimum number of tombstones (shards that left a node) retained per node for assignment deltas.
 const MIN_GONE: u64 = 1_000;
 
-/// Nodes, and the shards whose assignments differ for them.
+/// For each node, the shards whose assignments changed.
 type Touched = BTreeMap<NodeId, BTreeSet<ShardId>>;
 
-/// What every holder of a shard is shown of it.
+/// The part of a shard that appears in the assignments of each node with a copy.
 #[derive(PartialEq)]
 struct Shown<'a> {
     epoch: Epoch,
@@ -47,12 +48,12 @@ impl<'a> Shown<'a> {
     }
 }
 
-/// What a node's row shows in others' assignments.
+/// Returns the fields of a node that appear in other nodes' assignments.
 fn shown_of_node(row: &NodeRow) -> (&str, u64, bool) {
     (&row.addr, row.incarnation.0, row.is_down())
 }
 
-/// Whether the rows say the same of a node but for its labels, which nothing is decided by, and for revisions.
+/// Returns whether the rows are equal except for revisions and labels. No decision depends on labels.
 fn same_but_labels(a: &NodeRow, b: &NodeRow) -> bool {
     let NodeRow {
         id,
@@ -79,7 +80,7 @@ fn same_but_labels(a: &NodeRow, b: &NodeRow) -> bool {
 }
 
 impl Tx<'_> {
-    /// Ends the command: rows to store and what changed, both empty when nothing did.
+    /// Finishes the command, and returns the rows to store and the changes. Checkpoints are stored but don't count as changes.
     pub(super) fn commit(mut self) -> (Vec<RowKey>, Vec<Changed>) {
         self.drop_unchanged();
         let touched = self.touched();
@@ -92,7 +93,7 @@ impl Tx<'_> {
             || !(self.before.nodes.is_empty() && self.before.shards.is_empty())
             || !(self.before.retiring.is_empty() && self.before.migrations.is_empty());
         if !changed {
-            return (Vec::new(), Vec::new());
+            return (self.checkpointed.into_iter().collect(), Vec::new());
         }
         self.state.head.revision = self.revision;
         if !self.only_labels() {
@@ -123,7 +124,7 @@ impl Tx<'_> {
         (stored, changes)
     }
 
-    /// Rows written as they were did not change.
+    /// Removes the rows that were rewritten with the same value from the change set.
     fn drop_unchanged(&mut self) {
         let state = &*self.state;
         self.before.shards.retain(|id, before| state.shards.get(id).is_some_and(|now| now.row != *before));
@@ -135,7 +136,7 @@ impl Tx<'_> {
         self.before.migrations.retain(|id, before| state.migrations.get(id) != before.as_ref());
     }
 
-    /// Whether nothing changed but labels and security, which no decision rests on.
+    /// Returns whether only labels and security changed. No decision depends on either.
     fn only_labels(&self) -> bool {
         let Before { nodes, shards, retiring, migrations } = &self.before;
         let only_nodes = shards.is_empty() && retiring.is_empty() && migrations.is_empty();
@@ -149,7 +150,7 @@ impl Tx<'_> {
         only_nodes && !settings && nodes.iter().all(same)
     }
 
-    /// The nodes whose assignments differ, with the shards in question.
+    /// Returns the nodes whose assignments changed, each with the affected shards.
     fn touched(&self) -> Touched {
         let mut touched = Touched::new();
         let moved = self.before.migrations.keys().filter_map(|id| self.state.migration(*id).map(|m| m.shard));
@@ -168,7 +169,7 @@ impl Tx<'_> {
         for (node, before) in &self.before.nodes {
             let now = self.state.node(node);
             if now.map(|row| row.incarnation) != before.as_ref().map(|row| row.incarnation) {
-                // The answer names the node's own run.
+                // The assignments response includes the node's own incarnation.
                 touched.entry(node.clone()).or_default();
             }
             if now.map(shown_of_node) == before.as_deref().map(shown_of_node) {
@@ -192,7 +193,7 @@ impl Tx<'_> {
         touched
     }
 
-    /// While suspended everybody was told that nothing is assigned: from here on all must be read anew.
+    /// Forces all nodes to fetch their full assignments, because they received empty ones while the cluster was suspended.
     fn forget_deltas(&mut self) {
         let nodes: Vec<NodeId> = self.state.nodes().map(|row| row.id.clone()).collect();
         for node in nodes {
@@ -214,7 +215,7 @@ impl Tx<'_> {
         row.migration.and_then(|id| self.state.migration(id))
     }
 
-    /// Gives changed rows their revision.
+    /// Stamps the changed rows with the command's revision.
     fn stamp(&mut self, changes: &mut Vec<Changed>) {
         let revision = self.revision;
         for (id, before) in &self.before.nodes {
@@ -252,7 +253,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Brings statuses and their counts up to date, of changed shards and those of nodes whose verdict changed.
+    /// Updates the status and the status counts for changed shards, and for the shards of nodes whose verdict changed.
     fn count_statuses(&mut self) {
         let mut shards: BTreeSet<ShardId> = self.before.shards.keys().copied().collect();
         for (id, before) in &self.before.nodes {
@@ -272,7 +273,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Notes what the node now is for `shards`, and that its assignments changed.
+    /// Indexes the node's current roles in `shards`, and raises its `assignments_revision`.
     fn reindex(&mut self, node: &NodeId, shards: &BTreeSet<ShardId>) {
         let revision = self.revision;
         if let Some(row) = self.state.nodes.get_mut(node) {
@@ -296,7 +297,7 @@ impl Tx<'_> {
         holdings.trim();
     }
 
-    /// Where the changed rows are stored.
+    /// Returns the keys of the changed rows.
     fn stored_rows(&self) -> Vec<RowKey> {
         let mut stored = Vec::new();
         if self.founded {
@@ -314,7 +315,7 @@ impl Tx<'_> {
         if self.founded || self.policy_changed {
             stored.push(RowKey::Policy);
         }
-        stored.extend(self.secured.iter().cloned());
+        stored.extend(self.secured.iter().chain(&self.checkpointed).cloned());
         stored.extend(self.before.nodes.keys().cloned().map(RowKey::Node));
         stored.extend(self.before.shards.keys().copied().map(RowKey::Shard));
         let retiring = self.before.retiring.keys().cloned();
@@ -343,7 +344,7 @@ impl Tx<'_> {
 }
 
 impl Holdings {
-    /// Notes the node's part in a shard as of `revision`.
+    /// Records the node's role in a shard as of `revision`.
     pub(in crate::metadata) fn set(&mut self, shard: ShardId, role: Option<Role>, revision: Revision) {
         let before = self.held.insert(shard, Held { role, changed: revision });
         if let Some(before) = before {
@@ -366,7 +367,7 @@ impl Holdings {
         }
     }
 
-    /// Forgets shards that went long ago; deltas then begin later.
+    /// Drops the tombstones once there are too many. This raises the oldest revision from which a delta can be served.
     fn trim(&mut self) {
         if self.gone <= MIN_GONE.max(self.copies.saturating_mul(2)) {
             return;
@@ -390,7 +391,7 @@ fn touch(touched: &mut Touched, node: &NodeId, shard: ShardId) {
     }
 }
 
-/// The nodes that are to delete a copy of the shard.
+/// Returns the nodes that have a retiring copy of the shard.
 fn retiring_holders(state: &Metadata, shard: ShardId) -> impl Iterator<Item = &NodeId> {
     state.retiring_in(shard).map(|row| &row.node)
 }

@@ -1,4 +1,4 @@
-//! The leader's time of day differs from log time: from here on that is known (`metadata/daytime.rs`).
+//! Records the offset between log time and the leader's wall clock (`metadata/daytime.rs`).
 
 use std::sync::Arc;
 
@@ -7,11 +7,11 @@ use super::tx::{About, Tx};
 use crate::metadata::daytime::DayOffset;
 use crate::metadata::outcome::{Rejection, RejectionCode};
 
-/// Differences that are kept. Beyond them the oldest times are shown as they were stamped.
+/// Number of offsets retained. Timestamps from before the oldest one are displayed uncorrected.
 const KEPT: usize = 32;
 
 impl Tx<'_> {
-    /// What was known of that log time and later ones is replaced.
+    /// Records `offset`, replacing all offsets that start at the same log time or later.
     pub(super) fn set_day(&mut self, offset: DayOffset) -> Result<(), Rejection> {
         if offset.from_ms > self.now_ms() {
             return Err(reject(RejectionCode::Invalid, "log time has not come that far"));

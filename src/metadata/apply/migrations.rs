@@ -1,4 +1,4 @@
-//! Migrations by command: queued, started, stepped by the leader, cancelled (docs/migration.md, "The phases").
+//! Commands that queue, start, advance and cancel migrations (docs/concepts/migration.md, "The phases").
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_client::ids::{Epoch, MigrationId, NodeId, Revision};
@@ -11,7 +11,7 @@ use crate::metadata::migration::MigrationRow;
 use crate::metadata::outcome::{Rejection, RejectionCode};
 use crate::metadata::shard::ShardRow;
 
-/// What a migration does, between whom.
+/// A migration's kind, source and target.
 struct Route {
     kind: MigrationKind,
     from: Option<NodeId>,
@@ -69,7 +69,7 @@ impl Tx<'_> {
         Ok(id)
     }
 
-    /// Whether the nodes can play their parts now; asked when it is queued, and again when it starts.
+    /// Checks that source and target are currently eligible. Runs when the migration is queued, and again when it starts.
     fn check_route(&self, shard: &ShardRow, primary: &NodeId, route: &Route) -> Result<(), Rejection> {
         let (kind, from, to) = (route.kind, route.from.as_ref(), route.to.as_ref());
         match (kind, from, to) {
@@ -112,7 +112,7 @@ impl Tx<'_> {
         }
     }
 
-    /// A lost copy is filled again where it was.
+    /// Checks that the node may refill its lost copy in place.
     fn check_readmits(&self, id: &NodeId) -> Result<(), Rejection> {
         let node = self.node(id)?;
         match node.intent {
@@ -122,7 +122,7 @@ impl Tx<'_> {
         }
     }
 
-    /// The leader's decision about a migration.
+    /// Applies the leader's decision about a migration.
     pub(super) fn step(
         &mut self,
         id: MigrationId,
@@ -157,7 +157,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// The migration, active, at that epoch and in that phase.
+    /// Returns the migration if it is active, at `epoch` and in `phase`.
     pub(super) fn migration_at(
         &self,
         id: MigrationId,
@@ -179,7 +179,7 @@ impl Tx<'_> {
         Ok(migration)
     }
 
-    /// `queued` goes to its first phase.
+    /// Moves a queued migration to its first phase.
     fn start(&mut self, shard: &mut ShardRow, mut migration: MigrationRow) -> Result<(), Rejection> {
         let Some(primary) = shard.primary.clone().filter(|_| !shard.founding && !shard.lost) else {
             return invalid(format!("shard {} has no opened primary", shard.id));
@@ -204,7 +204,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// The primary's lease for the shard is no longer extended.
+    /// Enters `handing_over`. From here on, the primary's lease for the shard is not extended.
     fn begin_hand_over(&mut self, shard: &ShardRow, mut migration: MigrationRow) {
         if let Some(primary) = &shard.primary {
             self.take_primaryship_from(primary);
@@ -215,7 +215,7 @@ impl Tx<'_> {
         self.put_migration(migration);
     }
 
-    /// The target was taken into the in-sync set: the primary moves on to hand over, any other copy has arrived.
+    /// Advances a migration whose target joined the in-sync set. A move of the primary starts its hand-over; any other finishes.
     pub(super) fn admitted(&mut self, shard: &mut ShardRow, migration: MigrationRow) {
         if migration.kind == MigrationKind::Move && migration.from == shard.primary {
             self.begin_hand_over(shard, migration);
@@ -224,7 +224,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Primary = target, at a raised epoch; where it is that already, and was heard, the move is done.
+    /// Promotes the target at a new epoch. If the target is already primary, it has now reported, and the move finishes.
     pub(super) fn cut_over(
         &mut self,
         shard: &mut ShardRow,
@@ -239,14 +239,14 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// The target, if it is in sync and alive.
+    /// Returns the target if it is in sync and alive.
     pub(super) fn fit_target(&self, shard: &ShardRow, migration: &MigrationRow) -> Result<NodeId, Rejection> {
         let may = |to: &NodeId| shard.may_promote(to, |node| self.state.is_alive(node));
         let to = migration.to.clone().filter(may);
         to.ok_or_else(|| reject(RejectionCode::Conflict, "the target is not in sync, or not alive"))
     }
 
-    /// An operator cancels; a second time is harmless.
+    /// Cancels a migration for an operator. Idempotent.
     pub(super) fn cancel(&mut self, id: MigrationId, if_match: Option<Revision>) -> Result<(), Rejection> {
         let migration = self.state.migration(id).cloned();
         let missing = || reject(RejectionCode::NotFound, format!("there is no migration {id}"));
@@ -268,7 +268,7 @@ impl Tx<'_> {
     }
 }
 
-/// Fills in what the request leaves open: `promote` where the target is in sync and the primary gives, else `move`.
+/// Fills in the request's defaults. The kind is `promote` if the source is the primary and the target is in sync, else `move`.
 fn route(shard: &ShardRow, primary: &NodeId, ask: &NewMigration) -> Result<Route, Rejection> {
     let from_primary = ask.from.as_ref().is_none_or(|from| from == primary);
     let kind = match (ask.kind, &ask.to) {

@@ -1,4 +1,4 @@
-//! Commands about the cluster and its nodes: founding, editing, wishes, verdicts, deleting; and the policy.
+//! Commands for the cluster and its nodes: bootstrap, node edits, intents, liveness verdicts, node deletion and the policy.
 
 use std::sync::Arc;
 
@@ -20,19 +20,20 @@ use crate::metadata::settings::Settings;
 use crate::metadata::shard::ShardRow;
 use crate::metadata::state::{Founded, ShardEntry};
 
-/// Most migrations at once, in all and for one node.
+/// Upper bound for the policy's limits on concurrent migrations, in total and per node.
 const MAX_AT_ONCE: u32 = 100_000;
 
-/// The highest thresholds of levelling: twice the mean is as uneven as a cluster of two nodes can be.
+/// Upper bound for the balancing thresholds. Twice the mean is the worst possible imbalance of a two-node cluster.
 const MAX_IMBALANCE: Thousandths = Thousandths(2_000);
 
-/// The longest maintenance: copies are not rebuilt meanwhile.
+/// Maximum duration of a maintenance. The node's copies are not rebuilt during it.
 const MAX_MAINTENANCE_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 
-/// The command version from which on a node that is being emptied is not put in maintenance. Before it the API sees to that alone.
+/// The first command version in which apply rejects maintenance for a draining or drained node. In earlier versions only the API
+/// checks this.
 pub const DRAIN_OUTLASTS_MAINTENANCE: u32 = 2;
 
-/// Why a drained node is not put in maintenance.
+/// Returns the rejection for putting a draining or drained node into maintenance.
 pub fn end_the_drain(node: &NodeId) -> Rejection {
     let detail = format!(
         "{node} is drained or being drained, and would take copies again after a maintenance: a drained node can be away without \
@@ -42,7 +43,7 @@ pub fn end_the_drain(node: &NodeId) -> Rejection {
 }
 
 impl Tx<'_> {
-    /// The first command: all shards are there, unassigned.
+    /// Bootstraps the cluster and creates all shards, unassigned. This is the first command.
     pub(super) fn found(&mut self, cluster_id: &str, settings: &Settings) -> Result<(), Rejection> {
         if let Some(founded) = self.state.founded() {
             if founded.cluster_id == cluster_id && founded.settings == *settings {
@@ -69,7 +70,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// An operator edits a node.
+    /// Applies an operator's edit of a node.
     pub(super) fn patch_node(
         &mut self,
         id: &NodeId,
@@ -96,7 +97,7 @@ impl Tx<'_> {
         Ok(Answer::Node { node: row })
     }
 
-    /// An event for a node that is in another zone or rack than before.
+    /// Adds an event if the node's zone or rack changed.
     pub(super) fn tell_of_place(&mut self, before: &NodeRow, now: &NodeRow) {
         if self.state.command_version() >= TELLS_OF_PLACES
             && let Some(detail) = told_of_change(self.state, before, now)
@@ -106,7 +107,7 @@ impl Tx<'_> {
         }
     }
 
-    /// An operator wishes something of a node. To end what has not begun changes nothing.
+    /// Sets a node's intent. Ending a drain or maintenance that has not begun is a no-op.
     pub(super) fn set_intent(
         &mut self,
         id: &NodeId,
@@ -141,7 +142,7 @@ impl Tx<'_> {
             }
         };
         let changed = Edit::of_intent(row.intent, intent);
-        // The progress of a drain is counted from these.
+        // Drain progress is measured against this initial number of copies.
         let copies = Edit::of("copies", Some(self.state.copies_of(id)), Some(0));
         let copies = copies.filter(|_| changed.is_some() && intent == Intent::Draining);
         let row = NodeRow { intent, maintenance_until_ms, ..row };
@@ -151,7 +152,7 @@ impl Tx<'_> {
         Ok(Answer::Node { node: row })
     }
 
-    /// A draining node holds nothing any more.
+    /// Marks a draining node as drained, if it is empty.
     pub(super) fn drained(&mut self, id: &NodeId) -> Result<(), Rejection> {
         let row = self.node(id)?;
         match row.intent {
@@ -171,7 +172,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// A maintenance is over, by log time.
+    /// Ends a maintenance that has expired in log time.
     pub(super) fn maintenance_over(&mut self, id: &NodeId) -> Result<(), Rejection> {
         let row = self.node(id)?;
         if row.intent != Intent::Maintenance {
@@ -187,7 +188,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// The node's lease ran out and was waited for. A hand-over to it is taken back at once, unless it ends by the primary's word.
+    /// Marks a node as down, after the leader has waited for its lease to expire. Rolls back hand-overs to the node, except those
+    /// that wait for the primary's report (`ends_by_word`).
     pub(super) fn down(&mut self, id: &NodeId, run: Incarnation) -> Result<(), Rejection> {
         let row = self.node_in_run(id, run)?;
         if row.is_down() {
@@ -209,7 +211,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// The node is heard again, and not behind.
+    /// Marks a node as alive. The leader has received a heartbeat from it that is not behind on assignments.
     pub(super) fn alive(&mut self, id: &NodeId, run: Incarnation) -> Result<(), Rejection> {
         let row = self.node_in_run(id, run)?;
         if row.is_down() {
@@ -220,7 +222,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// An operator removes a node that holds nothing; a down one's out-of-sync copies and left-overs go with it.
+    /// Deletes a node that holds no copies. A down node may still hold out-of-sync and retiring copies, which are dropped with
+    /// it.
     pub(super) fn delete_node(&mut self, id: &NodeId, if_match: Option<Revision>) -> Result<(), Rejection> {
         let row = self.node(id)?;
         check_match(if_match, row.revision)?;
@@ -265,7 +268,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// An operator sets the policy.
+    /// Sets the rebalance policy.
     pub(super) fn set_policy(
         &mut self,
         policy: &RebalancePolicy,
@@ -283,7 +286,7 @@ impl Tx<'_> {
         Ok(Answer::Policy { revision: self.state.policy_revision() })
     }
 
-    /// An operator stops or lets go the coordinator's own migrations.
+    /// Pauses or resumes the coordinator's automatic migrations.
     pub(super) fn set_paused(&mut self, paused: bool) {
         if self.state.policy.paused != paused {
             Arc::make_mut(&mut self.state.policy).paused = paused;
@@ -294,7 +297,7 @@ impl Tx<'_> {
     }
 }
 
-/// Whether a policy can be meant: what would stop all copying for good, or could never hold, is more likely a slip.
+/// Validates a policy. Rejects values that would stop all transfers permanently or could never be met, as likely mistakes.
 fn check_policy(policy: &RebalancePolicy) -> Result<(), Rejection> {
     const FOR_A_STOP: &str = "to stop what moves by itself, POST /v1/rebalance/pause; to stop levelling alone, set enabled to false";
     let count = |value: u32| (1..=MAX_AT_ONCE).contains(&value);
@@ -346,7 +349,7 @@ fn check_policy(policy: &RebalancePolicy) -> Result<(), Rejection> {
     }
 }
 
-/// What is told of a maintenance that can't be meant.
+/// Validates the duration of a maintenance.
 fn check_duration(duration_ms: u64) -> Result<(), Rejection> {
     if (1..=MAX_MAINTENANCE_MS).contains(&duration_ms) {
         return Ok(());
@@ -359,7 +362,7 @@ fn check_duration(duration_ms: u64) -> Result<(), Rejection> {
 }
 
 impl crate::metadata::state::Metadata {
-    /// Makes the shards of a cluster that was just founded.
+    /// Creates the shards of a newly bootstrapped cluster.
     pub(in crate::metadata) fn add_unassigned_shards(&mut self, founded: &Founded) {
         for id in (0..founded.settings.num_shards).map(ShardId) {
             let row = Arc::new(ShardRow { revision: founded.revision, ..ShardRow::unassigned(id) });

@@ -1,8 +1,8 @@
-//! Registering: a data node's process starts, on the same store or on another one (docs/design.md, "Ownership of shards").
+//! Registers a data node's process, on the same store or a new one (docs/internals/design.md, "Ownership of shards").
 //!
-//! Everything that a restart takes happens in this one command: the epochs of all that the node leads rise, so that nothing
-//! answered by the earlier run counts any more; another store leaves every in-sync set, so that no shard is ever led from
-//! its emptiness.
+//! One command handles all consequences of a restart. It raises the epoch of each shard that the node is primary for, which
+//! fences the previous incarnation. A new store leaves every in-sync set, so that an empty store never serves as a shard's
+//! primary.
 
 use std::collections::BTreeMap;
 
@@ -19,17 +19,17 @@ use crate::metadata::node::{NodeRow, Verdict};
 use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
 use crate::metadata::shard::ShardRow;
 
-/// Most bytes of a zone, a rack and a label's key.
+/// Maximum length of a zone, a rack or a label key.
 const MAX_NAME_BYTES: usize = 64;
 
-/// Most labels of a node.
+/// Maximum number of labels per node.
 const MAX_LABELS: usize = 64;
 
-/// Most bytes of a label's value.
+/// Maximum length of a label value.
 const MAX_LABEL_BYTES: usize = 256;
 
 impl Tx<'_> {
-    /// A data node's process starts, or registers again.
+    /// Registers a new data node, or a new incarnation of a known one.
     pub(super) fn register(&mut self, ask: &Register) -> Result<Answer, Rejection> {
         check_texts(ask)?;
         let about = About { node: Some(&ask.node), ..About::default() };
@@ -46,18 +46,20 @@ impl Tx<'_> {
             let run = Incarnation(self.state.head.incarnation_floor.0 + 1);
             let row = self.new_node(ask, run);
             self.put_node(row.clone());
+            self.note_new_node(&ask.node);
             self.event("node_registered", about, format!("{} joined at {}", ask.node, ask.addr));
             return Ok(Answer::Registered { node: row });
         };
         let same_store = known.store_id == ask.store_id;
         if !same_store {
             self.check_replaceable(&known, ask)?;
+            self.note_store_change(&ask.node, &known.store_id, &ask.store_id);
         }
         let row = registered_again(&known, ask);
         let run = row.incarnation;
         self.put_node(row.clone());
         let keeps_seats = same_store || is_on(Mutant::WipedStoreKeepsSeat);
-        // While suspended, what it holds is decided by what it says that it holds.
+        // While the cluster is suspended, roles stay unchanged: the resume sets them from what the nodes report.
         let suspended = self.state.is_suspended();
         let held: Vec<(ShardId, Role)> = self.state.roles_of(&ask.node).filter(|_| !suspended).collect();
         for (id, role) in held {
@@ -78,7 +80,8 @@ impl Tx<'_> {
         Ok(Answer::Registered { node: row })
     }
 
-    /// Another store may take the name once the old lease is over, and unless a last copy went with it.
+    /// Checks that a new store may take over the node id. The old lease must have expired. The old store must not have held a
+    /// last in-sync copy, unless the request accepts data loss.
     fn check_replaceable(&self, known: &NodeRow, ask: &Register) -> Result<(), Rejection> {
         if !known.is_down() && ask.lease_over_of != Some(known.incarnation) {
             let detail = format!("{} may still be alive with store {}", known.id, known.store_id);
@@ -100,8 +103,9 @@ impl Tx<'_> {
         Err(reject(RejectionCode::LastCopy, detail))
     }
 
-    /// The same store in another run: what it leads goes on at a raised epoch, or is cut over; what fills it starts again.
-    fn restarted(&mut self, id: ShardId, node: &NodeId) -> Result<(), Rejection> {
+    /// Updates a shard after `node` restarted on the same store. A primary continues at a new epoch, or completes its hand-over.
+    /// A migration to the node starts again.
+    pub(super) fn restarted(&mut self, id: ShardId, node: &NodeId) -> Result<(), Rejection> {
         let mut shard = self.shard(id)?;
         let migration = self.migration_of(&shard);
         if shard.primary.as_ref() == Some(node) {
@@ -124,7 +128,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// It goes to the target at once, if that is fit; else the primary goes on, once it says that it has its copy.
+    /// Cuts over immediately if the target is eligible. Otherwise the primary continues, once it reports that it still has its
+    /// copy.
     fn restarted_in_hand_over(&mut self, shard: &mut ShardRow, migration: MigrationRow) {
         if !migration.has_arrived(shard) && self.cut_over(shard, &migration).is_ok() {
             return;
@@ -137,7 +142,7 @@ impl Tx<'_> {
         }
     }
 
-    /// The copy went with the old store. A founding shard has nothing to lose: its copies are made empty.
+    /// Updates a shard whose copy was lost with the old store. An initializing shard loses nothing: its copies are created empty.
     fn store_replaced(&mut self, id: ShardId, node: &NodeId) -> Result<(), Rejection> {
         let mut shard = self.shard(id)?;
         let leads = shard.primary.as_ref() == Some(node);
@@ -151,8 +156,9 @@ impl Tx<'_> {
         } else if self.lose_copy(&mut shard, node, "another store took the node's name") {
             shard.raise_epoch();
             if shard.replicas.is_empty() {
-                // Nobody has anything of it, and the loss was accepted.
+                // No copy is left, and the data loss was accepted.
                 found_again(&mut shard, node);
+                self.give_up_checkpoint(&shard);
             }
         }
         self.put_shard(shard);
@@ -181,7 +187,8 @@ impl Tx<'_> {
     }
 }
 
-/// The row after another registration: what it leaves out stays. A verdict stays until a heartbeat that is not behind.
+/// Returns the row after a re-registration. Omitted fields keep their values. The liveness verdict is unchanged until the node
+/// sends a heartbeat that is not behind on assignments.
 fn registered_again(known: &NodeRow, ask: &Register) -> NodeRow {
     NodeRow {
         addr: ask.addr.clone(),
@@ -209,7 +216,7 @@ fn check_texts(ask: &Register) -> Result<(), Rejection> {
     check_labels(&ask.labels)
 }
 
-/// A zone's or rack's name; `field` says which.
+/// Validates a zone or rack name. `field` names the field in the error.
 pub(super) fn check_domain(field: &str, name: Option<&str>) -> Result<(), Rejection> {
     let Some(name) = name else { return Ok(()) };
     if name.len() > MAX_NAME_BYTES {
@@ -250,7 +257,7 @@ pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Reje
     Ok(())
 }
 
-/// The shard begins anew with an empty copy on `node`, its primary.
+/// Reinitializes the shard with an empty copy on `node`, its primary.
 pub(super) fn found_again(shard: &mut ShardRow, node: &NodeId) {
     shard.in_sync = vec![node.clone()];
     shard.in_sync_version += 1;

@@ -1,8 +1,7 @@
-//! What was answered under an Idempotency-Key, so that a repeated request takes effect once.
+//! Caches outcomes by Idempotency-Key, so that a retried request takes effect once.
 //!
-//! Kept for 24 hours of log time, at most 100,000. Refusals are kept too: the same request gets the same answer.
-//! But for those of a resume, and before the cluster is founded: what they are for passes by waiting, and the request is
-//! repeated until then.
+//! The cache retains up to 100,000 outcomes for 24 hours of log time. It includes rejections, so the same request gets the same
+//! response. Rejections of a resume and rejections before bootstrap are not cached: they are temporary, and the client retries.
 
 use std::sync::Arc;
 
@@ -15,18 +14,19 @@ use crate::metadata::outcome::{Outcome, RejectionCode};
 use crate::metadata::rows::RowKey;
 use crate::metadata::state::{Metadata, Remembered};
 
-/// How long an answer is kept, in log time.
+/// How long an outcome is cached, in log time.
 const KEPT_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// The longest key, in bytes.
+/// Maximum length of a key.
 const MAX_KEY_BYTES: usize = 256;
 
-/// Answers forgotten by one command at most: a bound on its time; more than one comes in with it, so that the rest follows.
+/// Maximum number of outcomes that one command evicts, to bound its duration. A command adds only one, so eviction catches up.
 const FORGOTTEN_AT_ONCE: usize = 64;
 
 impl Metadata {
-    /// The outcome that this request had before, or its refusal when its key stands for another one. What is checked of a
-    /// request outside of apply is asked only where this is none: a repeat is told what it was told.
+    /// Returns the cached outcome of the request, or a rejection if the key is invalid or belongs to another request.
+    ///
+    /// Callers run their checks outside of apply only if this returns `None`, so that a retry gets the original response.
     pub fn earlier_outcome(&self, key: &RequestKey) -> Option<Outcome> {
         let refuse = |code, detail: String| {
             Some(Outcome { revision: self.head.revision, result: Err(reject(code, detail)) })
@@ -48,7 +48,7 @@ impl Metadata {
     }
 }
 
-/// Keeps the outcome, and forgets what is too old or too many.
+/// Caches the outcome, and evicts expired and excess entries.
 pub(super) fn remember(
     state: &mut Metadata,
     index: Revision,

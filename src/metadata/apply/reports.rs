@@ -1,7 +1,9 @@
-//! What data nodes report: each taken or refused alone, changing nothing when refused (docs/api.md, "What data nodes send").
+//! Applies the reports of data nodes (docs/reference/api.md, "What data nodes send").
+//!
+//! Each report is accepted or rejected individually. A rejected report changes nothing.
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_client::ids::{Incarnation, NodeId};
+use ruvector_cluster_client::ids::{Incarnation, MigrationId, NodeId};
 use ruvector_cluster_client::wire::{InSyncProposal, Phase, Report, ReportResult};
 
 use super::reject;
@@ -9,12 +11,28 @@ use super::tx::{About, Tx};
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
 use crate::metadata::shard::ShardRow;
+use crate::metadata::state::Metadata;
 
-/// Errors that put a migration back to `preparing`; any other ends it.
+/// Errors that reset a migration to `preparing`. Any other error aborts it.
 const PUT_BACK_ERRORS: [&str; 2] = ["gap", "no_answer"];
 
+impl Metadata {
+    /// Applies a report to a copy of the state, to find out why it is rejected. The outcome in the log has only the code.
+    pub(crate) fn check_report(
+        &self,
+        node: &NodeId,
+        run: Incarnation,
+        report: &Report,
+    ) -> Result<(), Rejection> {
+        let mut copy = self.clone();
+        let mut tx = Tx::new(&mut copy, self.revision(), "");
+        tx.node_in_run(node, run)?;
+        tx.report(node, report)
+    }
+}
+
 impl Tx<'_> {
-    /// All reports of one request.
+    /// Applies all reports of one request.
     pub(super) fn reports(
         &mut self,
         node: &NodeId,
@@ -44,6 +62,9 @@ impl Tx<'_> {
             return self.lost(node, report);
         }
         if let Some(proposal) = &report.in_sync_set {
+            if self.is_yield(report) {
+                return self.yield_primary(node, report, proposal);
+            }
             return self.in_sync_set(node, report, proposal);
         }
         if report.migration.is_some() {
@@ -52,7 +73,7 @@ impl Tx<'_> {
         self.shard(report.shard).map(|_| ())
     }
 
-    /// A retiring copy is deleted: its row goes. What is no longer assigned at all was reported before.
+    /// Removes the row of a retiring copy that the node has deleted. Without such a row, the report is a duplicate and succeeds.
     fn retired(&mut self, node: &NodeId, report: &Report) -> Result<(), Rejection> {
         let shard = self.shard(report.shard)?;
         if shard.role_of(node).is_some() {
@@ -68,7 +89,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// A copy is missing or unreadable. While founding, the node makes it anew.
+    /// Handles a missing or unreadable copy. While the shard is initializing, the node just creates the copy again.
     fn lost(&mut self, node: &NodeId, report: &Report) -> Result<(), Rejection> {
         let mut shard = self.shard_at(report.shard, report.epoch)?;
         if shard.role_of(node).is_none() {
@@ -82,11 +103,13 @@ impl Tx<'_> {
         let about = About { node: Some(node), shard: Some(shard.id), migration: None };
         let detail = if last { "the last in-sync copy is lost" } else { "a copy is lost" };
         self.event("copy_lost", about, detail);
+        self.note_set_back(node, report);
         self.put_shard(shard);
         Ok(())
     }
 
-    /// The primary's in-sync set: opens a founding shard, ends `admitting`, drops and readmits.
+    /// Applies the primary's proposed in-sync set. This opens an initializing shard, ends `admitting`, and drops or readmits
+    /// copies.
     fn in_sync_set(
         &mut self,
         node: &NodeId,
@@ -95,7 +118,7 @@ impl Tx<'_> {
     ) -> Result<(), Rejection> {
         let mut shard = self.shard_at(report.shard, report.epoch)?;
         if let (Some(id), Some(phase)) = (report.migration, report.phase) {
-            self.migration_at(id, report.epoch, phase)?;
+            self.reported_migration(id, report, phase)?;
         }
         if shard.primary.as_ref() != Some(node) || shard.lost {
             let detail = format!("{node} does not lead shard {}", shard.id);
@@ -103,22 +126,22 @@ impl Tx<'_> {
         }
         let version = shard.in_sync_version;
         if proposal.if_version != version && !is_on(Mutant::InSyncWithoutVersion) {
-            let detail = format!("the in-sync set is at version {version}");
+            let detail = format!("the in-sync set is at version {version}, not {}", proposal.if_version);
             return Err(reject(RejectionCode::StaleVersion, detail));
         }
         let migration = self.migration_of(&shard);
         migration.as_ref().map_or(Ok(()), |migration| self.check_word(migration, node))?;
         self.check_members(&shard, migration.as_ref(), proposal)?;
         shard.set_in_sync(proposal.members.iter().map(|member| member.node.clone()).collect());
-        // Raised by the same set too: a primary that proposes what stands wants older proposals, whose outcome it
-        // does not know, to be out of date.
+        // The version rises even if the set is unchanged. A primary proposes the current set to invalidate its earlier proposals,
+        // whose outcome it does not know.
         shard.in_sync_version = version + 1;
         shard.founding = false;
         if let Some(migration) = migration {
             let has_target = migration.to.as_ref().is_some_and(|to| shard.is_in_sync(to));
             match migration.phase {
                 Phase::Admitting if has_target => self.admitted(&mut shard, migration),
-                // It is heard, and leads.
+                // The target is primary, and has now reported.
                 Phase::HandingOver if migration.has_arrived(&shard) => self.finish(&mut shard, migration),
                 Phase::HandingOver if !has_target => {
                     self.take_back(&mut shard, migration, "the primary dropped the target");
@@ -136,7 +159,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Each member once, in its current run; new ones alive, and replicas or the target in `admitting`.
+    /// Checks that each member is listed once, with its current incarnation. A new member must be alive, and must be a replica or
+    /// the target of a migration in `admitting`.
     fn check_members(
         &self,
         shard: &ShardRow,
@@ -146,31 +170,49 @@ impl Tx<'_> {
         let mut seen: Vec<&NodeId> = Vec::with_capacity(proposal.members.len());
         let admitting = migration.filter(|m| m.phase == Phase::Admitting).and_then(|m| m.to.as_ref());
         for member in &proposal.members {
-            let row = if is_on(Mutant::InSyncWithoutIncarnation) {
-                self.node(&member.node)?
-            } else {
-                self.node_in_run(&member.node, member.incarnation)?
-            };
+            let row = self.node(&member.node)?;
+            if row.incarnation != member.incarnation && !is_on(Mutant::InSyncWithoutIncarnation) {
+                let detail = format!(
+                    "member {} has incarnation {}, not {}",
+                    row.id, row.incarnation, member.incarnation
+                );
+                return Err(reject(RejectionCode::StaleIncarnation, detail));
+            }
             let new = !shard.is_in_sync(&member.node);
             let may_enter = shard.replicas.contains(&member.node) || admitting == Some(&member.node);
-            if seen.contains(&&member.node) || (new && (row.is_down() || !may_enter)) {
-                let detail = format!("{} can't be in the in-sync set of shard {}", member.node, shard.id);
+            let objections = [
+                (seen.contains(&&member.node), "is listed twice"),
+                (new && row.is_down(), "is down"),
+                (
+                    new && !may_enter,
+                    "is neither a replica nor the target of a migration in phase `admitting`",
+                ),
+            ];
+            if let Some((_, why)) = objections.iter().find(|(holds, _)| *holds) {
+                let detail =
+                    format!("{} can't be in the in-sync set of shard {}: it {why}", row.id, shard.id);
                 return Err(reject(RejectionCode::Conflict, detail));
             }
             seen.push(&member.node);
         }
         if shard.primary.as_ref().is_none_or(|primary| !seen.contains(&primary)) {
-            return Err(reject(RejectionCode::Invalid, "an in-sync set has the primary"));
+            return Err(reject(
+                RejectionCode::Invalid,
+                "the `members` of an in-sync set must include the primary",
+            ));
         }
         Ok(())
     }
 
-    /// A part of a migration's phase is done, or failed; bytes alone change nothing.
+    /// Applies a report that a node has finished or failed its part of a migration phase. A byte count alone changes nothing.
     fn progress(&mut self, node: &NodeId, report: &Report) -> Result<(), Rejection> {
         let (Some(id), Some(phase)) = (report.migration, report.phase) else {
-            return Err(reject(RejectionCode::Invalid, "a report about a migration names it and its phase"));
+            return Err(reject(
+                RejectionCode::Invalid,
+                "a report about a migration needs both `migration` and `phase`",
+            ));
         };
-        let migration = self.migration_at(id, report.epoch, phase)?;
+        let migration = self.reported_migration(id, report, phase)?;
         let mut shard = self.shard(migration.shard)?;
         let leads = shard.primary.as_ref() == Some(node);
         let takes = migration.to.as_ref() == Some(node);
@@ -189,6 +231,21 @@ impl Tx<'_> {
         }
         self.put_shard(shard);
         Ok(())
+    }
+
+    /// Returns the migration that a report refers to. A `StalePhase` rejection names the current phase.
+    fn reported_migration(
+        &self,
+        id: MigrationId,
+        report: &Report,
+        phase: Phase,
+    ) -> Result<MigrationRow, Rejection> {
+        self.migration_at(id, report.epoch, phase).map_err(|refusal| match self.state.migration(id) {
+            Some(row) if refusal.code == RejectionCode::StalePhase => {
+                reject(refusal.code, format!("migration {id} is in phase `{}`", row.phase.name()))
+            }
+            Some(_) | None => refusal,
+        })
     }
 
     fn failed(&mut self, shard: &mut ShardRow, migration: MigrationRow, error: &str) {
@@ -232,7 +289,9 @@ impl Tx<'_> {
             | Phase::HandingOver
             | Phase::Done
             | Phase::Aborted => {
-                Err(reject(RejectionCode::Conflict, "that is not this node's to report in this phase"))
+                let role = if leads { "primary" } else { "target" };
+                let detail = format!("the {role} reports no `done` in phase `{}`", migration.phase.name());
+                Err(reject(RejectionCode::Conflict, detail))
             }
         }
     }

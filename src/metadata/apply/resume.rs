@@ -1,7 +1,7 @@
-//! The end of a suspension: after a restore the data nodes have told what they hold, and each shard gets its leader.
+//! Resumes a restored cluster: the data nodes have reported their copies, and each shard gets a primary.
 //!
-//! The leader's choices rest on heartbeats, which are not replicated; what can be checked of them here is: that they are about
-//! the present runs of the nodes, that nobody was left out without leave, and that no shard was.
+//! The leader bases its choices on heartbeats, which are not replicated. Apply can check only that the choices refer to the
+//! nodes' current incarnations, that no node was omitted without the operator's consent, and that no shard was omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,14 +15,15 @@ use crate::metadata::node::{NodeRow, Verdict};
 use crate::metadata::outcome::{Rejection, RejectionCode};
 use crate::metadata::shard::ShardRow;
 
-/// Nodes that are named in a refusal.
+/// Maximum number of nodes named in a rejection.
 const NAMED: usize = 10;
 
-/// Most data nodes of one command. All who were heard stand in each, so that this bounds the cluster that can be resumed.
+/// Maximum number of data nodes in one command. Each command lists all nodes that reported, so this limits the size of a cluster
+/// that can be resumed.
 const MAX_NODES: usize = 10_000;
 
 impl Tx<'_> {
-    /// While suspended, data nodes come back and operators prepare; nothing else happens.
+    /// While the cluster is suspended, allows only the commands by which data nodes register and operators prepare the resume.
     pub(super) fn check_not_suspended(&self, command: &Command) -> Result<(), Rejection> {
         let waits = match command {
             Command::Found { .. }
@@ -43,15 +44,20 @@ impl Tx<'_> {
             | Command::CancelMigration { .. }
             | Command::ForcePrimary { .. } => true,
         };
-        if waits && self.state.is_suspended() {
-            let detail = "the cluster was restored from a backup and serves nothing yet: wait until all data nodes are \
-                          back, then POST /v1/cluster/resume";
+        if waits { self.require_serving() } else { Ok(()) }
+    }
+
+    /// Rejects a command while the cluster is suspended.
+    pub(super) fn require_serving(&self) -> Result<(), Rejection> {
+        if self.state.is_suspended() {
+            let detail = "the cluster was restored from a backup and serves nothing yet: when all data nodes are \
+                          back, run `ruvector-cluster cluster resume` (POST /v1/cluster/resume)";
             return Err(reject(RejectionCode::Suspended, detail));
         }
         Ok(())
     }
 
-    /// A part of the end of the suspension, or all of it. Of a cluster that serves it changes nothing.
+    /// Applies one batch of a resume. The last batch ends the suspension. Does nothing if the cluster is not suspended.
     pub(super) fn resume(&mut self, ask: &Resume) -> Result<(), Rejection> {
         if !self.state.is_suspended() {
             return Ok(());
@@ -81,13 +87,14 @@ impl Tx<'_> {
         {
             Arc::make_mut(restored).suspended = false;
             self.resumed = true;
+            self.end_recovery(&ask.without);
             self.event("resumed", About::default(), format!("with {} data nodes", heard.len()));
         }
         Ok(())
     }
 
-    /// Every known node was heard in its present run, or is left out with leave. Also one that was down, or empty, in the
-    /// backup: it may have come back afterwards, and been the only one to acknowledge writes.
+    /// Checks that each known node has reported in its current incarnation, or was explicitly excluded. This includes nodes that
+    /// were down or empty in the backup: such a node may have returned later, and been the only one to acknowledge writes.
     fn check_heard(&self, ask: &Resume) -> Result<BTreeSet<NodeId>, Rejection> {
         let mut heard = BTreeSet::new();
         for HeardNode { node, incarnation } in &ask.heard {
@@ -98,12 +105,13 @@ impl Tx<'_> {
             return Ok(heard);
         }
         let without: BTreeSet<&NodeId> = ask.without.iter().collect();
-        let is_missing = |row: &&NodeRow| !heard.contains(&row.id) && !without.contains(&row.id);
-        let missing: Vec<&NodeRow> = self.state.nodes().filter(is_missing).collect();
+        let known = self.state.nodes().map(|row| &row.id).chain(self.state.awaited_nodes());
+        let missing: Vec<&NodeId> =
+            known.filter(|node| !heard.contains(*node) && !without.contains(node)).collect();
         if missing.is_empty() {
             return Ok(heard);
         }
-        let names: Vec<&str> = missing.iter().take(NAMED).map(|row| row.id.as_str()).collect();
+        let names: Vec<&str> = missing.iter().take(NAMED).map(|node| node.as_str()).collect();
         let detail = format!(
             "{} data nodes have not told yet what they hold: {}{}. Wait for them, or name in `without` those that will not \
              come back",
@@ -152,7 +160,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Who was heard is alive; who was not is down, and comes back by a heartbeat as ever.
+    /// Marks the nodes that reported as alive, and all others as down. A heartbeat revives a down node as usual.
     fn set_verdicts(&mut self, heard: &BTreeSet<NodeId>) {
         let down = Verdict::Down { since_ms: self.now_ms() };
         let verdict = |row: &NodeRow| match (heard.contains(&row.id), row.is_down()) {
@@ -175,6 +183,9 @@ impl Tx<'_> {
             self.take_primaryship_from(old);
         }
         row.epoch = Epoch(row.epoch.max(self.state.epoch_floor()).0 + 1);
+        if self.state.backup_checkpoint(row.id).is_some() {
+            self.give_up_checkpoint(&row);
+        }
         row.lost = false;
         row.in_sync_version += 1;
         match choice {
@@ -203,7 +214,7 @@ impl Tx<'_> {
 }
 
 impl ShardRow {
-    /// Whether it was opened, so that it is a loss when nobody holds a copy.
+    /// Returns whether the shard has finished initializing, so that having no copy means data loss.
     pub fn was_opened(&self) -> bool {
         self.primary.is_some() && !self.founding
     }

@@ -1,8 +1,8 @@
-//! How a shard's copies and its migration change together: promotion, loss, and a migration's ways to go on or end.
+//! Changes a shard's copies together with its migration: promotion, loss of a copy, and restarting or ending a migration.
 //!
-//! Each function takes the shard's row in hand and leaves it to the caller to put it back; migrations, left-over copies and
-//! nodes are written at once. Afterwards the primary is in sync, no node stands twice among the copies, and a migration that
-//! has not ended has the shard's epoch.
+//! Each function modifies a shard row that the caller must write back. Migrations, retiring copies and nodes are written
+//! immediately. Afterwards the primary is in sync, no node appears twice among the copies, and an active migration has the
+//! shard's epoch.
 
 use ruvector_cluster_client::ids::{Epoch, NodeId};
 use ruvector_cluster_client::wire::{MigrationKind, Phase};
@@ -13,10 +13,11 @@ use crate::metadata::migration::MigrationRow;
 use crate::metadata::outcome::{Rejection, RejectionCode};
 use crate::metadata::shard::ShardRow;
 
-/// A migration put back to `preparing` more often than this is aborted. Each time its phase has all its time again, so where
-/// parties fail faster than phases time out, nothing else would free its slot. A rolling restart of all parties is 3, and a target
-/// that is slower than the writes gets further each time, since equal chunks are not sent again; who is not through after 16 gets
-/// a pause, which the coordinator makes longer with each failure.
+/// A migration that is reset to `preparing` more often than this is aborted.
+///
+/// Each reset restarts the phase timeout. If nodes fail faster than phases time out, nothing else would free the migration's
+/// slot. A rolling restart of all participants takes 3 attempts. A target that is slower than the writes progresses with each
+/// attempt, because equal chunks are not resent. After the abort, the coordinator backs off for longer with each failure.
 const MAX_ATTEMPTS: u32 = 16;
 
 impl ShardRow {
@@ -28,7 +29,7 @@ impl ShardRow {
         self.in_sync.contains(node)
     }
 
-    /// Sets the in-sync set, in ascending order; another one raises the version.
+    /// Sets the in-sync set, sorted. Raises the version if the set changed.
     pub(super) fn set_in_sync(&mut self, mut members: Vec<NodeId>) {
         members.sort();
         if members != self.in_sync {
@@ -42,14 +43,14 @@ impl ShardRow {
         self.set_in_sync(rest.collect());
     }
 
-    /// Takes a replica or learner copy out.
+    /// Removes a replica or learner copy.
     pub(super) fn remove_copy(&mut self, node: &NodeId) {
         self.replicas.retain(|copy| copy != node);
         self.learners.retain(|copy| copy != node);
         self.leave_in_sync(node);
     }
 
-    /// Makes a replica a learner copy, out of sync.
+    /// Turns a replica into a learner copy, and removes it from the in-sync set.
     pub(super) fn demote_to_learner(&mut self, node: &NodeId) {
         if self.replicas.contains(node) {
             self.replicas.retain(|copy| copy != node);
@@ -58,7 +59,7 @@ impl ShardRow {
         self.leave_in_sync(node);
     }
 
-    /// Names `to`, one of the copies, as primary; the old one takes its place among the replicas.
+    /// Makes `to`, one of the copies, the primary. The old primary takes its position in the list of replicas.
     pub(super) fn name_primary(&mut self, to: &NodeId) {
         let old = self.primary.replace(to.clone());
         let place = self.replicas.iter().position(|copy| copy == to).unwrap_or(self.replicas.len());
@@ -69,7 +70,7 @@ impl ShardRow {
         }
     }
 
-    /// The replica that takes over `from`'s place, or a further one.
+    /// Turns the learner copy `to` into a replica, at the position of `from` or at the end of the list.
     fn admit_replica(&mut self, to: &NodeId, from: Option<&NodeId>) {
         if !self.learners.contains(to) {
             return;
@@ -81,7 +82,7 @@ impl ShardRow {
 }
 
 impl Tx<'_> {
-    /// Primaryship goes to `to`, which is in sync: the epoch rises, and the shard's migration is settled.
+    /// Promotes the in-sync copy `to` and raises the epoch. Then continues, finishes or aborts the shard's migration.
     pub(super) fn promote(&mut self, shard: &mut ShardRow, to: &NodeId, why: &str) {
         if let Some(old) = shard.primary.clone() {
             self.take_primaryship_from(&old);
@@ -97,13 +98,13 @@ impl Tx<'_> {
         }
     }
 
-    /// Whether no verdict ends it.
+    /// Returns whether the migration waits for the primary's report, so that no liveness verdict ends it.
     pub(super) fn ends_by_word(&self, migration: &MigrationRow) -> bool {
         migration.ends_by_word(self.state.command_version())
     }
 
-    /// What a node says must not end such a hand-over once it is down: it may have been long on its way, and a node that answers says
-    /// it again.
+    /// Rejects a report from a down node if the hand-over waits for the primary's report. The report may have been delayed for
+    /// long, and a live node will send it again.
     pub(super) fn check_word(&self, migration: &MigrationRow, node: &NodeId) -> Result<(), Rejection> {
         if self.ends_by_word(migration) && !self.state.is_alive(node) {
             let detail = format!("{node} is down, and migration {} waits for the primary", migration.id);
@@ -112,8 +113,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// The primaryship went to the target, or, where that did not answer, to another copy, which is to hand it over in turn. Giver
-    /// and target both stay until it was heard.
+    /// Continues a hand-over after a promotion. The new primary is the target or, if the target did not respond, another copy
+    /// that will hand over in turn. Source and target both keep their copies until the new primary reports.
     pub(super) fn hand_on(&mut self, shard: &mut ShardRow, mut migration: MigrationRow) {
         if let Some(target) = migration.to.as_ref().filter(|to| shard.replicas.contains(to)) {
             shard.replicas.retain(|copy| copy != target);
@@ -127,7 +128,7 @@ impl Tx<'_> {
         self.put_migration(migration);
     }
 
-    /// The migration has reached its end: whoever gave leaves the shard, whoever took stands in its rows.
+    /// Completes the migration: the source's copy retires, and the target's learner copy becomes a replica.
     pub(super) fn finish(&mut self, shard: &mut ShardRow, mut migration: MigrationRow) {
         match migration.kind {
             MigrationKind::Move | MigrationKind::Add | MigrationKind::Remove => {
@@ -152,7 +153,7 @@ impl Tx<'_> {
         self.put_migration(migration);
     }
 
-    /// The migration ends without effect; a copy that it filled is left over.
+    /// Aborts the migration, and retires the learner copy that it was filling.
     pub(super) fn abort(&mut self, shard: &mut ShardRow, mut migration: MigrationRow, why: &str) {
         if let Some(to) = &migration.to
             && migration.has_begun()
@@ -170,14 +171,14 @@ impl Tx<'_> {
         self.put_migration(migration);
     }
 
-    /// In `handing_over`, the target can't take the primaryship: the primary goes on, at a raised epoch.
+    /// Rolls back a hand-over whose target can't become primary. The current primary continues at a new epoch.
     pub(super) fn take_back(&mut self, shard: &mut ShardRow, migration: MigrationRow, why: &str) {
         shard.raise_epoch();
         self.abort(shard, migration, why);
     }
 
-    /// What both sides agreed on no longer holds: a migration that has begun starts again with `preparing`, under the shard's
-    /// epoch; a queued one takes the epoch.
+    /// Resets a started migration to `preparing` at the shard's epoch, because what primary and target agreed on is no longer
+    /// valid. A queued migration only takes the new epoch.
     pub(super) fn put_back(&mut self, shard: &mut ShardRow, mut migration: MigrationRow, why: &str) {
         let epoch = std::mem::replace(&mut migration.epoch, shard.epoch);
         match migration.phase {
@@ -189,7 +190,7 @@ impl Tx<'_> {
                 let run = target.map(|node| node.incarnation);
                 let ready = migration.target_ready || migration.primary_ready;
                 let restarted = epoch != shard.epoch || migration.target_incarnation != run;
-                // What is told again while nothing has moved on changes nothing.
+                // A duplicate report without progress in between does not count as an attempt.
                 let counts = ready || restarted || migration.phase != Phase::Preparing;
                 migration.target_incarnation = run;
                 migration.phase = Phase::Preparing;
@@ -203,9 +204,11 @@ impl Tx<'_> {
         self.put_migration(migration);
     }
 
-    /// The node's copy of an opened shard is gone: it leaves the in-sync set and becomes a learner copy, and its primaryship
-    /// goes to another in-sync one (alive if any is). Gives back whether it was the last: then all stays as it was, but that the
-    /// shard is lost, and its migration aborted.
+    /// Handles the loss of a node's copy of an initialized shard. The copy leaves the in-sync set and becomes a learner copy. If
+    /// it was the primary, another in-sync copy is promoted, preferably a live one.
+    ///
+    /// Returns whether it was the last in-sync copy. In that case the roles stay unchanged, the shard is marked as lost, and its
+    /// migration is aborted.
     pub(super) fn lose_copy(&mut self, shard: &mut ShardRow, node: &NodeId, why: &str) -> bool {
         if shard.primary.as_ref() == Some(node) {
             let Some(successor) = self.successor(shard) else {
@@ -213,6 +216,7 @@ impl Tx<'_> {
                     self.abort(shard, migration, why);
                 }
                 shard.lost = true;
+                self.keep_retiring_copies(shard.id);
                 return true;
             };
             self.promote(shard, &successor, why);
@@ -231,7 +235,7 @@ impl Tx<'_> {
         false
     }
 
-    /// Who leads next: of the other in-sync copies the migration's target, else the first, alive ones before others.
+    /// Chooses the next primary among the other in-sync copies. Prefers live nodes, then the migration's target, then list order.
     fn successor(&self, shard: &ShardRow) -> Option<NodeId> {
         let target = self.migration_of(shard).and_then(|migration| migration.to);
         let others = shard.replicas.iter().chain(&shard.learners).filter(|node| shard.is_in_sync(node));
@@ -240,7 +244,7 @@ impl Tx<'_> {
     }
 }
 
-/// A migration in a few words.
+/// Describes a migration for an event.
 fn described(migration: &MigrationRow) -> String {
     let name = |node: &Option<NodeId>| node.as_ref().map_or("-".to_owned(), NodeId::to_string);
     let (shard, from, to) = (migration.shard, name(&migration.from), name(&migration.to));

@@ -1,4 +1,4 @@
-//! Changes of tokens, keys and enforcement. Events name them, and show no hash.
+//! Applies changes to tokens, keys and enforcement. Events name the token or node, and never include a hash.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use crate::metadata::outcome::RejectionCode::{Conflict, Invalid, NotFound};
 use crate::metadata::rows::RowKey;
 use crate::metadata::security::{FirstTokens, SecurityChange, SecurityRow, TokenRow};
 
-/// Each request is compared with all tokens.
+/// Bounded because each request is compared with all tokens.
 const MAX_TOKENS: usize = 1_000;
-/// Each data node holds all keys, about 100 bytes each.
+/// Bounded because each data node holds all keys, at about 100 bytes each.
 const MAX_KEYS: usize = 10_000;
-/// Former trust ids that are remembered.
+/// Maximum number of former trust ids retained.
 const MAX_FORMER: usize = 64;
 
 impl Tx<'_> {

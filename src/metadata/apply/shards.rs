@@ -1,4 +1,4 @@
-//! What happens to shards by the leader's decision or an operator's: first assignment, failover, giving up, left-overs.
+//! Shard changes that the leader or an operator decides: first assignment, failover, forced primary, and retiring copies.
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_client::ids::{Epoch, NodeId, ShardId};
@@ -11,7 +11,7 @@ use crate::metadata::outcome::{Rejection, RejectionCode};
 use crate::metadata::shard::ShardRow;
 
 impl Tx<'_> {
-    /// Gives a shard its first copies, all in sync and empty; or others, when none of the founding ones is alive.
+    /// Assigns a shard's first copies, all empty and in sync. Also reassigns an initializing shard if none of its nodes is alive.
     pub(super) fn assign(
         &mut self,
         id: ShardId,
@@ -62,7 +62,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Primaryship goes to an in-sync copy, because the primary is committed down.
+    /// Promotes an in-sync copy. The primary's node must be committed as down.
     pub(super) fn failover(&mut self, id: ShardId, if_epoch: Epoch, to: &NodeId) -> Result<(), Rejection> {
         let mut shard = self.shard_at(id, if_epoch)?;
         let conflict = |detail: String| Err(reject(RejectionCode::Conflict, detail));
@@ -87,7 +87,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// An operator gives up what only other copies have: the in-sync set is that node alone.
+    /// Makes `node` the primary and the only in-sync copy. The operator accepts the loss of writes that only other copies have.
     pub(super) fn force_primary(&mut self, id: ShardId, node: &NodeId) -> Result<(), Rejection> {
         let mut shard = self.shard(id)?;
         if self.node(node)?.is_down() {
@@ -118,8 +118,9 @@ impl Tx<'_> {
             shard.demote_to_learner(&old);
         }
         shard.lost = false;
-        // A copy that was never opened may not have been made.
+        // A node without a full copy may have nothing on disk, so the shard initializes again.
         shard.founding |= !has_copy;
+        self.give_up_checkpoint(&shard);
         self.put_shard(shard);
         let about = About { node: Some(node), shard: Some(id), migration: None };
         self.event("primary_forced", about, format!("{node} leads, alone in sync; data loss accepted"));
@@ -127,7 +128,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// What a node holds and is not assigned is to be deleted, once all wanted copies are in sync.
+    /// Marks a node's unassigned copy for deletion. All wanted copies of the shard must be in sync.
     pub(super) fn retire(&mut self, id: ShardId, node: &NodeId, if_epoch: Epoch) -> Result<(), Rejection> {
         let shard = self.shard_at(id, if_epoch)?;
         self.node(node)?;
@@ -148,7 +149,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Whether the node may be given a new copy of the shard, for all that is committed.
+    /// Checks, against committed state only, that the node may receive a new copy of the shard.
     pub(super) fn check_takes_copy(&self, shard: &ShardRow, id: &NodeId) -> Result<(), Rejection> {
         let node = self.state.node(id);
         let invalid = |why: &str| Err(reject(RejectionCode::Invalid, format!("{id} {why}")));

@@ -1,4 +1,4 @@
-//! A command at work: reads see what it wrote; what rows were before is kept for `commit`.
+//! The transaction of one command. Reads see its own writes, and the previous rows are saved for `commit`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::metadata::rows::RowKey;
 use crate::metadata::shard::{RetiringRow, ShardRow};
 use crate::metadata::state::Metadata;
 
-/// The longest sentence that is stored, in bytes; longer ones are cut, so that rows stay small.
+/// Maximum length of a stored text. Longer texts are truncated to keep rows small.
 const MAX_TEXT_BYTES: usize = 512;
 
-/// Rows as they were before the command; none for those that it made.
+/// The rows as they were before the command. `None` for rows that it created.
 #[derive(Default)]
 pub(super) struct Before {
     pub(super) nodes: BTreeMap<NodeId, Option<Arc<NodeRow>>>,
@@ -26,24 +26,26 @@ pub(super) struct Before {
     pub(super) migrations: BTreeMap<MigrationId, Option<Arc<MigrationRow>>>,
 }
 
-/// One command at work.
+/// The transaction of one command.
 pub(super) struct Tx<'a> {
     pub(super) state: &'a mut Metadata,
-    /// The entry's index: the revision of whatever it changes.
+    /// The entry's index, which becomes the revision of all changed rows.
     pub(super) revision: Revision,
     pub(super) actor: &'a str,
     pub(super) before: Before,
     pub(super) events: Vec<StoredEvent>,
     pub(super) founded: bool,
     pub(super) policy_changed: bool,
-    /// What time of day log time stands for.
+    /// The offset between log time and wall-clock time changed.
     pub(super) day_set: bool,
-    /// The rules of a higher command version hold from here on.
+    /// The command version rose.
     pub(super) upgraded: bool,
-    /// The suspension ends: all assignments are news.
+    /// The suspension ended, which changes all assignments.
     pub(super) resumed: bool,
-    /// Rows of security that have changed.
+    /// The changed rows of security and restore state.
     pub(super) secured: BTreeSet<RowKey>,
+    /// Rows whose checkpoint has changed. They are stored, but that alone changes no revision.
+    pub(super) checkpointed: BTreeSet<RowKey>,
 }
 
 /// What an event is about.
@@ -71,10 +73,11 @@ impl<'a> Tx<'a> {
             upgraded,
             resumed,
             secured: BTreeSet::new(),
+            checkpointed: BTreeSet::new(),
         }
     }
 
-    /// Log time.
+    /// Returns the current log time.
     pub(super) fn now_ms(&self) -> u64 {
         self.state.head.log_time_ms
     }
@@ -84,7 +87,7 @@ impl<'a> Tx<'a> {
         row.ok_or_else(|| reject(RejectionCode::NotFound, format!("there is no node {id}")))
     }
 
-    /// The node, in that run.
+    /// Returns the node if `run` is its current incarnation.
     pub(super) fn node_in_run(&self, id: &NodeId, run: Incarnation) -> Result<NodeRow, Rejection> {
         let row = self.node(id)?;
         if row.incarnation == run {
@@ -102,10 +105,12 @@ impl<'a> Tx<'a> {
 
     pub(super) fn remove_node(&mut self, id: &NodeId) {
         let before = self.state.nodes.remove(id);
+        self.state.checkpoints.stores.remove(id);
         self.before.nodes.entry(id.clone()).or_insert(before);
     }
 
-    /// Notes that a primaryship is taken from the node, or begins to be: grants count from this revision's assignments on.
+    /// Records that the node loses a primary role, or starts to hand one over. Its lease grants then count only once it has
+    /// installed the assignments of this revision.
     pub(super) fn take_primaryship_from(&mut self, id: &NodeId) {
         let Some(row) = self.state.node(id) else { return };
         if row.assigned_revision != self.revision {
@@ -119,7 +124,7 @@ impl<'a> Tx<'a> {
         row.ok_or_else(|| reject(RejectionCode::NotFound, format!("there is no shard {id}")))
     }
 
-    /// The shard, at that epoch.
+    /// Returns the shard if it is at `epoch`.
     pub(super) fn shard_at(&self, id: ShardId, epoch: Epoch) -> Result<ShardRow, Rejection> {
         let row = self.shard(id)?;
         if row.epoch == epoch {
@@ -137,7 +142,7 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// The node is to delete its copy of the shard, which has left the shard's row.
+    /// Marks the node's copy for deletion. The copy must no longer be in the shard's row.
     pub(super) fn retire_copy(&mut self, shard: ShardId, node: &NodeId, epoch: Epoch) {
         let known = self.state.retiring_row(shard, node).is_some_and(|row| row.epoch == epoch);
         if known || self.state.node(node).is_none() {
@@ -155,7 +160,7 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// The shard's migration that has not ended.
+    /// Returns the shard's active migration.
     pub(super) fn migration_of(&self, shard: &ShardRow) -> Option<MigrationRow> {
         shard.migration.and_then(|id| self.state.migration(id)).cloned()
     }
@@ -186,7 +191,7 @@ impl<'a> Tx<'a> {
         self.events.push(StoredEvent { row, changes: Vec::new() });
     }
 
-    /// Adds what has changed to the last event.
+    /// Attaches old and new field values to the last event.
     pub(super) fn with_changes(&mut self, changes: impl IntoIterator<Item = Edit>) {
         if let Some(event) = self.events.last_mut().filter(|_| self.state.command_version() >= KEEPS_HISTORY)
         {
@@ -195,7 +200,7 @@ impl<'a> Tx<'a> {
     }
 }
 
-/// At most [`MAX_TEXT_BYTES`] of `text`.
+/// Truncates `text` to [`MAX_TEXT_BYTES`].
 pub(super) fn cut(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
     text

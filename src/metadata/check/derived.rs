@@ -1,4 +1,4 @@
-//! Invariants 9 and 10: indexes say what the rows say, and everything is bounded.
+//! Invariants 9 and 10: indexes agree with the rows, and everything is bounded.
 
 use std::collections::BTreeMap;
 

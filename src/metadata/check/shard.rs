@@ -1,4 +1,4 @@
-//! Invariants 1 to 8: of one shard, its migration, its left-over copies.
+//! Invariants 1 to 8: a shard, its migration and its retiring copies.
 
 use ruvector_cluster_client::wire::{MigrationKind, Phase};
 

@@ -1,19 +1,24 @@
-//! Invariants 11 to 15: of what one command may change.
+//! Invariants 11 to 15: what one command may change.
+
+use ruvector_cluster_client::ids::ShardId;
+use ruvector_cluster_client::wire::PEER_AHEAD;
 
 use super::super::command::{Change, Command};
+use super::super::entry::Operation;
 use super::super::migration::ENDS_BY_WORD;
 use super::super::node::NodeRow;
 use super::super::shard::ShardRow;
 use super::super::state::Metadata;
 use super::{Findings, Violation};
 
-/// All that does not hold between the states before and after one command. Walks all shards and nodes.
+/// Returns the violations in the transition that one command caused. Scans all shards and nodes.
 pub fn check_step(before: &Metadata, after: &Metadata, command: &Command) -> Vec<Violation> {
     let mut findings = Findings::default();
+    let operation = command.clone().into();
     check_heads(before, after, false, &mut findings);
     for was in before.shards() {
         if let Some(now) = after.shard(was.id) {
-            check_shard_step((before, was), (after, now), command, &mut findings);
+            check_shard_step((before, was), (after, now), &operation, &mut findings);
         }
     }
     for was in before.nodes() {
@@ -47,10 +52,10 @@ pub(super) fn check_node_step(was: &NodeRow, now: &NodeRow, findings: &mut Findi
 pub(super) fn check_shard_step(
     (before, was): (&Metadata, &ShardRow),
     (after, now): (&Metadata, &ShardRow),
-    command: &Command,
+    operation: &Operation,
     findings: &mut Findings,
 ) {
-    let id = now.id;
+    let (id, command) = (now.id, operation.as_command());
     let other_primary = was.primary != now.primary;
     let taken = was.primary.as_ref().is_none_or(|old| match (before.node(old), after.node(old)) {
         (Some(was), Some(now)) => now.assigned_revision > was.assigned_revision,
@@ -61,19 +66,30 @@ pub(super) fn check_shard_step(
     let versioned = now.in_sync_version >= was.in_sync_version
         && (now.in_sync == was.in_sync || now.in_sync_version > was.in_sync_version);
     findings.require(versioned, 12, || format!("shard {id}: {was:?} became {now:?}"));
-    let forced = now.founding || matches!(command, Command::ForcePrimary { .. } | Command::Resume(_));
+    let forced = now.founding || matches!(command, Some(Command::ForcePrimary { .. } | Command::Resume(_)));
     let unchecked = mutants::is_on(mutants::Mutant::PromoteUnchecked);
     let was_in_sync = now.primary.as_ref().is_none_or(|primary| was.in_sync.contains(primary));
-    let kept = !other_primary || forced || was_in_sync || unchecked;
+    let kept = !other_primary
+        || forced
+        || was_in_sync
+        || unchecked
+        || command.is_some_and(|command| yields(command, id));
     findings.require(kept, 13, || format!("shard {id}: {was:?} became {now:?}"));
     let stays = forced || was.in_sync.is_empty() || now.in_sync.iter().any(|m| was.in_sync.contains(m));
     findings.require(stays, 14, || format!("shard {id}: {was:?} became {now:?}"));
-    let spares =
-        before.command_version() < ENDS_BY_WORD || !is_verdict(command) || now.in_sync == was.in_sync;
+    let spares = before.command_version() < ENDS_BY_WORD
+        || !command.is_some_and(is_verdict)
+        || now.in_sync == was.in_sync;
     findings.require(spares, 14, || format!("by a verdict, shard {id}: {was:?} became {now:?}"));
 }
 
-/// Whether it only says who is down, and who leads in their place.
+/// Returns whether the command has a report in which the primary of `shard` yields to a longer log.
+fn yields(command: &Command, shard: ShardId) -> bool {
+    let Command::Reports { reports, .. } = command else { return false };
+    reports.iter().any(|report| report.shard == shard && report.error.as_deref() == Some(PEER_AHEAD))
+}
+
+/// Returns whether the command consists only of `Down` and `Failover` changes.
 fn is_verdict(command: &Command) -> bool {
     let is_one = |change: &Change| matches!(change, Change::Down { .. } | Change::Failover { .. });
     matches!(command, Command::Coordinate { changes } if changes.iter().all(is_one))

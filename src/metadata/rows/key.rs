@@ -1,34 +1,34 @@
-//! Under which a row is stored.
+//! The keys of stored rows.
 
 use ruvector_cluster_client::ids::{MigrationId, NodeId, Revision, ShardId};
 
-/// Events of so many revisions share a row: many writes then change few rows.
+/// Number of revisions whose events share a row, so that many writes change few rows.
 pub(super) const REVISIONS: u64 = 64;
 
-/// The number of the row that has the events of `revision`.
+/// Returns the number of the row that holds the events of `revision`.
 pub(super) fn number_of(revision: Revision) -> u64 {
     revision.0 / REVISIONS
 }
 
-/// The lowest revision whose events stand in that row.
+/// Returns the lowest revision whose events are in row `number`.
 pub(super) fn first_of(number: u64) -> Revision {
     Revision(number.saturating_mul(REVISIONS))
 }
 
-/// A stored row's place.
+/// The key of a stored row.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RowKey {
-    /// Counters, and how far the log came.
+    /// Counters, the revision and log time.
     Head,
-    /// What the cluster was founded with.
+    /// The bootstrap record.
     Founded,
-    /// That it began from a backup.
+    /// The restore record.
     Restored,
-    /// By which rules commands are applied. A build that knows only older ones does not know the row either, and refuses the state.
+    /// The command version in effect. A build that predates this row rejects the state.
     CommandVersion,
-    /// Where log time differs from the time of day.
+    /// The offsets between log time and wall-clock time.
     Day,
-    /// How copies are placed.
+    /// The rebalance policy.
     Policy,
     /// A node.
     Node(NodeId),
@@ -38,9 +38,9 @@ pub enum RowKey {
     Retiring(ShardId, NodeId),
     /// A migration.
     Migration(MigrationId),
-    /// Events of some revisions.
+    /// The events of a range of revisions.
     Events(u64),
-    /// A remembered request, by its log index.
+    /// A cached request outcome, by its log index.
     Request(Revision),
     /// The trust id, and whether security is enforced.
     Security,
@@ -51,12 +51,12 @@ pub enum RowKey {
 }
 
 impl RowKey {
-    /// The row that has the events of `revision`.
+    /// Returns the key of the row that holds the events of `revision`.
     pub fn events_of(revision: Revision) -> Self {
         Self::Events(number_of(revision))
     }
 
-    /// As it is stored.
+    /// Encodes the key for storage.
     pub fn bytes(&self) -> Vec<u8> {
         match self {
             Self::Head => b"head".to_vec(),
@@ -105,7 +105,8 @@ impl RowKey {
     }
 }
 
-/// The row in which what an older build, or a snapshot, has under `key` is stored now; none where the form is the same.
+/// Maps a key of an older build or a snapshot to the row that now stores its content. Returns `None` if the key is the same in
+/// both formats.
 pub fn superseded(key: &[u8]) -> Option<RowKey> {
     let leading = |rest: &[u8]| rest.first_chunk::<8>().map(|bytes| Revision(u64::from_be_bytes(*bytes)));
     match key {

@@ -1,4 +1,4 @@
-//! The state from its rows: everything that is derived is computed anew.
+//! Loads the state from its rows, and recomputes all derived state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,20 +11,19 @@ use super::super::apply::COMMAND_VERSION;
 use super::super::daytime::DayOffset;
 use super::super::migration::MigrationRow;
 use super::super::node::NodeRow;
+use super::super::recovery::RestoredRow;
 use super::super::security::TokenRow;
 use super::super::shard::{RetiringRow, ShardRow};
-use super::super::state::{
-    Founded, Head, Holdings, Metadata, PolicyRow, Remembered, Restored, ShardEntry, counts_of,
-};
+use super::super::state::{Founded, Head, Holdings, Metadata, PolicyRow, Remembered, ShardEntry, counts_of};
 use super::{FORMAT, GUARDED};
 
-/// Why rows are no state of this build's.
+/// Why this build can't load a set of rows.
 #[derive(Debug, thiserror::Error)]
 pub enum RowsError {
     /// Written by a newer version, or damaged.
     #[error("row {key} has format {format:?}, this version reads {FORMAT}: use the version that wrote it")]
     Format {
-        /// The row's key, made readable.
+        /// The row's key, escaped.
         key: String,
         /// Its first byte.
         format: Option<u8>,
@@ -32,27 +31,27 @@ pub enum RowsError {
     /// Written by a newer version, or damaged.
     #[error("row {key} is of no kind that this version knows")]
     Key {
-        /// The row's key, made readable.
+        /// The row's key, escaped.
         key: String,
     },
     /// Damaged.
     #[error("row {key} can't be read")]
     Malformed {
-        /// The row's key, made readable.
+        /// The row's key, escaped.
         key: String,
-        /// Where it ends to be JSON of that shape.
+        /// The decoding error.
         #[source]
         source: serde_json::Error,
     },
-    /// A row without one that it rests on.
+    /// The row depends on another row that is missing.
     #[error("row {key} belongs to nothing that is there")]
     Orphan {
-        /// The row's key, made readable.
+        /// The row's key, escaped.
         key: String,
     },
 }
 
-/// Rows that rest on others, kept until those are there.
+/// Rows that depend on others, buffered until all rows are read.
 #[derive(Default)]
 struct Pending {
     shards: Vec<ShardRow>,
@@ -60,10 +59,10 @@ struct Pending {
 }
 
 impl Metadata {
-    /// The state of which these are all rows, in any order.
+    /// Loads the state from all of its rows, in any order.
     ///
     /// # Errors
-    /// [`RowsError`] when a row is not of this version's format, damaged, or without what it rests on.
+    /// [`RowsError`] if a row has an unsupported format, is damaged, or depends on a missing row.
     pub fn from_rows<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         rows: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Self, RowsError> {
@@ -87,7 +86,7 @@ impl Metadata {
         match key {
             b"head" => self.head = parse::<Head>(key, json)?,
             b"founded" => self.founded = Some(Arc::new(parse::<Founded>(key, json)?)),
-            b"restored" => self.restored = Some(Arc::new(parse::<Restored>(key, json)?)),
+            b"restored" => parse::<RestoredRow>(key, json)?.load_into(self),
             b"command_version" => self.command_version = known_version(key, parse(key, json)?)?,
             b"day" => self.day = Arc::new(parse::<Vec<DayOffset>>(key, json)?),
             b"policy" => self.policy = Arc::new(parse::<PolicyRow>(key, json)?),
@@ -101,10 +100,19 @@ impl Metadata {
                 self.security.keys.insert(node, hash);
             }
             [b'n', b'/', ..] => {
-                let row: NodeRow = parse(key, json)?;
+                let (row, stored): (NodeRow, _) = parse_checkpointed(key, json)?;
+                if let Some(stored) = stored {
+                    self.checkpoints.stores.insert(row.id.clone(), stored);
+                }
                 self.nodes.insert(row.id.clone(), Arc::new(row));
             }
-            [b's', b'/', ..] => pending.shards.push(parse(key, json)?),
+            [b's', b'/', ..] => {
+                let (row, checkpoint): (ShardRow, _) = parse_checkpointed(key, json)?;
+                if let Some(checkpoint) = checkpoint {
+                    self.checkpoints.shards.insert(row.id, checkpoint);
+                }
+                pending.shards.push(row);
+            }
             [b'r', b'/', ..] => {
                 let row: RetiringRow = parse(key, json)?;
                 self.retiring.insert((row.shard, row.node.clone()), Arc::new(row));
@@ -140,7 +148,7 @@ impl Metadata {
     }
 
     fn complete(&mut self, pending: Pending) -> Result<(), RowsError> {
-        // Drops nothing of what was stored, and sorts the older events by kind.
+        // Evicts no stored event. It only indexes the older ones by kind.
         self.trim_events();
         if let Some(founded) = self.founded.clone() {
             self.add_unassigned_shards(&founded);
@@ -167,7 +175,7 @@ impl Metadata {
         self.remembered.insert(index, Arc::new(row));
     }
 
-    /// Statuses and who holds what.
+    /// Computes the shard statuses and each node's holdings.
     fn derive(&mut self) {
         let mut holdings: BTreeMap<NodeId, Holdings> = BTreeMap::new();
         for node in self.nodes() {
@@ -204,7 +212,15 @@ fn parse<T: DeserializeOwned>(key: &[u8], json: &[u8]) -> Result<T, RowsError> {
     serde_json::from_slice(json).map_err(|source| RowsError::Malformed { key: readable(key), source })
 }
 
-/// A state that was made by rules that this build does not know can't go on here.
+/// Parses a row that is stored alone, or in an array with its checkpoint.
+fn parse_checkpointed<T: DeserializeOwned, C: DeserializeOwned>(
+    key: &[u8],
+    json: &[u8],
+) -> Result<(T, Option<C>), RowsError> {
+    if json.starts_with(b"[") { parse(key, json) } else { Ok((parse(key, json)?, None)) }
+}
+
+/// Rejects a state whose command version this build does not support.
 fn known_version(key: &[u8], version: u32) -> Result<u32, RowsError> {
     if version <= COMMAND_VERSION {
         return Ok(version);

@@ -1,4 +1,4 @@
-//! What is bounded stays so, and what can't be read is refused.
+//! Tests of size limits, and of the rejection of unreadable rows.
 
 use ruvector_cluster_client::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_client::wire::RebalancePolicy;
@@ -51,7 +51,7 @@ fn assign(shard: u32, epoch: u64, node: &str) -> Change {
 }
 
 #[test]
-fn a_registration_of_a_row_that_moved_on_is_refused_and_a_repeated_one_is_answered_again() {
+fn stale_registration_is_rejected_and_retry_gets_cached_outcome() {
     let mut state = founded(1);
     register(&mut state, 2, "a");
     let seen = Command::Register(Register { if_match: Some(Revision(2)), ..registration("a") });
@@ -62,10 +62,10 @@ fn a_registration_of_a_row_that_moved_on_is_refused_and_a_repeated_one_is_answer
     assert_eq!(late.outcome.result.unwrap_err().code, RejectionCode::PreconditionFailed);
 }
 
-/// A data node that registered a moment before the cluster was founded was told so for as long as it repeated its request:
-/// for ever, since it repeats one that was not answered with a final refusal.
+/// A data node retries its registration with the same key. If the rejection before bootstrap were cached, it could never
+/// register.
 #[test]
-fn a_registration_before_the_founding_is_not_refused_again_after_it() {
+fn rejection_before_bootstrap_is_not_cached() {
     let mut state = Metadata::new();
     let early = enveloped(Command::Register(registration("a")), Some("k"));
     let refused = apply(&mut state, 1, 1, &early).outcome.result.unwrap_err();
@@ -90,7 +90,7 @@ fn a_command_has_at_most_a_thousand_changes() {
 }
 
 #[test]
-fn no_row_is_64_kib_long_even_where_a_thousand_refusals_are_remembered() {
+fn snapshot_rows_stay_below_64_kib_with_1000_cached_rejections() {
     let mut state = founded(1_000);
     let ask = |shard| NewMigration {
         shard: ShardId(shard),
@@ -109,8 +109,8 @@ fn no_row_is_64_kib_long_even_where_a_thousand_refusals_are_remembered() {
     assert_eq!(apply(&mut again, 3, 3, &envelope).outcome, applied.outcome);
 }
 
-/// Data nodes' errors stand in events. Of control characters JSON makes six bytes each: a row became too long to be stored, and each control
-/// node stopped for it, and again after each start.
+/// Events contain data nodes' errors, and JSON encodes each control character in six bytes. A row that is too long to store would
+/// stop every control node, again after each restart.
 #[test]
 fn the_longest_row_of_events_can_be_stored() {
     let mut state = founded(1);
@@ -133,7 +133,7 @@ fn the_longest_row_of_events_can_be_stored() {
 }
 
 #[test]
-fn events_are_kept_to_a_bound_and_the_rest_is_said_to_be_compacted() {
+fn events_beyond_the_limit_are_compacted() {
     let mut state = founded(1);
     for index in 2..12_002 {
         let paused = index % 2 == 0;
@@ -146,7 +146,7 @@ fn events_are_kept_to_a_bound_and_the_rest_is_said_to_be_compacted() {
 }
 
 #[test]
-fn a_delta_from_before_a_restart_is_refused_and_the_whole_is_told() {
+fn delta_from_before_restart_requires_full_assignments() {
     let mut state = founded(3);
     register(&mut state, 2, "a");
     let both = Command::Coordinate { changes: vec![assign(0, 0, "a"), assign(1, 0, "a")] };
@@ -164,7 +164,7 @@ fn a_delta_from_before_a_restart_is_refused_and_the_whole_is_told() {
 }
 
 #[test]
-fn rows_that_are_not_of_this_format_are_refused_by_name() {
+fn malformed_rows_are_rejected_by_name() {
     let rows = |key: &str, value: &[u8]| vec![(key.as_bytes().to_vec(), value.to_vec())];
     for (key, value, wanted) in [
         ("head", &b"\x02{}"[..], "row head has format Some(2)"),
@@ -184,7 +184,7 @@ fn rows_that_are_not_of_this_format_are_refused_by_name() {
 }
 
 #[test]
-fn entries_from_before_conditions_and_plans_are_read() {
+fn entries_without_if_match_or_plan_are_decoded() {
     let read = |json: &str| serde_json::from_str::<Command>(json).unwrap();
     let wished = Command::SetIntent { node: NodeId::new("a").unwrap(), if_match: None, wish: Wish::Drain };
     assert_eq!(read(r#"{"type": "set_intent", "node": "a", "wish": "drain"}"#), wished);
@@ -192,7 +192,7 @@ fn entries_from_before_conditions_and_plans_are_read() {
     assert_eq!(read(r#"{"type": "migrate", "migrations": []}"#), none);
 }
 
-/// A policy change, and then more events of another kind than are kept.
+/// Applies a policy change, then more events of another kind than are retained.
 fn after_a_wave(version: u32) -> Metadata {
     let found = Command::Found {
         cluster_id: "c1".to_owned(),
@@ -210,7 +210,7 @@ fn after_a_wave(version: u32) -> Metadata {
 }
 
 #[test]
-fn a_wave_of_other_events_does_not_push_a_policy_change_out() {
+fn other_events_do_not_evict_a_policy_change() {
     let mut state = after_a_wave(COMMAND_VERSION);
     let restored = state.restored_as("c2").unwrap().unwrap();
     let mut loaded = [Metadata::from_rows(state.to_rows()), Metadata::from_rows(state.to_stored_rows())]
@@ -220,7 +220,7 @@ fn a_wave_of_other_events_does_not_push_a_policy_change_out() {
         assert_eq!(kept.unwrap().change("max_migrations"), Some(("16", "8")));
         assert_eq!(state.stored_events(Revision(0)).count(), 10_000 + 500 + 3);
     }
-    // A control node that has restarted drops the same events as one that has not.
+    // A restarted control node evicts the same events as one that kept running.
     register(&mut state, 20_000, "a");
     for loaded in &mut loaded {
         register(loaded, 20_000, "a");
@@ -229,7 +229,7 @@ fn a_wave_of_other_events_does_not_push_a_policy_change_out() {
 }
 
 #[test]
-fn beside_an_older_build_events_are_kept_as_that_keeps_them() {
+fn older_command_version_uses_its_own_event_retention() {
     let state = after_a_wave(KEEPS_HISTORY - 1);
     assert_eq!(
         (state.stored_events(Revision(0)).count(), state.events_compacted_below()),

@@ -1,4 +1,4 @@
-//! What time of day log time stands for, and nodes that changed their place.
+//! Tests of wall-clock offsets, and of nodes that change their zone or rack.
 
 use ruvector_cluster_client::ids::{NodeId, Revision};
 
@@ -18,7 +18,7 @@ fn after(lines: &[&str]) -> Metadata {
 }
 
 #[test]
-fn times_are_shown_by_the_difference_that_held_and_it_is_stored() {
+fn displayed_times_use_stored_offsets() {
     let mut state = after(&["found shards=1 rf=1"]);
     set_day(&mut state, 500_000, -100).unwrap();
     set_day(&mut state, 700_000, 50).unwrap();
@@ -38,7 +38,7 @@ fn times_are_shown_by_the_difference_that_held_and_it_is_stored() {
 }
 
 #[test]
-fn differences_are_bounded() {
+fn offsets_are_bounded() {
     let mut state = after(&["found shards=1 rf=1"]);
     for step in 1..100 {
         set_day(&mut state, step, i64::try_from(step).unwrap()).unwrap();
@@ -46,9 +46,9 @@ fn differences_are_bounded() {
     assert_eq!((state.day_ms(50), state.day_ms(99)), (50, 0));
 }
 
-/// A mistyped rack moved half of the copies, and nothing said so.
+/// A mistyped rack can move half of the copies, so it must be reported.
 #[test]
-fn a_node_in_another_rack_is_named_until_its_copies_have_moved() {
+fn rack_change_is_reported_while_it_moves_copies() {
     let mut lines = vec![
         "found shards=2 rf=2",
         "register a rack=r0",

@@ -1,8 +1,8 @@
-//! The log as the released build wrote it, replayed: commands of versions 1 and 2 keep their form, their outcomes and what they make of the
-//! state, so that builds can take part in one cluster.
+//! Replays logs that the released build wrote. Commands of versions 1 and 2 must keep their encoding, outcomes and effect on the
+//! state, so that different builds can run in one cluster.
 //!
-//! `tests/golden/log/version-*.log` were written by the code of commit 1089ecb, and are never written anew. `begin` names a new log; of
-//! each entry there are the log time and the command, after `->` its outcome, and after `==` a hash over all rows of the state.
+//! `tests/golden/log/version-*.log` were written by commit 1089ecb, and are never regenerated. `begin` starts a new log. Each
+//! entry has its log time and command, then its outcome after `->`, and a hash of all rows after `==`.
 
 use std::collections::BTreeSet;
 use std::hash::Hasher;
@@ -26,7 +26,7 @@ fn digest(state: &Metadata) -> String {
     format!("{:016x}", hash.finish())
 }
 
-/// The commands of a log, in their written form.
+/// Returns the encoded commands of a log.
 fn entries(log: &str) -> impl Iterator<Item = &str> {
     log.lines()
         .filter_map(|line| line.split_once(' '))
@@ -35,7 +35,7 @@ fn entries(log: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn what_the_released_build_wrote_comes_to_the_same_outcomes_and_states() {
+fn released_log_replays_to_same_outcomes_and_states() {
     for log in LOGS {
         let (mut state, mut index, mut outcome, mut about) = (Metadata::new(), 0, String::new(), "");
         for line in log.lines().filter(|line| !line.is_empty()) {
@@ -62,7 +62,7 @@ fn what_the_released_build_wrote_comes_to_the_same_outcomes_and_states() {
 }
 
 #[test]
-fn rows_that_the_released_build_stored_are_those_of_the_same_state() {
+fn states_of_released_log_round_trip_through_rows() {
     let mut state = Metadata::new();
     for (index, entry) in (1..).zip(entries(LOGS[1].rsplit_once("begin ").unwrap().1)) {
         apply(&mut state, index, index, &serde_json::from_str(entry).unwrap());
@@ -73,7 +73,7 @@ fn rows_that_the_released_build_stored_are_those_of_the_same_state() {
     }
 }
 
-/// The paths of all objects within a value; those of free text, whose fields are the operator's, are left out.
+/// Collects the paths of all objects within a value, except labels, whose keys the operator chooses.
 fn objects(value: &Value, path: &str, found: &mut Vec<String>) {
     match value {
         Value::Object(fields) => {
@@ -88,9 +88,9 @@ fn objects(value: &Value, path: &str, found: &mut Vec<String>) {
     }
 }
 
-/// An older build would ignore it, and compute another state than the others.
+/// A build that ignored the field would diverge from the others.
 #[test]
-fn a_field_that_is_unknown_refuses_the_entry_wherever_it_stands() {
+fn unknown_field_at_any_depth_is_rejected() {
     let (mut seen, mut tried) = (BTreeSet::new(), 0);
     for entry in LOGS.into_iter().flat_map(entries) {
         let whole: Value = serde_json::from_str(entry).unwrap();
@@ -113,9 +113,9 @@ fn a_field_that_is_unknown_refuses_the_entry_wherever_it_stands() {
     assert!(tried > 50, "only {tried} places");
 }
 
-/// What a log of version 1 or 2 may hold. Nothing is added here: what is newer stands in `since.rs` with its version.
+/// The complete list for versions 1 and 2. Don't extend it: newer commands go into `since.rs` with their version.
 #[test]
-fn every_command_of_versions_1_and_2_stands_in_the_logs() {
+fn logs_cover_every_command_of_versions_1_and_2() {
     let names = [
         "found",
         "register",

@@ -1,15 +1,17 @@
 //! Golden scripts of apply: `tests/golden/metadata/*.script`, one behaviour each, named for it.
 //!
-//! A script has blocks of commands, one a line; below each block, after `---`, stands what they did: the outcome, and each
-//! row that changed; of a block that begins with `quiet`, nothing. `UPDATE_GOLDEN=1` writes what is below the lines anew: read the diff. Lines with `#` are comments. The
-//! commands are explained in `script.rs`.
+//! A script has blocks of commands, one per line. Each block is followed by `---` and the expected output: the outcome and each
+//! changed row. A block that begins with `quiet` has no output. Lines that start with `#` are comments. `script.rs` documents the
+//! commands.
+//!
+//! `UPDATE_GOLDEN=1` regenerates the expected output. Review the diff.
 
 use std::fmt::Write;
 use std::path::Path;
 
 use super::script::Runner;
 
-/// The script with what its commands did.
+/// Runs a script, and returns it with the actual output.
 fn run(script: &str) -> String {
     let mut runner = Runner::default();
     let mut text = String::new();
@@ -41,7 +43,7 @@ fn run(script: &str) -> String {
 }
 
 #[test]
-fn scripts_do_what_stands_below_their_commands() {
+fn scripts_match_their_golden_output() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/metadata");
     let mut paths: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();

@@ -1,4 +1,4 @@
-//! Any sequence of commands keeps the invariants; rows tell the whole state; a command done twice changes nothing more.
+//! Property tests: any command sequence keeps the invariants, the rows hold the whole state, and commands are idempotent.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +71,7 @@ fn proposal(state: &Metadata, row: &ShardRow, dice: &mut Dice) -> InSyncProposal
     InSyncProposal { if_version: row.in_sync_version, members: members.into_iter().map(member).collect() }
 }
 
-/// A report that the shard's state makes likely.
+/// Generates a report that is plausible for the shard's state.
 fn report(state: &Metadata, dice: &mut Dice) -> Command {
     let id = ShardId(dice.below(SHARDS as usize) as u32);
     let row = state.shard(id).unwrap().clone();
@@ -199,7 +199,7 @@ fn command(state: &Metadata, dice: &mut Dice) -> Command {
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// The rows, without the head: log time goes on with each entry.
+/// Returns the rows without the head, because log time advances with each entry.
 fn rows_of(state: &Metadata) -> Rows {
     state.to_rows().filter(|(key, _)| key != b"head").collect()
 }
@@ -208,7 +208,7 @@ fn assignments_of(state: &Metadata, node: &NodeId) -> Option<(Incarnation, Vec<A
     view::assignments(state, node).map(|all| (all.incarnation, all.assignments))
 }
 
-/// The node's revisions of assignments and its deltas say what really differs.
+/// Checks that each node's assignment revision and delta match the actual change.
 fn check_assignments(before: &Metadata, after: &Metadata, envelope: &Envelope) {
     for id in NODES.map(|node| NodeId::new(node).unwrap()) {
         let (Some(was), Some(now)) = (assignments_of(before, &id), assignments_of(after, &id)) else {
@@ -256,13 +256,13 @@ fn found() -> Command {
     Command::Found { cluster_id: "c1".to_owned(), settings }
 }
 
-/// Most name the first version, whose rules hold until one names a later one: a cluster is upgraded under way.
+/// Wraps a command, usually with its lowest version and sometimes with the newest, so that the cluster upgrades mid-sequence.
 fn enveloped(command: Command, key: Option<RequestKey>, dice: &mut Dice) -> Envelope {
     let version = if dice.one_in(20) { COMMAND_VERSION } else { command.since() };
     Envelope { version, actor: "client".to_owned(), key, command }
 }
 
-/// Applies a command, then again, and checks all that can be said of it.
+/// Applies a command twice, and checks all properties.
 fn apply_checked(state: &mut Metadata, index: &mut u64, envelope: &Envelope, stored: &mut Rows) {
     let before = state.clone();
     *index += 1;
@@ -283,7 +283,7 @@ fn apply_checked(state: &mut Metadata, index: &mut u64, envelope: &Envelope, sto
         }
     }
     check_reload(state, stored);
-    // Another registration is another run; of several changes, an earlier one may be refused before a later one takes effect.
+    // A second registration is a new incarnation. In a batch, a later change may make an earlier, rejected one succeed on repeat.
     let repeatable = match &envelope.command {
         Command::Register(_) => false,
         Command::Coordinate { changes } => changes.len() == 1,
@@ -325,7 +325,7 @@ proptest! {
     }
 }
 
-/// States that random commands lead to, one in `every`: for tests of what begins from any state.
+/// Applies random commands and returns one in `every` states, for tests that start from an arbitrary state.
 pub(crate) fn states_of(mut seed: u64, commands: usize, every: u64) -> Vec<Metadata> {
     let mut choices = Vec::new();
     for _ in 0..commands * 12 {
@@ -348,10 +348,9 @@ pub(crate) fn states_of(mut seed: u64, commands: usize, every: u64) -> Vec<Metad
     states
 }
 
-#[test]
-fn random_commands_reach_every_phase_and_status() {
+/// The phases and statuses that one long sequence of random commands reaches.
+fn reached_from(mut seed: u64) -> std::collections::BTreeSet<String> {
     let mut seen = std::collections::BTreeSet::new();
-    let mut seed = 7_u64;
     let mut choices = Vec::new();
     for _ in 0..300_000 {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -377,11 +376,16 @@ fn random_commands_reach_every_phase_and_status() {
         seen.extend(state.shards().map(|row| format!("{:?}", state.shard_status(row))));
         seen.extend(state.shards().filter(|row| row.lost).map(|_| "lost".to_owned()));
     }
-    for kind in [MigrationKind::Move, MigrationKind::Add, MigrationKind::Promote, MigrationKind::Remove] {
-        for end in [Phase::Done, Phase::Aborted] {
-            assert!(seen.contains(&format!("{kind:?} {end:?}")), "no {kind:?} was {end:?}");
-        }
-    }
+    assert!(state.revision() > Revision(100));
+    seen
+}
+
+/// Each new rule changes the course of a sequence, so rare states may need several seeds.
+#[test]
+fn random_commands_reach_every_phase_and_status() {
+    let kinds = [MigrationKind::Move, MigrationKind::Add, MigrationKind::Promote, MigrationKind::Remove];
+    let ends =
+        kinds.iter().flat_map(|kind| [Phase::Done, Phase::Aborted].map(|end| format!("{kind:?} {end:?}")));
     let wanted = [
         "Active",
         "Degraded",
@@ -396,8 +400,12 @@ fn random_commands_reach_every_phase_and_status() {
         "Promote HandingOver",
         "Add Admitting",
     ];
-    for wanted in wanted {
-        assert!(seen.contains(wanted), "{wanted} was never reached: {seen:?}");
+    let mut missing: Vec<String> = ends.chain(wanted.map(str::to_owned)).collect();
+    for seed in 7..17 {
+        if !missing.is_empty() {
+            let seen = reached_from(seed);
+            missing.retain(|wanted| !seen.contains(wanted));
+        }
     }
-    assert!(state.revision() > Revision(100));
+    assert!(missing.is_empty(), "never reached: {missing:?}");
 }

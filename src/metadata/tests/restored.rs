@@ -1,4 +1,4 @@
-//! What a restore makes of any state, and what a suspended cluster does and refuses.
+//! Tests of restoring arbitrary states, and of what a suspended cluster accepts and rejects.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ fn run(state: &mut Metadata, command: Command) -> Result<Answer, Rejection> {
     result
 }
 
-/// As the data nodes' processes do: each registers, with its own store.
+/// Registers each node again with its own store, as the data nodes do.
 fn register_all(state: &mut Metadata) {
     let rows: Vec<NodeRow> = state.nodes().cloned().collect();
     for row in rows {
@@ -55,7 +55,7 @@ fn heard(state: &Metadata) -> Vec<HeardNode> {
     state.nodes().map(|row| HeardNode { node: row.id.clone(), incarnation: row.incarnation }).collect()
 }
 
-/// Everybody was heard; each assigned shard is led by its first copy.
+/// Builds a resume in which all nodes have reported, and each assigned shard keeps its primary.
 fn resume(state: &Metadata) -> Resume {
     let choices = state.shards().filter_map(|row| {
         Some(Choice::Lead {
@@ -74,7 +74,7 @@ fn resume(state: &Metadata) -> Resume {
     }
 }
 
-/// A state in which shards are opened.
+/// Returns a restored state that has opened shards.
 fn opened() -> Metadata {
     let states = states_of(3, 600, 1);
     let most = states.iter().max_by_key(|state| state.shards().filter(|row| row.was_opened()).count());
@@ -84,7 +84,7 @@ fn opened() -> Metadata {
 }
 
 #[test]
-fn any_state_is_restored_to_one_that_keeps_the_invariants_and_counts_on_above() {
+fn restore_keeps_invariants_and_raises_counters() {
     let mut seen = (0, 0, 0);
     for state in (0..6).flat_map(|seed| states_of(seed, 500, 7)) {
         let restored = state.restored_as("c2").unwrap().unwrap();
@@ -131,7 +131,7 @@ fn a_restored_cluster_serves_once_it_is_resumed_and_can_be_restored_again() {
             assert!(row.epoch > before.shard(row.id).unwrap().epoch && !row.lost);
         }
         for node in restored.nodes() {
-            // Whoever was told that nothing is assigned is not told by a delta.
+            // A node that received empty assignments must fetch them in full, not as a delta.
             assert!(restored.assignments_changed(&node.id, before.revision()));
             view::assignments_since(&restored, &node.id, before.revision()).unwrap_err();
             let assigned = view::assignments(&restored, &node.id).unwrap().assignments.len();
@@ -142,7 +142,7 @@ fn a_restored_cluster_serves_once_it_is_resumed_and_can_be_restored_again() {
         assert_eq!(check(&again), []);
         assert_eq!(again.founded().unwrap().generation, 3);
         assert_eq!(again.epoch_floor(), Epoch(2 * RESTORE_STEP));
-        // Twice is harmless.
+        // A second resume is a no-op.
         let revision = restored.revision();
         let ask = resume(&restored);
         run(&mut restored, Command::Resume(ask)).unwrap();
@@ -152,7 +152,7 @@ fn a_restored_cluster_serves_once_it_is_resumed_and_can_be_restored_again() {
 }
 
 #[test]
-fn while_suspended_nothing_is_decided_and_data_nodes_come_back() {
+fn suspended_cluster_rejects_decisions_and_accepts_registrations() {
     let mut state = opened();
     let node = state.nodes().next().unwrap().clone();
     let shard = state.shards().find(|row| row.was_opened()).unwrap().clone();
@@ -168,7 +168,7 @@ fn while_suspended_nothing_is_decided_and_data_nodes_come_back() {
     }
     register_all(&mut state);
     assert_eq!(state.shard(shard.id), Some(&shard), "what it holds is decided when all are back");
-    // A disk that was lost meanwhile: another store takes the name, and nothing is decided by that either.
+    // A disk was lost meanwhile. A new store takes over the node id, which changes no shard either.
     let node = state.node(&node.id).unwrap().clone();
     run(&mut state, registration(&node, "another")).unwrap();
     assert_eq!(state.node(&node.id).unwrap().incarnation, Incarnation(node.incarnation.0 + 1));
@@ -177,7 +177,7 @@ fn while_suspended_nothing_is_decided_and_data_nodes_come_back() {
 }
 
 #[test]
-fn a_resume_is_refused_that_leaves_out_a_node_a_run_or_a_shard() {
+fn resume_with_missing_node_stale_incarnation_or_missing_shard_is_rejected() {
     let mut state = opened();
     register_all(&mut state);
     let untouched = rows_of(&state);
@@ -204,14 +204,14 @@ fn a_resume_is_refused_that_leaves_out_a_node_a_run_or_a_shard() {
         ask.choices.push(found.clone());
     };
     refuse(&instead, RejectionCode::LastCopy);
-    // With leave the shard begins anew.
+    // With `accept_data_loss`, the shard is reinitialized.
     let mut ask = whole.clone();
     instead(&mut ask);
     ask.accept_data_loss = true;
     let mut forced = state.clone();
     run(&mut forced, Command::Resume(ask)).unwrap();
     assert!(forced.shard(opened.id).unwrap().founding);
-    // A node that is given up need not be heard, and is down.
+    // An excluded node need not report, and is marked as down.
     let mut ask = whole.clone();
     let gone = ask.heard.remove(0).node;
     ask.choices.retain(|choice| match choice {
@@ -225,9 +225,9 @@ fn a_resume_is_refused_that_leaves_out_a_node_a_run_or_a_shard() {
     assert!(!without.is_alive(&gone) && without.is_suspended());
 }
 
-/// What was not heard yet may be heard when the same request comes again.
+/// The missing nodes may have reported by the time that the request is retried.
 #[test]
-fn a_resume_that_was_refused_is_not_refused_again_under_its_key_once_all_were_heard() {
+fn rejected_resume_is_not_cached() {
     let mut state = opened();
     register_all(&mut state);
     let key = Some(RequestKey { key: "k".to_owned(), fingerprint: "f".to_owned() });
@@ -248,7 +248,7 @@ fn a_resume_that_was_refused_is_not_refused_again_under_its_key_once_all_were_he
     assert!(state.revision() > done.revision);
 }
 
-/// Bounds hold before anything is looked at.
+/// The size limits are checked first.
 #[test]
 fn a_resume_with_too_many_nodes_is_refused() {
     let mut state = opened();
@@ -265,9 +265,10 @@ fn a_resume_with_too_many_nodes_is_refused() {
     assert!(state.is_suspended());
 }
 
-/// Positions of the old generation must stay below whatever the restored cluster assigns, also where it never had the shard.
+/// Positions of the old generation must stay below all that the restored cluster assigns, even for a shard that is unassigned in
+/// the backup.
 #[test]
-fn a_shard_that_the_backup_has_never_seen_assigned_begins_above_the_old_epochs() {
+fn shard_unassigned_in_backup_starts_above_old_epochs() {
     let first = (0..9).flat_map(|seed| states_of(seed, 60, 1)).find(|state| {
         let never = state.shards().filter(|row| row.primary.is_none()).count();
         state.num_nodes() > 0 && never > 1
@@ -287,7 +288,7 @@ fn a_shard_that_the_backup_has_never_seen_assigned_begins_above_the_old_epochs()
     run(&mut state, Command::Resume(ask)).unwrap();
     let row = state.shard(never).unwrap();
     assert_eq!((row.primary.as_ref(), row.epoch), (Some(&held_since), Epoch(RESTORE_STEP + 1)));
-    // And so do those that are assigned later on.
+    // So do shards that are assigned after the resume.
     let other = state.shards().find(|row| row.primary.is_none()).unwrap().id;
     let wish = Wish::EndDrain;
     run(&mut state, Command::SetIntent { node: held_since.clone(), if_match: None, wish }).unwrap();
@@ -297,7 +298,7 @@ fn a_shard_that_the_backup_has_never_seen_assigned_begins_above_the_old_epochs()
     assert_eq!(state.shard(other).unwrap().epoch, Epoch(RESTORE_STEP + 1));
 }
 
-/// What stands in logs, rows and backups is read by every later version.
+/// Every later version must be able to read existing logs, rows and backups.
 #[test]
 fn the_row_and_the_command_keep_their_bytes() {
     let state = states_of(1, 5, 1).remove(0).restored_as("c2").unwrap().unwrap();

@@ -1,15 +1,17 @@
-//! The commands of golden scripts, and how what they did is told.
+//! Parses the commands of golden scripts, and formats their effects.
 //!
 //! `found shards=2 rf=3`, `register a [store=s2] [over=1] [accept] [addr=x] [rack=r]`, `patch a rack=r`, `delete a`, `drain a`,
 //! `enddrain a`, `maintain a MS`, `endmaintenance a` (each of these also with `match=R`),
 //! `move|promote|add|remove|migrate SHARD from=a to=b [epoch=1]`, `cancel 1`, `force 0 b`, `pause`, `resume`, `refuse`,
 //! `policy MAX_MIGRATIONS`, `report a SHARD [epoch=1] [run=1] [on=MIGRATION/PHASE] [done] [error=gap] [retired] [lost]
-//! [set=a,b,c] [version=1]`, and of the leader's, several of which make one command when `;` stands between them:
+//! [set=a,b,c] [version=1]`. The leader's changes, which `;` joins into one command:
 //! `down a`, `alive a`, `failover 0 b`, `assign 0 a b c`, `auto 0 kind=add to=d`, `start 1`, `cutover 1`, `takeback 1`,
 //! `abort 1`, `retire 0 d`, `drained a`, `maintained a`.
-//! `version 1` before all others has them applied by the rules of that command version, not the newest.
-//! Epochs, runs, versions and phases that are left out are the current ones. `key=K` before a command gives it that
-//! Idempotency-Key, `again` applies the last one once more, `wait MS` lets log time go on, `status 0` and `assigned a` show.
+//!
+//! `version 1` at the start applies all commands with that command version instead of the newest. Omitted epochs, incarnations
+//! (`run`), versions and phases default to the current ones. `key=K` before a command sets its Idempotency-Key. `again` repeats
+//! the last command, and `wait MS` advances log time. `status 0` and `assigned a` print a shard's status and a node's
+//! assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -23,7 +25,7 @@ use serde_json::Value;
 use super::super::check::check;
 use super::super::*;
 
-/// The keys under which a snapshot has what changed in a stored row; none of the head and of remembered requests.
+/// Returns the snapshot keys for the changes in a stored row. Returns none for the head and for cached outcomes.
 fn snapshot_keys(row: &RowKey, before: &Rows, after: &Rows) -> Vec<Vec<u8>> {
     match row {
         RowKey::Head | RowKey::Request(_) => Vec::new(),
@@ -38,7 +40,7 @@ fn snapshot_keys(row: &RowKey, before: &Rows, after: &Rows) -> Vec<Vec<u8>> {
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A state that grows with each line.
+/// Applies script lines to a state.
 #[derive(Default)]
 pub(super) struct Runner {
     pub(super) state: Metadata,
@@ -91,7 +93,7 @@ fn kind_of(word: &str) -> Option<MigrationKind> {
 }
 
 impl Runner {
-    /// Carries a line out, and tells what it did.
+    /// Executes a line, and returns its output.
     pub(super) fn line(&mut self, line: &str) -> String {
         let (key, command) = match line.strip_prefix("key=").and_then(|rest| rest.split_once(' ')) {
             Some((key, command)) => {
@@ -337,14 +339,19 @@ fn told(result: &Result<Answer, Rejection>) -> String {
     }
 }
 
+/// A row, with its checkpoint as one of its fields.
 fn json(value: &[u8]) -> Value {
-    serde_json::from_slice(&value[1..]).unwrap()
+    let Ok((mut row, checkpoint)) = serde_json::from_slice::<(Value, Value)>(&value[1..]) else {
+        return serde_json::from_slice(&value[1..]).unwrap();
+    };
+    row["checkpoint"] = checkpoint;
+    row
 }
 
-/// Fields that say when, which would only make scripts long.
+/// Timestamps and revisions, which are omitted to keep the scripts short.
 const UNTOLD: [&str; 5] = ["revision", "created_ms", "started_ms", "updated_ms", "joined_ms"];
 
-/// What the row is called: from its fields, since keys are not to be read.
+/// Names a row from its fields, since keys are binary.
 fn name_of(row: &Value) -> String {
     let text = |name: &str| row.get(name).map(|value| value.to_string().replace('"', ""));
     match row {

@@ -1,4 +1,4 @@
-//! Tokens, keys and enforcement. The commands stand here as the log has them, so that a change of their form fails.
+//! Tests of tokens, keys and enforcement. Commands are written in their log encoding, so that a change of encoding fails.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::super::*;
 
-/// A state, and the rows that its commands have named for storing.
+/// A state, and the rows that its commands have reported as changed.
 #[derive(Default)]
 struct Stored {
     state: Metadata,

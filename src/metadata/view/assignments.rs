@@ -1,4 +1,4 @@
-//! What one node is to do, as it reads it: all of it, or what changed after a revision.
+//! Builds a data node's assignments, in full or as a delta since a revision.
 
 use ruvector_cluster_client::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_client::wire::{
@@ -7,26 +7,26 @@ use ruvector_cluster_client::wire::{
 
 use super::super::{Metadata, MigrationRow, ShardRow};
 
-/// A delta from that revision can't be told any more: the whole must be read.
+/// The history for a delta is no longer retained. The node must fetch its full assignments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("changes before revision {known_since} are no longer known: read the whole")]
 pub struct Compacted {
-    /// Deltas from here on are known.
+    /// The oldest revision from which a delta is available.
     pub known_since: Revision,
 }
 
-/// All that the node is assigned, nothing while the cluster is suspended; none when it is not registered.
+/// Returns all of the node's assignments, which are empty while the cluster is suspended. Returns `None` for an unknown node.
 pub fn assignments(state: &Metadata, node: &NodeId) -> Option<AssignmentsResponse> {
-    // Whoever was assigned something would act on it, and make others equal to what may be the older copy.
+    // A node would act on an assignment, and could overwrite other copies with an older one.
     let all = state.roles_of(node).filter(|_| !state.is_suspended()).map(|(shard, _)| shard);
     let assignments = all.filter_map(|shard| assignment(state, shard, node)).collect();
     Some(AssignmentsResponse { full: true, assignments, ..nothing(state, node)? })
 }
 
-/// What changed in the node's assignments after `since`; none when it is not registered.
+/// Returns the changes in the node's assignments after `since`, or `None` for an unknown node.
 ///
 /// # Errors
-/// [`Compacted`] when that is no longer known.
+/// [`Compacted`] if those changes are no longer retained.
 pub fn assignments_since(
     state: &Metadata,
     node: &NodeId,
@@ -52,7 +52,7 @@ pub fn assignments_since(
     Ok(Some(answer))
 }
 
-/// A delta in which nothing changed.
+/// Returns an empty delta.
 fn nothing(state: &Metadata, node: &NodeId) -> Option<AssignmentsResponse> {
     Some(AssignmentsResponse {
         generation: state.founded()?.generation,
@@ -65,7 +65,7 @@ fn nothing(state: &Metadata, node: &NodeId) -> Option<AssignmentsResponse> {
     })
 }
 
-/// What the node is to do for the shard; none when it is assigned nothing of it.
+/// Returns the node's assignment for the shard, or `None` if it has no role in it.
 pub fn assignment(state: &Metadata, shard: ShardId, node: &NodeId) -> Option<Assignment> {
     let row = state.shard(shard)?;
     let role = state.role_of(shard, node)?;
@@ -97,7 +97,7 @@ fn copy_info(state: &Metadata, row: &ShardRow, node: &NodeId) -> Option<CopyInfo
 
 fn assigned(state: &Metadata, row: &ShardRow, migration: &MigrationRow) -> AssignedMigration {
     let at = |id: &NodeId| state.node(id).map(|node| NodeAddr { node: id.clone(), addr: node.addr.clone() });
-    // The primary is past any position that it names itself, so that chunks are pulled from it.
+    // The target pulls chunks from the primary, because the primary has reached every position that it announces.
     let source = match migration.kind {
         MigrationKind::Move | MigrationKind::Add => row.primary.as_ref().and_then(at),
         MigrationKind::Promote | MigrationKind::Remove => None,

@@ -1,6 +1,6 @@
-//! The whole map as it is written: straight from the rows, since a map of a million shards is not to be copied first.
+//! Serializes the shard map directly from the rows, to avoid copying a map of up to a million shards.
 //!
-//! Invariant: what is written reads as a [`ShardMap`](ruvector_cluster_client::wire::ShardMap), with its fields in that order.
+//! Invariant: the output parses as a [`ShardMap`](ruvector_cluster_client::wire::ShardMap), and has the same field order.
 
 use ruvector_cluster_client::hashing::{KEY_HASH, SHARD_HASH};
 use ruvector_cluster_client::ids::{Epoch, NodeId, Revision};
@@ -10,7 +10,7 @@ use serde::{Serialize, Serializer};
 use super::committed_status;
 use crate::metadata::{Founded, Metadata, NodeRow, ShardRow};
 
-/// The whole map, to be written; none before the cluster is founded.
+/// Returns a serializable view of the whole map, or `None` before bootstrap.
 pub fn map(state: &Metadata) -> Option<impl Serialize + '_> {
     let founded: &Founded = state.founded()?;
     Some(Map {
@@ -101,7 +101,7 @@ mod tests {
     use crate::metadata::tests::states_of;
 
     #[test]
-    fn what_is_written_is_a_map_and_has_every_row() {
+    fn serialized_map_parses_and_has_every_row() {
         assert!(map(&Metadata::new()).is_none());
         for state in (0..4).flat_map(|seed| states_of(seed, 200, 13)) {
             let written = serde_json::to_string(&map(&state).unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! A change as it was, for watches: rows are shared with the state, and made into the wire's types when somebody asks.
+//! Captures changes for watches. A captured change shares its rows with the state, and is converted to wire types on demand.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::super::state::Holdings;
 use super::super::{Changed, Metadata};
 use super::{MigrationSoft, NodeSoft, ShardSoft, migration, node_holding, shard_in};
 
-/// What a change left behind.
+/// The value of a row just after a change.
 #[derive(Debug)]
 pub struct Noted(Kind);
 
@@ -26,7 +26,7 @@ enum Kind {
 }
 
 impl Noted {
-    /// What `changed` left in `state`; none where watches are told nothing of it.
+    /// Captures the row that `changed` refers to. Returns `None` for changes that watches don't report.
     pub fn of(state: &Metadata, changed: &Changed) -> Option<Self> {
         let kind = match changed {
             Changed::Shard(id) => {
@@ -48,7 +48,7 @@ impl Noted {
         Some(Self(kind))
     }
 
-    /// As watchers are told.
+    /// Converts the change to the wire type that watchers receive.
     pub fn told(&self) -> WatchChange {
         match &self.0 {
             Kind::Shard(row, status) => WatchChange::Shard(shard_in(row, *status, ShardSoft::default())),

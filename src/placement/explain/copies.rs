@@ -1,4 +1,4 @@
-//! What is said of each copy: how it came, and whether it stays.
+//! Explains each copy: how it got to its node, and whether it stays.
 
 use ruvector_cluster_client::ids::NodeId;
 use ruvector_cluster_client::wire::{CopyExplained, Infeasible, MigrationKind, Origin, Phase, Role};
@@ -11,7 +11,7 @@ use crate::placement::standing::must_leave;
 use crate::placement::words::{Finding, at, counted};
 
 impl Case<'_> {
-    /// Every copy, the primary first, those that are being deleted last.
+    /// Explains every copy, with the primary first and retiring copies last.
     pub(super) fn copies(&self, infeasible: Option<&Infeasible>) -> Vec<CopyExplained> {
         let assigned = self.row.copies().filter_map(|node| {
             let role = self.row.role_of(node)?;
@@ -27,7 +27,10 @@ impl Case<'_> {
             in_sync: false,
             origin: Origin { migration: None, detail: "left over: the shard has no use for it".to_owned() },
             code: "deleting".to_owned(),
-            detail: format!("{} is to delete it, and takes no other copy of this shard before", row.node),
+            detail: format!(
+                "{} is to delete it and report `retired`, and takes no other copy of this shard before",
+                row.node
+            ),
         });
         assigned.chain(retiring).collect()
     }
@@ -74,9 +77,9 @@ impl Case<'_> {
         at(self.words.metadata.day_ms(log_ms))
     }
 
-    /// What brought a copy that no migration which is kept brought.
+    /// Describes the origin of a copy that no retained migration accounts for.
     fn first(&self) -> String {
-        // Numbers are counted from 1, so that nothing is gone where the first is kept.
+        // Ids start at 1, so the history is complete if migration 1 is retained.
         match self.words.metadata.migrations().next() {
             Some(row) if row.id.0 > 1 => {
                 format!(
@@ -88,7 +91,7 @@ impl Case<'_> {
         }
     }
 
-    /// What gave the primaryship to `node` last: a migration, or a failover.
+    /// Describes what last made `node` the primary: a migration, a failover or a forced promotion.
     fn leads_since(&self, node: &NodeId, promoted: Option<&MigrationRow>) -> Option<String> {
         let is_about = |row: &&EventRow| {
             let is_seat = row.kind == "failover" || row.kind == "primary_forced";
@@ -110,7 +113,7 @@ impl Case<'_> {
         format!("leads since migration {} at {}: {}", row.id, self.day(row.updated_ms), row.reason)
     }
 
-    /// Whether the copy stays.
+    /// Explains whether the copy stays.
     fn stays(&self, node: &NodeId, role: Role, infeasible: Option<&Infeasible>) -> Finding {
         if let Some(said) = self.migrating(node) {
             return said;
@@ -130,7 +133,7 @@ impl Case<'_> {
             ShardUse::Pinned | ShardUse::Unassigned if self.row.founding => {
                 return (
                     "pinned",
-                    "the shard is being opened: its primary has not reached its copies yet".to_owned(),
+                    "the shard is being opened: its primary has not reported an in-sync set yet".to_owned(),
                 );
             }
             ShardUse::Pinned if self.row.migration.is_none() => {
@@ -167,18 +170,20 @@ impl Case<'_> {
                 (Ailment::Unreached(_), Some(state)) => state,
                 (ailment, _) => (ailment.code(), format!("{}, and does not lead for it", ailment.sentence())),
             };
-            return (code, format!("{node} {text}"));
+            return (code, format!("{node} {text}{}", self.prospect(index)));
         }
         match self.layout.problem.nodes[index].usage {
             NodeUse::Away | NodeUse::Maintenance => state
-                .map_or(("away", format!("{node} is away")), |(code, text)| (code, format!("{node} {text}"))),
+                .map_or(("away", format!("{node} is away")), |(code, text)| {
+                    (code, format!("{node} {text}{}", self.prospect(index)))
+                }),
             NodeUse::Open | NodeUse::Full | NodeUse::Draining | NodeUse::Dead | NodeUse::CutOff => {
                 self.levelled(index, role)
             }
         }
     }
 
-    /// A migration that is under way takes it away, or brings it.
+    /// Explains a copy that is the source or target of a migration in flight.
     fn migrating(&self, node: &NodeId) -> Option<Finding> {
         let row = self.words.metadata.migration(self.row.migration?)?;
         let (id, reason) = (row.id, &row.reason);
@@ -203,7 +208,7 @@ impl Case<'_> {
         }
     }
 
-    /// The plan takes it away, or else its primaryship.
+    /// Explains a copy that the plan moves, removes or refills, or whose primary role it hands over.
     fn goes_next(&self, node: NodeIndex) -> Option<Finding> {
         let said = |step: &Step| {
             let reason = step.why.sentence();
@@ -229,13 +234,13 @@ impl Case<'_> {
                 }
             }
         };
-        // A primary that is to go hands over first where it can.
+        // A leaving primary hands over first if it can. Report that it leaves, not the hand-over.
         let hands_over = |step: &&Step| matches!(step.action, Action::Promote { .. });
         let leaves = self.steps.iter().filter(|step| !hands_over(step)).find_map(said);
         leaves.or_else(|| self.steps.iter().filter(hands_over).find_map(said))
     }
 
-    /// Nothing wants it away but, perhaps, an even load.
+    /// Explains a copy that no rule forces to move, so that only balancing could move it.
     fn levelled(&self, node: NodeIndex, role: Role) -> Finding {
         let name = self.words.name(node);
         let Some(shares) = &self.shares else {
@@ -272,7 +277,7 @@ impl Case<'_> {
         }
     }
 
-    /// The same for primaries.
+    /// Describes the node's number of primaries and its share, if this copy is the primary.
     fn primaries(&self, node: NodeIndex, role: Role) -> String {
         let Some(measure) = self.drawn.solution.measure.as_ref().filter(|_| role == Role::Primary) else {
             return String::new();

@@ -9,7 +9,8 @@ use crate::placement::loads::{COOL_DOWN_MS, NodeLoads, counts};
 use crate::placement::plan::LoadMoves;
 
 impl Case<'_> {
-    /// Of the shard's most loaded node; none where no node of it is beyond the starting threshold, or the plan moves the shard.
+    /// Explains the wait for the shard's most loaded node. Returns `None` if none of its nodes exceeds the start threshold, or if
+    /// the plan moves the shard.
     pub(super) fn on_load(&self) -> Option<Reason> {
         let loads = self.drawn.loads.as_ref().filter(|_| self.steps.is_empty() && self.shares.is_some())?;
         self.drawn.levelling?;

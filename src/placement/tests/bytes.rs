@@ -1,4 +1,4 @@
-//! Levelling of bytes: after all else, within the rules and the counts, and at no cost to load.
+//! Tests of byte balancing: it runs last, keeps the rules and the counts, and does not unbalance load.
 
 use proptest::prelude::*;
 
@@ -12,7 +12,7 @@ use super::{carry_out, cases, counts, node, problems, settled};
 
 const GIB: u64 = 1 << 30;
 
-/// As the coordinator plans, where sizes are known.
+/// Plans like the coordinator does when all sizes are known.
 fn plan(problem: &Problem, loads: Option<&Loads>, start: u64) -> Solution {
     let tolerance = |upto_thousandths| Tolerance { upto_thousandths };
     let levelling = Levelling { start: tolerance(START), stop: tolerance(STOP) };
@@ -24,12 +24,12 @@ fn plan(problem: &Problem, loads: Option<&Loads>, start: u64) -> Solution {
     solve_all(problem, Some(levelling), on_load, on_bytes)
 }
 
-/// The node with the most bytes over the mean, in thousandths.
+/// Returns the fullest node's bytes divided by the mean, in thousandths.
 fn fullest(problem: &Problem) -> u64 {
     Loads::of_bytes(problem).map_or(0, |bytes| hottest(problem, &bytes))
 }
 
-/// Plans and carries out until nothing is left to do; how many steps that took.
+/// Plans and applies until a plan is empty. Returns the number of steps.
 fn spread(problem: &mut Problem, loads: Option<&Loads>) -> usize {
     let mut steps = 0;
     for _ in 0..32 {
@@ -45,8 +45,8 @@ fn spread(problem: &mut Problem, loads: Option<&Loads>) -> usize {
     panic!("it does not come to rest: {steps} steps");
 }
 
-/// Carries out, and checks what must hold between one exchange and the next. A step that went alone was once taken for half of the
-/// exchange behind it, whose other half then went alone.
+/// Applies a solution swap by swap, and checks the invariants in between. This catches a single step that is mistaken for half of
+/// the following swap.
 fn carry_by_exchange(problem: &mut Problem, solution: &Solution, loads: Option<&Loads>) {
     let mut steps = &solution.steps[..];
     while let Some(first) = steps.first() {
@@ -87,7 +87,7 @@ fn skewed(shards: usize) -> Problem {
 }
 
 #[test]
-fn large_shards_change_places_with_small_ones_until_no_node_has_more_than_its_share() {
+fn large_shards_are_swapped_with_small_ones_until_balanced() {
     for shards in [96, 256, 1_000] {
         let mut problem = skewed(shards);
         let (before, held) = (fullest(&problem), counts(&problem));
@@ -104,7 +104,7 @@ fn large_shards_change_places_with_small_ones_until_no_node_has_more_than_its_sh
 }
 
 #[test]
-fn bytes_lie_by_capacity_and_begin_to_be_levelled_above_the_starting_threshold() {
+fn bytes_follow_capacity_and_balance_above_start_threshold() {
     let mut problem = settled(96, vec![node(1_000, 0), node(1_000, 0), node(2_000, 0), node(2_000, 0)]);
     problem.shards.iter_mut().for_each(|shard| shard.bytes = 4 * GIB);
     assert_eq!(plan(&problem, None, STOP).steps, []);
@@ -119,10 +119,10 @@ fn bytes_lie_by_capacity_and_begin_to_be_levelled_above_the_starting_threshold()
 }
 
 #[test]
-fn load_that_is_even_stays_so_and_a_hot_node_gets_no_hotter() {
+fn byte_balancing_does_not_unbalance_load() {
     for shards in [96, 256] {
         let mut problem = skewed(shards);
-        // As much of both for each shard: an exchange that counts allow is none for load, or next to none.
+        // All shards have similar load, so a swap that the counts allow hardly changes a node's load.
         let mut loads = zipf(shards, (0, 0), |_| 0);
         for shard in 0..shards {
             loads.reads[shard] = 90_000 + 7_919 * shard as u64 % 20_000;
@@ -135,7 +135,7 @@ fn load_that_is_even_stays_so_and_a_hot_node_gets_no_hotter() {
         assert!(steps > 0 && fullest(&problem) <= START, "{before} to {}", fullest(&problem));
         assert!(hottest(&problem, &loads) <= STOP, "{}", hottest(&problem, &loads));
         assert_eq!(plan(&problem, Some(&loads), START).steps, []);
-        // One shard's reads are more than a node's share: load can't be evened out, and bytes still are.
+        // One shard's reads exceed a node's share. Load can't be balanced, but bytes still are.
         let mut problem = skewed(shards);
         loads.reads[shards - 1] = 500_000_000;
         let hot = hottest(&problem, &loads);
@@ -151,9 +151,9 @@ fn load_that_is_even_stays_so_and_a_hot_node_gets_no_hotter() {
     }
 }
 
-/// An operator's plan does all at once: load first, then bytes, each shard once.
+/// An operator's plan does both at once: load first, then bytes, changing each shard at most once.
 #[test]
-fn bytes_stand_behind_load_in_one_plan_and_share_its_number_of_steps() {
+fn bytes_follow_load_in_one_plan_and_share_its_step_limit() {
     let problem = skewed(256);
     let mut loads = zipf(256, (1, 1), |shard| shard);
     loads.rests = vec![false; 256];
@@ -201,7 +201,7 @@ fn a_shard_of_more_than_a_nodes_share_ends_without_thrash() {
 }
 
 #[test]
-fn sizes_beyond_all_measure_overflow_nothing() {
+fn huge_sizes_do_not_overflow() {
     let mut problem = settled(64, vec![node(1_000, 0); 5]);
     problem.nodes[0].weight = (1 << 49) - 1;
     for huge in [1 << 63, u64::MAX] {
@@ -219,7 +219,7 @@ proptest! {
     #![proptest_config(cases(192))]
 
     #[test]
-    fn bytes_are_levelled_within_the_rules_the_counts_and_the_load(
+    fn byte_balancing_keeps_rules_counts_and_load(
         mut problem in problems(),
         draws in prop::collection::vec((0_u64..2_000_000, 0_u64..500_000, 0_u32..37, 0_u8..8), 60),
         is_idle in any::<bool>(),

@@ -1,4 +1,4 @@
-//! The hashed strategies: their order, under the same hard rules.
+//! Tests that the hashed strategies follow their node order under the same hard rules.
 
 use proptest::prelude::*;
 use ruvector_cluster_client::ids::{NodeId, ShardId};
@@ -19,7 +19,7 @@ fn ids(problem: &Problem) -> Vec<ShardId> {
     (0..).map(ShardId).take(problem.shards.len()).collect()
 }
 
-/// The plan where all nodes registered at once, so that the last name is the youngest.
+/// Plans as if all nodes had registered at once, so that the last name is the newest node.
 fn solve_hashed(problem: &Problem, strategy: Hashed) -> Solution {
     let (names, ids) = (names(problem), ids(problem));
     let orders = Orders::of(problem, &names, &vec![0; names.len()], &ids, strategy).unwrap();
@@ -78,10 +78,10 @@ fn every_order_meets_every_usable_node() {
     assert!(Orders::of(&fresh(1, Vec::new()), &[], &[], &[], Hashed::Balanced).is_none());
 }
 
-/// Racks apart, which hashing knows nothing of; and with one copy a shard, since where two draws of one shard come to a newcomer,
-/// a third is asked for.
+/// Uses no racks, which hashing ignores. Uses one copy per shard, because if two draws of a shard hit the new node, a third is
+/// needed.
 #[test]
-fn a_newcomer_draws_copies_only_to_itself_and_a_leaver_gives_only_its_own() {
+fn join_and_drain_move_only_that_nodes_copies() {
     for strategy in HASHED {
         let mut problem = fresh(900, vec![node(1_000, 0); 9]);
         problem.replication_factor = 1;
@@ -91,7 +91,7 @@ fn a_newcomer_draws_copies_only_to_itself_and_a_leaver_gives_only_its_own() {
         // Its share is 90.
         assert!((60..=120).contains(&joined.len()), "{strategy:?}: {}", joined.len());
         assert!(joined.iter().all(|(_, to)| *to == 9), "{strategy:?}: {joined:?}");
-        // Not the youngest: the buckets after it keep their numbers.
+        // Drain a node in the middle. The later buckets keep their numbers.
         problem.nodes[4].usage = NodeUse::Draining;
         let held = counts(&problem)[4];
         let left = moves(&settle_hashed(&mut problem, strategy));
@@ -101,9 +101,9 @@ fn a_newcomer_draws_copies_only_to_itself_and_a_leaver_gives_only_its_own() {
     }
 }
 
-/// Its copy was surplus, and to be filled anew at once: with the primaryship before it was filled.
+/// The out-of-sync copy is surplus, and the hash wants its node. It must not become primary before it is refilled.
 #[test]
-fn a_copy_that_is_out_of_sync_is_not_handed_the_primaryship_where_the_hash_wants_it() {
+fn out_of_sync_copy_is_not_promoted_for_the_hash() {
     for strategy in HASHED {
         let mut problem = fresh(40, vec![node(1_000, 0); 2]);
         problem.replication_factor = 1;
@@ -161,7 +161,7 @@ proptest! {
 
     #[test]
     fn hashed_plans_keep_the_rules_on_any_cluster(mut problem in problems()) {
-        // Where a copy that is out of sync or idle goes, its node may be the best to be filled anew: but only once it is gone.
+        // The node of a removed out-of-sync or idle copy may be the best target, but only in the next plan.
         let is_whole = |shard: &ShardSpec| shard.idle.is_empty() && shard.copies.iter().all(|copy| copy.in_sync);
         let is_final = problem.shards.iter().all(is_whole);
         for strategy in HASHED {

@@ -1,4 +1,4 @@
-//! Load levelling: within the rules and the counts, by few moves, and once.
+//! Tests of load balancing: it keeps the rules and the counts, needs few moves, and converges.
 
 use proptest::prelude::*;
 use ruvector_cluster_client::wire::RebalancePolicy;
@@ -20,14 +20,14 @@ pub(super) fn by(loads: &Loads, start: u64) -> LoadLevelling<'_> {
     LoadLevelling { what: What::Load, loads, start, stop: STOP, hot_factor: 2_000, upto: STOP }
 }
 
-/// As the coordinator plans: load only where nothing else is to be done.
+/// Plans like the coordinator, which balances load only if there is nothing else to do.
 fn plan(problem: &Problem, loads: &Loads, start: u64) -> Solution {
     let tolerance = |upto_thousandths| Tolerance { upto_thousandths };
     let levelling = Levelling { start: tolerance(START), stop: tolerance(STOP) };
     solve_with_load(problem, Some(levelling), OnLoad::Level(by(loads, start)))
 }
 
-/// Plans and carries out until nothing is left to do; how many steps that took.
+/// Plans and applies until a plan is empty. Returns the number of steps.
 fn spread(problem: &mut Problem, loads: &Loads) -> usize {
     let mut steps = 0;
     for _ in 0..32 {
@@ -50,8 +50,8 @@ pub(super) fn hottest(problem: &Problem, loads: &Loads) -> u64 {
         .map_or(0, |nodes| (0..problem.nodes.len()).map(|node| nodes.factor(node)).max().unwrap())
 }
 
-/// What no plan gets below while counts stay even: the most loaded primary, with as few others as a node must have, and these the
-/// least loaded of all; over the mean of the nodes, in thousandths.
+/// Returns a lower bound for the hottest node's load over the mean, in thousandths, while counts stay balanced. That node has the
+/// hottest primary, and the minimum number of other copies, all with the lowest loads.
 fn least(problem: &Problem, loads: &Loads) -> u64 {
     let (shards, nodes, copies) =
         (problem.shards.len(), problem.nodes.len() as u64, problem.replication_factor as u64);
@@ -67,7 +67,7 @@ fn least(problem: &Problem, loads: &Loads) -> u64 {
     ((most + others) * nodes * 1_000 / all).max(1_000)
 }
 
-/// Zipf's law with exponent 1 over shards, ranked by `rank`: parts of reads and of writes.
+/// Generates loads by Zipf's law with exponent 1 over the shards, ranked by `rank`. `parts` is the ratio of reads to writes.
 pub(super) fn zipf(shards: usize, parts: (u64, u64), rank: impl Fn(usize) -> usize) -> Loads {
     let part = |part: u64| (0..shards).map(|shard| part * 10_000_000 / (1 + rank(shard) as u64)).collect();
     Loads { reads: part(parts.0), writes: part(parts.1), rests: vec![false; shards] }
@@ -85,7 +85,7 @@ fn noisy(loads: &Loads, round: u64) -> Loads {
 }
 
 #[test]
-fn zipf_ends_with_the_hottest_node_below_six_fifths_of_the_mean_and_moves_once() {
+fn zipf_load_converges_within_a_fifth_of_the_lower_bound() {
     for (nodes, racks, shards) in [(8, 8, 256), (9, 3, 256), (10, 5, 512), (10, 3, 1_000)] {
         for parts in [(1, 1), (1, 3), (4, 1), (0, 1), (1, 0)] {
             for scattered in [true, false] {
@@ -95,7 +95,7 @@ fn zipf_ends_with_the_hottest_node_below_six_fifths_of_the_mean_and_moves_once()
                 if scattered {
                     order.sort_by_key(|shard| (shard * 7_919) % shards);
                 } else {
-                    // The most loaded shards share their primaries.
+                    // The hottest shards have their primaries on the same nodes.
                     order.sort_by_key(|shard| (problem.shards[*shard].copies[0].node, *shard));
                 }
                 let mut rank = vec![0; shards];
@@ -116,7 +116,7 @@ fn zipf_ends_with_the_hottest_node_below_six_fifths_of_the_mean_and_moves_once()
                     "{:?}",
                     primaries(&problem)
                 );
-                // Where a node stays hot whatever is done, noise may show a step that was not seen, but less and less is left to do.
+                // If a node stays hot regardless, noise may reveal further steps, but fewer and fewer.
                 let (start, rounds, most) =
                     if after <= STOP { (START, 5, 0) } else { (STOP, 24, shards * 2 / 5) };
                 let mut moved = 0;
@@ -140,7 +140,7 @@ fn reads_are_spread_by_hand_overs_alone() {
     }
     assert!(hottest(&problem, &loads) > 2_000);
     let solution = plan(&problem, &loads, START);
-    // One node shares too few shards with the others; what is left there goes with a copy.
+    // One node shares too few shards with the others, so the remaining load has to move with a copy.
     let moves = solution.steps.iter().filter(|step| matches!(step.action, Action::Move { .. })).count();
     assert!(moves <= 2 && solution.steps.len() > 10, "{:?}", solution.steps);
     assert!(solution.steps.iter().take(20).all(|step| matches!(step.action, Action::Promote { .. })));
@@ -166,7 +166,7 @@ fn a_hot_shards_neighbours_go_and_it_stays() {
 }
 
 #[test]
-fn a_shard_that_rests_is_left_alone_and_capacity_counts() {
+fn shard_in_cool_down_is_left_alone_and_capacity_counts() {
     let mut problem =
         settled(96, vec![node(1_000, 0), node(1_000, 0), node(2_000, 0), node(2_000, 0), node(2_000, 0)]);
     let even = Loads { reads: vec![50_000; 96], writes: vec![50_000; 96], rests: vec![false; 96] };
@@ -203,7 +203,7 @@ fn a_cluster_without_load_or_with_one_node_is_even() {
 }
 
 #[test]
-fn loads_beyond_all_measure_overflow_nothing() {
+fn huge_loads_do_not_overflow() {
     let mut problem = settled(64, vec![node(1_000, 0); 5]);
     problem.nodes[0].weight = (1 << 49) - 1;
     let mut loads = Loads { reads: vec![u64::MAX; 64], writes: vec![u64::MAX; 64], rests: vec![false; 64] };
@@ -213,7 +213,7 @@ fn loads_beyond_all_measure_overflow_nothing() {
     solve_with_load(&problem, Some(Levelling::FULL), OnLoad::LevelToo(by(&loads, 1_000)));
 }
 
-/// An operator's `max_moves` cut an exchange in half, and the next plan levelled the half back.
+/// If `max_moves` cut a swap in half, the next plan would move that half back.
 #[test]
 fn max_moves_takes_both_halves_of_an_exchange_or_none() {
     let step = |shard, from, to| Step { shard, action: Action::Move { from, to }, why: Why::LevelLoad };
@@ -227,14 +227,14 @@ fn max_moves_takes_both_halves_of_an_exchange_or_none() {
     assert_eq!([0, 1, 2, 3, 4, 9].map(taken), [0, 1, 1, 3, 4, 4]);
 }
 
-/// Whether copies lie outside of what levelling by number allows.
+/// Whether a node's number of copies is outside of the stop threshold.
 pub(super) fn are_counts_missed(problem: &Problem) -> bool {
     let layout = Layout::new(problem);
     let shares = Shares::of_copies(problem, &layout.caps, &layout.count);
     Targets::of(&layout, &shares, STOP).are_missed(&layout)
 }
 
-/// What load levelling makes smaller.
+/// Returns the objective that load balancing minimizes.
 pub(super) fn unevenness(problem: &Problem, loads: &Loads) -> i128 {
     let layout = Layout::new(problem);
     let Some(nodes) = NodeLoads::of(&layout, loads) else { return 0 };
@@ -245,7 +245,7 @@ proptest! {
     #![proptest_config(cases(192))]
 
     #[test]
-    fn load_is_levelled_within_the_rules_and_the_counts(
+    fn load_balancing_keeps_rules_and_counts(
         mut problem in problems(),
         draws in prop::collection::vec((0_u64..2_000_000, 0_u64..500_000, 0_u8..8), 60),
     ) {
@@ -271,14 +271,14 @@ proptest! {
             if solution.steps.is_empty() {
                 break;
             }
-            // Carrying it out checks the hard rules.
+            // `carry_out` checks the hard rules.
             carry_out(&mut problem, &solution);
             let after = unevenness(&problem, &loads);
             if solution.steps.iter().all(|step| step.why == Why::LevelLoad) {
                 prop_assert!(solution.steps.iter().all(|step| !loads.rests[step.shard]));
                 prop_assert!(after < before, "{} to {}", before, after);
             } else {
-                // By number something could be done that could not before. That comes first, and alone.
+                // The counts can now be improved. That takes precedence, and gets a plan of its own.
                 prop_assert!(solution.steps.iter().all(|step| step.why != Why::LevelLoad));
             }
             before = after;

@@ -1,5 +1,6 @@
-//! An exact answer to how few copyings a small problem takes: a min-cost flow from shards over zones and racks to nodes, solved
-//! by shortest augmenting paths. It shares with the planner only what the problem is: caps, and each node's marks.
+//! Computes the exact minimum number of transfers for a small problem: a min-cost flow from shards through zones and racks to
+//! nodes, solved by shortest augmenting paths. It shares only the problem definition with the planner: the caps and each node's
+//! marks.
 
 use std::collections::VecDeque;
 
@@ -7,7 +8,7 @@ use super::super::bound::Marks;
 use super::super::caps::Caps;
 use super::super::problem::{Problem, ShardUse};
 
-/// Cost of a copy outside of the marks: more than all copyings.
+/// The cost of a copy outside of the marks, which exceeds that of all transfers.
 const UNEVEN: i64 = 1_000_000;
 /// Gain of keeping a copy that can't move: more than anything else.
 const KEPT: i64 = 1_000_000_000;
@@ -38,7 +39,7 @@ impl Flow {
         self.edges.push(Edge { to: from, room: 0, cost: -cost });
     }
 
-    /// Sends as much as goes, as cheaply as that can be: amount and cost.
+    /// Computes the min-cost maximum flow, and returns its amount and cost.
     fn run(&mut self, source: usize, sink: usize) -> (i64, i64) {
         let (mut amount, mut total) = (0, 0);
         while let Some((cost, path)) = self.cheapest(source, sink) {
@@ -84,16 +85,16 @@ impl Flow {
     }
 }
 
-/// How far a result is from the marks, and how many copyings it takes.
+/// How far a result is from the marks, and how many transfers it takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Quality {
     /// Copies above high marks and missing below low marks.
     pub(super) uneven: i64,
-    /// Copies that stand in the end where none stood before.
+    /// Copies that end on a node that had no copy of their shard.
     pub(super) copyings: i64,
 }
 
-/// The best that any plan can do that gives each shard its wanted copies; none where that is impossible.
+/// Returns the optimum over all plans that give each shard its wanted copies, or `None` if there is no such plan.
 pub(super) fn best(problem: &Problem, marks: &[Marks]) -> Option<Quality> {
     let caps = Caps::of(problem);
     let mut flow = Flow::default();

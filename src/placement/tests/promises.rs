@@ -1,5 +1,5 @@
-//! What docs/placement.md promises of plans, each sentence with numbers: moves against the lower bound, nodes within a copy of
-//! their quota, who gives and who takes, and what every state on the way keeps.
+//! Tests the guarantees of docs/concepts/placement.md: moves compared with the lower bound, nodes within one copy of their quota,
+//! which nodes are sources and targets, and the rules in every intermediate state.
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -11,7 +11,7 @@ use super::oracle::best;
 use super::quality::{copying_steps, copyings, is_even, marks};
 use super::{carry_out, cases, counts, node, same_cases, settle, settled, worst_crowding};
 
-/// Every node holds the whole number below or above what its weight is due of all copies. Only where no rack is too small.
+/// Asserts that each node holds its weighted quota, rounded down or up. Valid only if no rack is too small.
 fn assert_within_one_of_quota(problem: &Problem) {
     let counts = counts(problem);
     let due = |node: &NodeSpec| if node.usage.keeps() { u128::from(node.weight) } else { 0 };
@@ -24,14 +24,14 @@ fn assert_within_one_of_quota(problem: &Problem) {
     }
 }
 
-/// 45 nodes in 5 racks, weights as told, copies of 600 shards.
+/// Builds a cluster of 45 nodes in 5 racks, with the given weights and 600 shards.
 fn cluster(weight: impl Fn(usize) -> u64) -> Problem {
     let problem = settled(600, (0..45).map(|number| node(weight(number), number % 5)).collect());
     assert_within_one_of_quota(&problem);
     problem
 }
 
-/// What happens to a cluster, and the one node that has to do with each copying, if any.
+/// A change to a cluster, and the node that must be the source or target of every transfer, if any.
 struct Event {
     name: &'static str,
     change: fn(&mut Problem),
@@ -78,7 +78,7 @@ fn lose_the_seventh(problem: &mut Problem) {
     fail_over(problem);
 }
 
-/// What the coordinator does before it plans: copies that answer lead, and shards that have none are nobody's to move.
+/// Fails over like the coordinator does before it plans. A shard without a reachable in-sync copy becomes unavailable.
 fn fail_over(problem: &mut Problem) {
     for shard in &mut problem.shards {
         let answers = |node: usize| problem.nodes[node].usage.is_up();
@@ -98,9 +98,9 @@ fn assert_goes_between(solution: &Solution, event: &Event) {
     }
 }
 
-/// The ratio of moves to the lower bound is 1.00, and nothing moves between nodes that nothing happened to.
+/// The ratio of moves to the lower bound is 1.00, and nothing moves between unaffected nodes.
 #[test]
-fn joins_leaves_and_weight_changes_copy_as_often_as_the_lower_bound_says() {
+fn joins_leaves_and_weight_changes_meet_the_lower_bound() {
     for event in &EVENTS {
         let mut problem = cluster(|_| 1_000);
         (event.change)(&mut problem);
@@ -115,7 +115,7 @@ fn joins_leaves_and_weight_changes_copy_as_often_as_the_lower_bound_says() {
 
 /// The same with weights of 1 to 4.
 #[test]
-fn events_in_a_cluster_of_mixed_weights_copy_hardly_more_than_the_lower_bound_says() {
+fn mixed_weights_stay_near_the_lower_bound() {
     for event in &EVENTS {
         let mut problem = cluster(|number| 1_000 * (1 + number as u64 % 4));
         (event.change)(&mut problem);
@@ -138,10 +138,10 @@ prop_compose! {
     }
 }
 
-/// With weights and racks mixed at random, every weight changed at once. The bound need not be reachable, so plans that stay
-/// furthest from it are held against the exact oracle.
+/// Weights and racks are random, and all weights change at once. The bound may be unreachable, so the plans furthest from it are
+/// compared with the exact oracle.
 #[test]
-fn weights_and_racks_mixed_together_copy_at_most_a_twentieth_more_than_has_to_be() {
+fn mixed_weights_and_racks_stay_within_5_percent_of_optimum() {
     let mut runner = TestRunner::new_with_rng(cases(1), TestRng::deterministic_rng(RngAlgorithm::ChaCha));
     let (mut copied, mut least, mut worst) = (0, 0, 1_000);
     for _ in 0..cases(40).cases {
@@ -167,7 +167,7 @@ fn weights_and_racks_mixed_together_copy_at_most_a_twentieth_more_than_has_to_be
     assert!(copied * 100 <= least * 105, "{told}");
 }
 
-/// Something that happens to one node.
+/// A change to one node.
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Joins { weight: u64, rack: usize },
@@ -215,9 +215,9 @@ fn bytes(problem: &Problem) -> Vec<u64> {
 proptest! {
     #![proptest_config(same_cases(96))]
 
-    /// Joins, drains, deaths, full disks, maintenance and weights at once. Carrying the plan out checks every state on the way.
+    /// Combines joins, drains, failures, full disks, maintenance and weight changes. `carry_out` checks every intermediate state.
     #[test]
-    fn whatever_happens_to_a_cluster_its_plan_keeps_the_rules_and_is_final(
+    fn plan_after_any_changes_keeps_the_rules_and_is_final(
         nodes in prop::collection::vec((1_u64..5, 0_usize..5), 4..16),
         shards in 1_usize..100,
         changes in prop::collection::vec(change(), 1..8),
@@ -237,7 +237,7 @@ proptest! {
         for (number, node) in problem.nodes.iter().enumerate() {
             let came = after[number].saturating_sub(before[number]);
             prop_assert!(node.free_bytes.is_none_or(|free| came <= free), "node {} takes {}", number, came);
-            // Copies that were taken back on trial once left more room than there is.
+            // Rolled-back trial moves must not leave extra free space.
             let left = node.free_bytes.map(|free| free + before[number] - after[number]);
             prop_assert_eq!(solution.left_bytes[number], left, "room on node {}", number);
         }
@@ -247,7 +247,7 @@ proptest! {
                 prop_assert!(shard.copies.iter().all(|copy| problem.nodes[copy.node].usage.keeps()));
             }
         }
-        // Where a node only gives or only keeps, evenness may be out of reach: there the oracle judges (quality.rs).
+        // If a node can only give or only keep, balance may be unreachable. quality.rs checks those cases against the oracle.
         let is_free = |node: &NodeSpec| {
             let is_plain = matches!(node.usage, NodeUse::Open | NodeUse::Draining | NodeUse::Dead);
             is_plain && node.weight > 0 && node.free_bytes.is_none()
@@ -255,7 +255,7 @@ proptest! {
         if problem.nodes.iter().all(is_free) && solution.unplaced.is_empty() {
             prop_assert!(is_even(&problem));
         }
-        // What is taken up of the room is told by heartbeats after.
+        // Update the free space, as later heartbeats would.
         for (number, node) in problem.nodes.iter_mut().enumerate() {
             let (came, left) = (after[number].saturating_sub(before[number]), before[number].saturating_sub(after[number]));
             node.free_bytes = node.free_bytes.map(|free| free - came + left);

@@ -1,4 +1,4 @@
-//! How good plans are, against the exact oracle and the lower bound.
+//! Compares plans with the exact oracle and the lower bound.
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -19,7 +19,7 @@ pub(super) fn copyings(solution: &Solution) -> u64 {
     solution.steps.iter().filter(|step| copies(step.action)).count() as u64
 }
 
-/// What each node has to hold in the end; a node that only gives keeps its share.
+/// Returns each node's final range of copies. A node that can only give keeps its share.
 pub(super) fn marks(problem: &Problem) -> Vec<Marks> {
     let mut layout = Layout::new(problem);
     force(&mut layout);
@@ -74,7 +74,7 @@ prop_compose! {
     }
 }
 
-/// What a plan comes to, and the best there is; none where some copy has no place.
+/// Returns the plan's quality, the optimum and the lower bound, or `None` if some copy can't be placed.
 fn planned_and_best(problem: &Problem) -> Option<(Quality, Quality, u64)> {
     let marks = marks(problem);
     let solution = solve(problem, Some(Levelling::FULL));
@@ -85,9 +85,9 @@ fn planned_and_best(problem: &Problem) -> Option<(Quality, Quality, u64)> {
     exact.map(|exact| (quality(&after, &marks, copyings(&solution)), exact, solution.lower_bound))
 }
 
-/// As even as can be always, with as few copyings as can be hardly ever missed, and then by one.
+/// Plans always reach the optimal balance. They rarely exceed the minimum number of transfers, and then only by one.
 #[test]
-fn plans_are_as_good_as_the_exact_oracle_says_they_can_be() {
+fn plans_match_the_exact_oracle() {
     let mut runner = TestRunner::new_with_rng(cases(1), TestRng::deterministic_rng(RngAlgorithm::ChaCha));
     let (mut all, mut worse) = (0, 0);
     for _ in 0..cases(2_000).cases {
@@ -103,10 +103,10 @@ fn plans_are_as_good_as_the_exact_oracle_says_they_can_be() {
     assert!(all > 1_000 && worse * 200 <= all, "of {all} plans {worse} are not the best");
 }
 
-/// The cheapest chain moved one shard twice into a rack that had room for one copy of it. Half of the chain was carried out, and the
-/// node where it began was given up, though another chain led away from it.
+/// The cheapest chain moves one shard twice into a rack that may hold only one of its copies. The planner must roll that chain
+/// back and find another one.
 #[test]
-fn a_chain_that_does_not_fit_together_gives_way_to_another() {
+fn conflicting_chain_is_replaced_by_another() {
     let nodes = [
         (500, 0, 3),
         (500, 0, 1),
@@ -136,7 +136,7 @@ fn a_chain_that_does_not_fit_together_gives_way_to_another() {
 }
 
 prop_compose! {
-    /// Nodes of several weights that are all open: their weight and rack.
+    /// Open nodes with random weights and racks.
     fn open_nodes()(nodes in prop::collection::vec((1_u64..5, 0_usize..5), 5..30)) -> Vec<NodeSpec> {
         nodes.into_iter().map(|(weight, rack)| NodeSpec {
             weight: weight * 500,
@@ -147,7 +147,7 @@ prop_compose! {
     }
 }
 
-/// Every node within one copy of its share.
+/// Whether every node is within one copy of its share.
 pub(super) fn is_even(problem: &Problem) -> bool {
     let layout = Layout::new(problem);
     let shares = Shares::of_copies(problem, &layout.caps, &layout.count);
@@ -162,7 +162,7 @@ pub(super) fn copying_steps(solution: &Solution) -> impl Iterator<Item = Action>
 proptest! {
     #![proptest_config(same_cases(96))]
 
-    /// With weights and no racks in the way: the fewest copyings there are, and none between those that stay.
+    /// With weights but no racks, a plan has the minimum number of transfers, and none between the other nodes.
     #[test]
     fn a_join_moves_only_to_the_newcomer_and_a_leave_only_from_the_leaver(
         nodes in open_nodes(),
@@ -176,7 +176,7 @@ proptest! {
         problem.nodes.push(NodeSpec { weight: weight * 500, ..problem.nodes[0].clone() });
         let joined = solve(&problem, Some(Levelling::FULL));
         let is_to_newcomer = |action| matches!(action, Action::Move { to, .. } if to == newcomer);
-        // A newcomer that is due no whole copy may leave one to a node that lacks more of its share.
+        // If the new node's share is below one copy, a node with a larger deficit may get the copy instead.
         let has_its_share = copyings(&joined) == marks(&problem)[newcomer].low;
         prop_assert!(!has_its_share || copying_steps(&joined).all(is_to_newcomer), "{:?}", joined.steps);
         prop_assert_eq!(copyings(&joined), joined.lower_bound);
@@ -186,7 +186,7 @@ proptest! {
         let left = solve(&problem, Some(Levelling::FULL));
         let is_from_leaver = |action| matches!(action, Action::Move { from: 0, .. });
         if !copying_steps(&left).all(is_from_leaver) || copyings(&left) != left.lower_bound {
-            // All that leaves may be on the emptiest node already: then nothing is cheaper.
+            // The emptiest node may already hold all shards that leave. Then no plan is cheaper.
             let exact = best(&problem, &marks(&problem));
             prop_assert_eq!(exact.map(|exact| exact.copyings as u64), Some(copyings(&left)));
         }
@@ -194,9 +194,9 @@ proptest! {
         prop_assert!(is_even(&problem));
     }
 
-    /// With weights and racks mixed: even, and no rack crowded.
+    /// With mixed weights and racks, the result is balanced and no rack exceeds its cap.
     #[test]
-    fn weights_and_racks_mixed_are_levelled_wherever_racks_allow(
+    fn mixed_weights_are_balanced_as_far_as_racks_allow(
         nodes in open_nodes(),
         factors in prop::collection::vec(1_u64..4, 30),
         shards in 1_usize..120,

@@ -1,4 +1,4 @@
-//! Problems that are solved by looking at them.
+//! Small problems whose solution is obvious.
 
 use super::*;
 
@@ -40,7 +40,7 @@ fn a_drained_node_is_emptied_with_one_move_a_copy() {
 }
 
 #[test]
-fn what_can_not_be_placed_is_reported_and_stays() {
+fn unplaceable_copy_is_reported_and_stays() {
     let mut problem = settled(8, vec![node(1_000, 0); 3]);
     problem.nodes[1].usage = NodeUse::Draining;
     let solution = solve(&problem, Some(Levelling::FULL));
@@ -86,9 +86,9 @@ fn a_lost_copy_is_readmitted_where_it_was() {
     assert_eq!((solution.steps[0].action, solution.steps[0].why), (Action::Add { to: lost }, Why::Readmit));
 }
 
-/// The copy that was to fill the idle one went to a node that had too few, and the idle one was forgotten until the next plan.
+/// Balancing redirects the copy that would refill the idle one to a node with a deficit. The same plan must remove the idle copy.
 #[test]
-fn an_idle_copy_that_levelling_passes_over_goes_in_the_same_plan() {
+fn idle_copy_skipped_by_balancing_is_removed_in_the_same_plan() {
     let mut problem = settled(6, vec![node(1_000, 0); 4]);
     // Three nodes hold 3 copies, d two, and one more is to be filled on c.
     let copies = [[0, 1], [0, 1], [2, 0], [2, 1], [2, 3], [0, 3]];
@@ -106,9 +106,9 @@ fn an_idle_copy_that_levelling_passes_over_goes_in_the_same_plan() {
     );
 }
 
-/// Found by the simulation, seed 200028: the copy that left was to move onto the idle one, which is refused, over and over.
+/// Apply rejects a move onto an idle copy, so the planner would propose it forever (simulation seed 200028).
 #[test]
-fn a_copy_that_is_levelled_away_does_not_move_onto_an_idle_one_that_is_filled_again() {
+fn balancing_does_not_move_onto_a_refilled_idle_copy() {
     let mut problem = settled(6, vec![node(1_000, 0); 4]);
     // a holds five copies; one of them leaves for d, and the shard's missing one is filled again on c.
     let copies = [[0, 1], [0, 1], [0, 2], [0, 3], [1, 2], [0, 2]];
@@ -125,9 +125,9 @@ fn a_copy_that_is_levelled_away_does_not_move_onto_an_idle_one_that_is_filled_ag
 }
 
 #[test]
-fn of_a_copy_too_many_one_goes_that_shares_a_rack() {
+fn surplus_copy_is_removed_from_the_shared_rack() {
     for busy in 0..4 {
-        // Nodes 0 and 3 stand in one rack; how much each node holds does not decide.
+        // Nodes 0 and 3 share a rack. The nodes' counts must not affect the choice.
         let mut problem = fresh(3, [0, 1, 2, 0].map(|rack| node(1_000, rack)).to_vec());
         for (number, shard) in problem.shards.iter_mut().enumerate() {
             let nodes = if number == 0 { vec![0, 1, 2, 3] } else { vec![busy] };
@@ -173,7 +173,7 @@ fn dead_nodes_copies_are_replaced_the_shards_in_danger_first() {
 }
 
 #[test]
-fn levelling_waits_for_the_starting_threshold_and_stops_at_the_other() {
+fn balancing_respects_start_and_stop_thresholds() {
     use crate::placement::problem::Tolerance;
     let mut problem = settled(1_000, vec![node(1_000, 0); 10]);
     problem.nodes.push(node(1_000, 0));
@@ -189,9 +189,9 @@ fn levelling_waits_for_the_starting_threshold_and_stops_at_the_other() {
     assert!(!solve(&problem, Some(narrower)).steps.is_empty());
 }
 
-/// Found by the simulation: the shard's levelling came first and had to cool down, again and again, while a copy was missing.
+/// If the shard's balancing step came first, its cool-down could delay the missing copy again and again.
 #[test]
-fn a_copy_that_is_missing_does_not_wait_for_levelling() {
+fn missing_copy_does_not_wait_for_balancing() {
     let nodes = [1, 2, 0, 1, 2, 0].map(|rack| node(1_000, rack));
     let shard = |copies: &[usize], idle: &[usize]| ShardSpec {
         usage: ShardUse::Open,
@@ -219,7 +219,7 @@ fn a_copy_that_is_missing_does_not_wait_for_levelling() {
     assert!(steps[0].shard == 0 && matches!(steps[0].action, Action::Add { .. }), "{steps:?}");
 }
 
-/// Found by the model checker: such a plan was refused by apply, and made again at once, until the copy was deleted.
+/// Apply rejects such a move, so the planner would propose it again until the copy is deleted.
 #[test]
 fn a_node_that_still_deletes_a_copy_is_not_planned_to_take_another() {
     let mut problem = fresh(1, vec![node(1_000, 0), node(1_000, 1), node(1_000, 2)]);
@@ -235,9 +235,9 @@ fn a_node_that_still_deletes_a_copy_is_not_planned_to_take_another() {
     assert_eq!(solve(&problem, Some(Levelling::FULL)).steps.len(), 1);
 }
 
-/// Found by a random problem: the rack without a copy has an idle one, which goes first; then a copy comes there.
+/// The rack without a full copy has an idle one. The first plan removes that, and the second moves a copy there.
 #[test]
-fn a_copy_may_come_where_an_idle_one_was_once_that_is_gone() {
+fn node_takes_a_copy_after_its_idle_copy_is_removed() {
     let mut problem = fresh(1, vec![node(500, 1), node(500, 0), node(500, 0)]);
     problem.replication_factor = 2;
     let copies = Copies::from_iter([2, 1].map(|node| Copy { node, in_sync: true }));

@@ -1,4 +1,4 @@
-//! What is explained of nodes agrees with the rules, told once more and differently, and with every plan.
+//! Tests that node eligibility agrees with an independent implementation of the rules, and with every plan.
 
 use proptest::prelude::*;
 
@@ -9,7 +9,7 @@ use super::super::solve::{Levelling, solve};
 use super::super::standing::{Places, Standing, standing};
 use super::{cases, node, problems, settled};
 
-/// So many copies that stay are in the rack and in the zone of `node`, with `copies`.
+/// Counts those of `copies` in the rack and in the zone of `node` whose node state satisfies `counts`.
 fn around(
     problem: &Problem,
     copies: &[usize],
@@ -22,7 +22,8 @@ fn around(
     (in_rack, counted().filter(|other| zone(*other) == zone(node)).count())
 }
 
-/// Whether `to` may have a copy of `shard` instead of that on `from`, or, without one, besides: by docs/placement.md's hard rules.
+/// Whether the hard rules of docs/concepts/placement.md allow a copy of `shard` on `to`, replacing the one on `from` or, without
+/// `from`, in addition.
 fn may_have(problem: &Problem, shard: usize, from: Option<usize>, to: usize) -> bool {
     let caps = Caps::of(problem);
     let (spec, taker) = (&problem.shards[shard], &problem.nodes[to]);
@@ -43,7 +44,7 @@ fn may_have(problem: &Problem, shard: usize, from: Option<usize>, to: usize) -> 
             NodeUse::Maintenance | NodeUse::Away => false,
             NodeUse::Draining | NodeUse::Dead | NodeUse::CutOff => fits(false),
             NodeUse::Open | NodeUse::Full => {
-                // A copy that is one too many where it is may go wherever those that stay allow it.
+                // A copy that exceeds a cap may go wherever the copies that stay allow it.
                 let (in_rack, in_zone) = around(problem, &before, from, stays);
                 fits(!(in_rack > caps.rack || in_zone > caps.zone))
             }
@@ -61,7 +62,7 @@ fn places(problem: &Problem, shard: usize, to: usize) -> Places {
 }
 
 prop_compose! {
-    /// With room, copies that fell out, and copies that are being deleted, besides.
+    /// Problems that also have limited space, idle copies, and copies that are being deleted.
     fn hard_problems()(
         problem in problems(),
         rooms in prop::collection::vec(0_u64..4, 14),
@@ -106,9 +107,9 @@ proptest! {
         }
     }
 
-    /// Room apart, which a plan counts as if what leaves were gone at once.
+    /// Ignores free space, because a plan treats the space of leaving copies as free immediately.
     #[test]
-    fn what_a_plan_copies_goes_where_it_may(problem in problems()) {
+    fn planned_targets_are_eligible(problem in problems()) {
         let layout = Layout::new(&problem);
         let solution = solve(&problem, Some(Levelling::FULL));
         let is_stuck = |shard: usize| solution.unplaced.iter().any(|(of, _)| *of == shard);
@@ -119,7 +120,7 @@ proptest! {
         };
         for step in solution.steps.iter().filter(|step| step.why != Why::Readmit && !is_stuck(step.shard)) {
             let Some((from, to)) = copied(step.action) else { continue };
-            // Where several copies of a shard change at once, each counts on the others.
+            // If several copies of a shard change at once, each step depends on the others.
             let changes = solution.steps.iter().filter(|other| other.shard == step.shard);
             if changes.filter(|other| !matches!(other.action, Action::Promote { .. })).count() > 1 {
                 continue;
@@ -135,7 +136,7 @@ proptest! {
 }
 
 #[test]
-fn each_rule_that_is_in_the_way_has_its_name() {
+fn each_blocking_rule_has_its_own_standing() {
     let mut nodes: Vec<NodeSpec> = (0..3).map(|rack| node(1_000, rack)).collect();
     nodes.extend([node(1_000, 2), node(1_000, 3), node(1_000, 4), node(0, 5)]);
     let mut problem = settled(1, nodes);
@@ -163,7 +164,7 @@ fn each_rule_that_is_in_the_way_has_its_name() {
         problem.nodes[node].usage = NodeUse::Maintenance;
     }
     assert_eq!(found(&problem, 5), Standing::NoGiver);
-    // A zone for each of the copies' racks, and racks enough in them.
+    // Put each copy's rack in its own zone, with enough racks per zone.
     for node in [0, 2] {
         problem.nodes[node].usage = NodeUse::Open;
     }

@@ -1,4 +1,4 @@
-//! A leader's clocks set by hand, and the state that grows by its stamps.
+//! Tests of log time, with manually controlled clocks and a state built from the leader's timestamps.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -30,7 +30,7 @@ struct Process {
     clock: LogClock,
 }
 
-/// The replicated state, and who reads it.
+/// The replicated state and its publisher.
 struct Cluster {
     publish: watch::Sender<Arc<Metadata>>,
     index: u64,
@@ -52,7 +52,7 @@ impl Cluster {
         self.publish.borrow().clone()
     }
 
-    /// A command, stamped by the process that leads.
+    /// Applies a command with the leader's timestamp.
     fn commit(&mut self, leader: &Process, version: u32, command: Command) {
         let mut state = self.state().as_ref().clone();
         self.index += 1;
@@ -73,7 +73,7 @@ impl Cluster {
         leader.clock.note_caught_up();
     }
 
-    /// Seconds go by at the leader, which has committed what it judges.
+    /// Advances the leader's clocks second by second, and commits each offset that it proposes.
     fn pass(&mut self, leader: &Process, seconds: u64) {
         for _ in 0..seconds {
             leader.hands.boot_ms.fetch_add(1_000, Ordering::Relaxed);
@@ -89,7 +89,7 @@ impl Cluster {
         }
     }
 
-    /// By how much what is shown as now differs from `day_ms`.
+    /// Returns how far the displayed current time is from `day_ms`.
     fn shown_off_ms(&self, leader: &Process, day_ms: u64) -> u64 {
         self.state().day_ms(leader.clock.wall_ms()).abs_diff(day_ms)
     }
@@ -100,7 +100,7 @@ fn set_day(process: &Process, day_ms: u64) {
 }
 
 #[test]
-fn a_time_of_day_that_is_wrong_for_seconds_moves_nothing() {
+fn brief_wall_clock_jump_is_ignored() {
     let mut cluster = Cluster::new();
     let leader = cluster.start(0, DAY_MS);
     cluster.found(&leader, KNOWS_DAYTIME);
@@ -116,7 +116,7 @@ fn a_time_of_day_that_is_wrong_for_seconds_moves_nothing() {
 }
 
 #[test]
-fn a_cluster_that_was_founded_with_a_wrong_time_of_day_shows_the_right_one_once_that_is_set() {
+fn wrong_wall_clock_at_bootstrap_is_corrected_in_displayed_times() {
     for (wrong_ms, right_ms) in [(DAY_MS + 8 * HOUR_MS, DAY_MS), (5_000, DAY_MS)] {
         let mut cluster = Cluster::new();
         let leader = cluster.start(0, wrong_ms);
@@ -136,7 +136,7 @@ fn a_cluster_that_was_founded_with_a_wrong_time_of_day_shows_the_right_one_once_
 }
 
 #[test]
-fn what_nobody_counted_while_all_were_off_is_counted_once_the_time_of_day_is_steady() {
+fn outage_is_counted_once_wall_clock_is_steady() {
     let mut cluster = Cluster::new();
     let leader = cluster.start(0, DAY_MS);
     cluster.found(&leader, KNOWS_DAYTIME);
@@ -157,9 +157,9 @@ fn what_nobody_counted_while_all_were_off_is_counted_once_the_time_of_day_is_ste
     assert!(cluster.shown_off_ms(&leader, morning_ms + 11_000) <= TOLERANCE_MS);
 }
 
-/// A machine often has the wrong time until it hears of the right one.
+/// A machine's clock is often wrong until its first time sync.
 #[test]
-fn a_restart_with_a_time_of_day_that_is_wrong_for_seconds_ends_no_wait_early() {
+fn restart_with_briefly_wrong_wall_clock_ends_no_wait_early() {
     let mut cluster = Cluster::new();
     let leader = cluster.start(0, DAY_MS);
     cluster.found(&leader, KNOWS_DAYTIME);
@@ -175,7 +175,7 @@ fn a_restart_with_a_time_of_day_that_is_wrong_for_seconds_ends_no_wait_early() {
 }
 
 #[test]
-fn another_leader_goes_on_from_what_it_heard_whatever_its_time_of_day() {
+fn new_leader_continues_log_time_regardless_of_wall_clock() {
     let mut cluster = Cluster::new();
     let first = cluster.start(0, DAY_MS);
     let second = cluster.start(900_000, DAY_MS + 3 * HOUR_MS);
@@ -198,10 +198,10 @@ fn another_leader_goes_on_from_what_it_heard_whatever_its_time_of_day() {
     assert!(cluster.shown_off_ms(&first, DAY_MS + 77_000) <= TOLERANCE_MS);
 }
 
-/// Found by simulation (seed 1010): a leader's time of day ran an hour ahead and was set right; for that hour no lost copy
-/// was readmitted, since the wait before a retry is counted in log time.
+/// Retry backoffs are measured in log time. If it stood still after a wall clock that was an hour ahead is corrected, no lost
+/// copy would be readmitted for that hour (simulation seed 1010).
 #[test]
-fn log_time_goes_on_after_the_time_of_day_was_set_back_by_older_rules_too() {
+fn log_time_advances_after_wall_clock_is_set_back_in_version_1() {
     let mut cluster = Cluster::new();
     let leader = cluster.start(0, DAY_MS);
     cluster.found(&leader, FIRST_VERSION);

@@ -1,4 +1,4 @@
-//! [`Disk`] on the machine's own files. Every call blocks a thread of tokio's blocking pool, never a worker.
+//! Implements [`Disk`] on the local file system. Every call runs on tokio's blocking pool, never on a worker thread.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
@@ -12,21 +12,21 @@ use rustix::fs::{FallocateFlags, FlockOperation};
 
 use super::{Disk, DiskFile, OpenMode, WriteSyncError};
 
-/// A directory of the machine.
+/// A directory in the local file system.
 #[derive(Debug)]
 pub struct RealDisk {
     root: PathBuf,
-    /// The directory's own handle: it carries the lock, so that a directory that is not ours gets no lock file.
+    /// The directory's own handle holds the lock, so that no lock file is created in a foreign directory.
     locked: Arc<Mutex<Option<File>>>,
 }
 
 impl RealDisk {
-    /// The directory `root`, which need not exist yet. Nothing is touched before [`Disk::lock`].
+    /// Creates a disk for the directory `root`, which need not exist yet. Does no I/O before [`Disk::lock`].
     pub fn new(root: PathBuf) -> Self {
         Self { root, locked: Arc::default() }
     }
 
-    /// The directory.
+    /// Returns the directory's path.
     pub fn root(&self) -> &Path {
         &self.root
     }
@@ -186,7 +186,7 @@ impl DiskFile for RealFile {
     }
 }
 
-/// Reserves room by writing, where the file system has no call for it, such as NFS.
+/// Allocates space by writing zeros, for file systems without `fallocate`, such as NFS.
 pub(super) fn write_zeros(file: &File, len: u64) -> io::Result<()> {
     const PART_BYTES: usize = 1 << 20;
     let had = file.metadata()?.len();
@@ -197,7 +197,8 @@ pub(super) fn write_zeros(file: &File, len: u64) -> io::Result<()> {
     };
     let written = (had..len).step_by(PART_BYTES).try_for_each(write).and_then(|()| file.sync_data());
     if written.is_err() {
-        // The next attempt must not take the part for the whole. Where that fails too, the first error is the more useful one.
+        // Roll back, so that a retry doesn't mistake a partial allocation for a complete one. If that fails too, report the first
+        // error.
         file.set_len(had).ok();
     }
     written

@@ -1,13 +1,13 @@
-//! A disk in memory that behaves as badly as a real one may.
+//! An in-memory disk that simulates the worst behavior allowed to a real one.
 //!
-//! Reads see every write at once. A [`SimDisk::crash`] keeps what was synced; of each write since the last sync it
-//! keeps, sector by sector, whatever the seed says. Names behave like a journal: of the creations, renames and
-//! removals since the last `sync_dir`, a prefix survives. The old disk's calls never return after a crash, as the
-//! calls of a killed process never do. After a failed sync, what it should have written is seen by readers and gone at
-//! the next crash, whatever is synced later. A sync covers what was written before it began.
+//! - Reads see every write immediately.
+//! - A sync covers the writes made before it started.
+//! - [`SimDisk::crash`] keeps synced data. The seed decides which sectors of each unsynced write survive.
+//! - Directory changes behave like a journal: a prefix of the creations, renames and removals since the last `sync_dir` survives.
+//! - After a crash, calls on the old disk never return, like those of a killed process.
+//! - After a failed sync, the unsynced data stays readable. The next crash loses it, even if later syncs succeed.
 //!
-//! [`SimDisk::die_after`] puts the crash at one file operation: that one takes effect as far as a crash lets it, and is
-//! never answered.
+//! [`SimDisk::die_after`] schedules the crash at one file operation. That operation may take partial effect, and never returns.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,7 +23,7 @@ mod content;
 
 use content::{Content, Inode, not_found};
 
-/// See the module. Clones share the disk.
+/// A simulated disk, described in the module docs. Clones share the disk.
 #[derive(Clone, Default)]
 pub struct SimDisk {
     shared: Arc<Shared>,
@@ -32,16 +32,16 @@ pub struct SimDisk {
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    /// Notified when waiting calls may go on, or when the disk died.
+    /// Notified when blocked calls may proceed, or when the disk dies.
     changed: Notify,
 }
 
 #[derive(Default)]
 struct State {
     dead: bool,
-    /// Dead by [`SimDisk::die_after`].
+    /// Whether [`SimDisk::die_after`] has triggered.
     died: bool,
-    /// How many operations until then, that one included.
+    /// The number of operations until it triggers, including the fatal one.
     dies_in: Option<u64>,
     locked: bool,
     content: Content,
@@ -68,9 +68,9 @@ pub struct DiskCounts {
     pub reads: u64,
     /// Writes, truncations and preallocations.
     pub writes: u64,
-    /// Syncs of contents that succeeded.
+    /// Successful file syncs.
     pub syncs: u64,
-    /// Files opened or created, listings.
+    /// File opens, file creations and directory listings.
     pub opens: u64,
     /// Renames and removals.
     pub renames: u64,
@@ -102,12 +102,12 @@ enum Kind {
 }
 
 impl SimDisk {
-    /// An empty disk without faults.
+    /// Creates an empty disk without faults.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The next process's disk: it holds `content`, and is as full, slow and faulty as it was.
+    /// Creates the disk for the next process, with `content` and the same capacity, latency and injected errors.
     fn with(content: Content, faults: Faults) -> Self {
         let faults = Faults { stalled: false, syncs_held: false, ..faults };
         let state = Mutex::new(State { content, faults, ..State::default() });
@@ -123,15 +123,16 @@ impl SimDisk {
         self.shared.changed.notify_waiters();
     }
 
-    /// Power fails. Returns the disk that the next process finds; `seed` decides which unsynced changes survive. Every call on
-    /// this disk, running or new, waits forever from now on.
+    /// Simulates a power failure, and returns the disk for the next process. `seed` decides which unsynced changes survive. All
+    /// pending and future calls on the old disk hang forever.
     pub fn crash(&self, seed: u64) -> SimDisk {
         let mut old = self.state();
         old.dead = true;
         Self::with(old.content.after_crash(seed), old.faults.clone())
     }
 
-    /// The process is killed, the machine runs on: nothing written is lost. The old disk is dead as after a crash.
+    /// Simulates a killed process, which loses no written data, and returns the disk for the next one. The old disk hangs, as
+    /// after a crash.
     pub fn kill(&self) -> SimDisk {
         let mut old = self.state();
         old.dead = true;
@@ -139,19 +140,18 @@ impl SimDisk {
         Self::with(content, old.faults.clone())
     }
 
-    /// A copy of the synced files alone, which any crash now would leave. This disk goes on.
+    /// Returns a copy with only the synced data, which would survive any crash. This disk keeps working.
     pub fn synced(&self) -> SimDisk {
         Self::with(self.state().content.synced(), Faults::default())
     }
 
-    /// The disk dies at the `operations`-th file operation from now (1 is the next): it takes effect as far as a crash
-    /// lets it, and it and all later calls wait forever. [`SimDisk::crash`] or [`SimDisk::kill`] then give the disk
-    /// that the next process finds.
+    /// Makes the disk die at the `operations`-th file operation from now (1 is the next). That operation may take partial effect.
+    /// It and all later calls hang forever. [`SimDisk::crash`] or [`SimDisk::kill`] then returns the disk for the next process.
     pub fn die_after(&self, operations: u64) {
         self.state().dies_in = Some(operations.max(1));
     }
 
-    /// Resolves when the disk has died by [`SimDisk::die_after`].
+    /// Waits until [`SimDisk::die_after`] has triggered.
     pub async fn died(&self) {
         self.wait(|state| state.died).await;
     }
@@ -171,59 +171,59 @@ impl SimDisk {
         self.set(|faults| faults.fail_writes = true);
     }
 
-    /// Gives the directory another owner than the process.
+    /// Simulates a directory that another user owns.
     pub fn make_foreign(&self) {
         self.set(|faults| faults.is_foreign = true);
     }
 
-    /// Lifts [`SimDisk::fail_syncs`], [`SimDisk::fail_reads`] and [`SimDisk::fail_writes`].
+    /// Undoes [`SimDisk::fail_syncs`], [`SimDisk::fail_reads`] and [`SimDisk::fail_writes`].
     pub fn lift_failures(&self) {
         self.set(|faults| {
             (faults.fail_syncs, faults.fail_reads, faults.fail_writes) = (false, false, false);
         });
     }
 
-    /// Limits the bytes of all files together, or lifts the limit.
+    /// Sets or removes the limit on the total size of all files.
     pub fn set_capacity(&self, capacity_bytes: Option<u64>) {
         self.set(|faults| faults.capacity_bytes = capacity_bytes);
     }
 
-    /// How long each sync takes from now on.
+    /// Sets the latency of future syncs.
     pub fn set_sync_time(&self, time: Option<Duration>) {
         self.set(|faults| faults.sync_time = time);
     }
 
-    /// Makes all calls, syncs under way too, wait until this is lifted: a disk that hangs.
+    /// Simulates a hanging disk. While set, all calls block, including syncs in flight.
     pub fn set_stalled(&self, stalled: bool) {
         self.set(|faults| faults.stalled = stalled);
     }
 
-    /// Makes syncs of contents, those under way too, wait until this is lifted. Writes and reads go on.
+    /// While set, file syncs block, including those in flight. Reads and writes still complete.
     pub fn set_syncs_held(&self, held: bool) {
         self.set(|faults| faults.syncs_held = held);
     }
 
-    /// Syncs of file contents so far.
+    /// Returns the number of successful file syncs.
     pub fn syncs(&self) -> u64 {
         self.state().counts.syncs
     }
 
-    /// Operations so far.
+    /// Returns the operation counts.
     pub fn counts(&self) -> DiskCounts {
         self.state().counts
     }
 
-    /// Overwrites bytes behind everybody's back, durably: bit rot.
+    /// Simulates bit rot by durably overwriting bytes of a file.
     ///
     /// # Panics
-    /// When the file doesn't exist or is shorter than that.
+    /// If the file doesn't exist or is too short.
     pub fn damage(&self, name: &str, offset: usize, bytes: &[u8]) {
         let mut state = self.state();
         let id = state.content.find(name).expect("the file to damage exists");
         state.content.inode(id).expect("every name has its inode").damage(offset, bytes);
     }
 
-    /// The content of a file as a reader sees it.
+    /// Returns the content of a file as a reader sees it.
     pub fn content(&self, name: &str) -> Option<Vec<u8>> {
         self.state().content.named(name).map(|inode| inode.bytes().to_vec())
     }
@@ -241,7 +241,7 @@ impl SimDisk {
         }
     }
 
-    /// Does one operation when the disk is ready for it, or never answers.
+    /// Runs one operation once the disk is not stalled. Never returns if the disk dies.
     async fn run<T>(&self, kind: Kind, work: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         self.wait(|state| !(state.faults.stalled || state.dead)).await;
         let (result, dies) = {
@@ -251,7 +251,7 @@ impl SimDisk {
             if kind != Kind::Sync {
                 *state.counts.of(kind) += 1;
             }
-            // Where the disk dies during a sync, the crash decides which of its changes survive.
+            // If the disk dies during a sync, the crash decides which of the changes survive.
             let result = match kind {
                 Kind::Sync | Kind::SyncDir if dies => None,
                 _ => Some(work(&mut state)),
@@ -272,7 +272,7 @@ impl SimDisk {
 }
 
 impl State {
-    /// Removed files do not count: a real disk frees them when the last handle goes.
+    /// Checks the capacity. Removed files don't count, since a real disk frees them when their last handle is closed.
     fn check_room(&self, id: u64, len: usize) -> io::Result<()> {
         let Some(capacity) = self.faults.capacity_bytes else { return Ok(()) };
         match self.content.bytes_when_grown(id, len) {

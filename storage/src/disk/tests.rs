@@ -29,14 +29,14 @@ async fn keeps_the_contract(disk: &dyn Disk) {
 }
 
 #[tokio::test]
-async fn the_real_and_the_simulated_disk_do_the_same() {
+async fn real_and_simulated_disk_behave_alike() {
     let parent = tempfile::tempdir().unwrap();
     keeps_the_contract(&RealDisk::new(parent.path().join("deeper/data"))).await;
     keeps_the_contract(&SimDisk::new()).await;
 }
 
 #[tokio::test]
-async fn a_real_directory_is_private_and_locked_once() {
+async fn real_directory_is_private_and_exclusively_locked() {
     use std::os::unix::fs::PermissionsExt;
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("data");
@@ -53,7 +53,7 @@ async fn a_real_directory_is_private_and_locked_once() {
 }
 
 #[tokio::test]
-async fn a_crash_keeps_the_synced_and_any_sectors_of_the_rest() {
+async fn crash_keeps_synced_data_and_random_unsynced_sectors() {
     let (mut lost, mut kept, mut torn) = (0, 0, 0);
     for seed in 0..50 {
         let disk = SimDisk::new();
@@ -100,7 +100,7 @@ async fn calls_of_a_crashed_process_never_return() {
 }
 
 #[tokio::test]
-async fn a_full_disk_takes_no_more_until_there_is_room() {
+async fn full_disk_rejects_growth_until_space_is_free() {
     let disk = SimDisk::new();
     disk.set_capacity(Some(10));
     let file = disk.open("a", OpenMode::Create).await.unwrap();
@@ -113,13 +113,13 @@ async fn a_full_disk_takes_no_more_until_there_is_room() {
 }
 
 #[tokio::test]
-async fn a_disk_dies_in_the_midst_of_the_operation_that_was_named() {
+async fn disk_dies_during_scheduled_operation() {
     let (mut lost, mut kept) = (0, 0);
     for seed in 0..40 {
         let disk = SimDisk::new();
         let file = disk.open("a", OpenMode::Create).await.unwrap();
         disk.sync_dir().await.unwrap();
-        // A write and its sync: the second of the two is where it dies.
+        // The disk dies at the sync that follows the write.
         disk.die_after(2);
         let died = tokio::spawn({
             let disk = disk.clone();
@@ -139,7 +139,7 @@ async fn a_disk_dies_in_the_midst_of_the_operation_that_was_named() {
 }
 
 #[tokio::test]
-async fn a_name_of_which_the_disk_died_may_be_there_or_not() {
+async fn file_created_during_crash_may_or_may_not_exist() {
     let mut there = [0, 0];
     for seed in 0..20 {
         let disk = SimDisk::new();
@@ -151,7 +151,7 @@ async fn a_name_of_which_the_disk_died_may_be_there_or_not() {
 }
 
 #[tokio::test]
-async fn what_a_failed_sync_dropped_no_later_sync_brings_back() {
+async fn later_sync_does_not_recover_failed_sync() {
     let disk = SimDisk::new();
     let file = disk.open("a", OpenMode::Create).await.unwrap();
     disk.sync_dir().await.unwrap();
@@ -168,7 +168,7 @@ async fn what_a_failed_sync_dropped_no_later_sync_brings_back() {
 }
 
 #[tokio::test]
-async fn a_sync_covers_what_was_written_before_it_began() {
+async fn sync_covers_only_earlier_writes() {
     let disk = SimDisk::new();
     let file = disk.open("a", OpenMode::Create).await.unwrap();
     disk.sync_dir().await.unwrap();
@@ -189,7 +189,7 @@ async fn a_sync_covers_what_was_written_before_it_began() {
 }
 
 #[tokio::test]
-async fn a_stalled_disk_answers_once_it_goes_on_and_a_failing_one_once_it_is_mended() {
+async fn disk_recovers_when_stall_or_failure_is_lifted() {
     let disk = SimDisk::new();
     let file = disk.open("a", OpenMode::Create).await.unwrap();
     disk.set_stalled(true);
@@ -211,7 +211,7 @@ async fn a_stalled_disk_answers_once_it_goes_on_and_a_failing_one_once_it_is_men
 }
 
 #[test]
-fn room_is_reserved_by_writing_where_the_file_system_cannot_reserve_it() {
+fn preallocation_fallback_writes_zeros() {
     let mut file = tempfile::tempfile().unwrap();
     std::io::Write::write_all(&mut file, b"kept").unwrap();
     let len = (2 << 20) + 7;

@@ -1,5 +1,5 @@
-//! A node that appends, applies, takes and installs snapshots and purges as Raft does, and loses its power at any moment:
-//! its directory always opens again, with everything acknowledged, and its parts fit together.
+//! Simulates a Raft node that appends, applies, snapshots and purges, and loses power at a random moment. Its directory must
+//! always reopen in a consistent state, with everything that was acknowledged.
 
 use std::sync::Mutex;
 
@@ -38,7 +38,7 @@ fn row(applied: u64) -> (Vec<u8>, Bytes) {
     (b"applied".to_vec(), meta(applied))
 }
 
-/// The highest index in or under the log.
+/// Returns the last index of the log, or the purged index if it is empty.
 fn end(storage: &Storage) -> Option<u64> {
     storage.wal.last_index().max(storage.wal.purged().map(|p| p.0))
 }
@@ -125,7 +125,7 @@ async fn begin(disk: &SimDisk, rows: &MemRows, acked: Option<u64>) -> Node {
         assert_eq!(image.rows, [row(image.applied)]);
         assert_eq!(image.position, meta(image.applied));
     }
-    // As Raft does: what the snapshot holds and the log doesn't is dropped from the log, and the rows follow it.
+    // Recover as Raft does: rebuild the rows from a newer snapshot, and reset a log that ends before it.
     let mut applied = storage.image.as_ref().map(|i| i.applied);
     if let Some(snapshot) = storage.snapshots.latest().filter(|s| Some(s.index) > applied) {
         storage.rows.invalidate().await.unwrap();

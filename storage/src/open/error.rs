@@ -1,4 +1,4 @@
-//! Why a data directory is not opened. Each message names the directory or file and what an operator can do.
+//! Errors from opening a data directory. Each message names the directory or file, and a remedy.
 
 use crate::error::{Damage, REMEDY_REJOIN};
 use crate::rows::RowsError;
@@ -9,40 +9,40 @@ use crate::wal::WalError;
 /// Why a directory was not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has it.
+    /// Another process holds the directory's lock.
     #[error("{dir} is in use by another process; stop that one, or use another directory")]
     Locked {
         /// The directory.
         dir: String,
     },
-    /// It holds files of something else.
+    /// The directory contains another program's files.
     #[error("{dir} is not a data directory of a control node: it holds {found:?}; use an empty directory")]
     NotOurs {
         /// The directory.
         dir: String,
-        /// A name in it that is not ours.
+        /// The name of one foreign file.
         found: String,
     },
-    /// A restore was to begin in it.
+    /// The target directory of a restore is not empty.
     #[error("{dir} is not empty: it holds {found:?}; restore into an empty or missing directory")]
     NotEmpty {
         /// The directory.
         dir: String,
-        /// A name in it.
+        /// The name of one file in it.
         found: String,
     },
-    /// A restore began in it, and was cut short.
+    /// A restore into the directory was interrupted.
     #[error("a restore into {dir} did not finish; empty the directory and restore again")]
     Unfinished {
         /// The directory.
         dir: String,
     },
-    /// It was made for a node of another name.
+    /// The directory was created for a node with another name.
     #[error("{dir} belongs to node {owner:?}, not {asked:?}; use that name or another directory")]
     OtherNode {
         /// The directory.
         dir: String,
-        /// The name it was made under.
+        /// The node name that it was created with.
         owner: String,
         /// The name of the node that opens it.
         asked: String,
@@ -57,10 +57,10 @@ pub enum OpenError {
         /// The newest format that this version reads.
         supported: u32,
     },
-    /// A file is not as it was written.
+    /// A file is corrupt.
     #[error(transparent)]
     Damaged(#[from] Damage),
-    /// The log begins after snapshots and rows end.
+    /// The log starts after the end of the snapshots and rows.
     #[error(
         "{dir} has no state to begin from: the log begins after entry {purged}, \
          the newest snapshot and the rows end before; {REMEDY_REJOIN}"
@@ -68,10 +68,10 @@ pub enum OpenError {
     NoBase {
         /// The directory.
         dir: String,
-        /// The highest entry that the log no longer has.
+        /// The last purged index.
         purged: u64,
     },
-    /// The rows, which alone hold the state before the log, can't be opened for want of room.
+    /// Only the rows hold the state before the log, and they can't be opened because the disk is full.
     #[error(
         "there is no room to open the rows in {dir}, and without them there is no state to begin from: the log begins after \
          entry {purged}, and the newest snapshot ends before; free space there and start again"
@@ -79,19 +79,19 @@ pub enum OpenError {
     NoRoom {
         /// The directory.
         dir: String,
-        /// The highest entry that the log no longer has.
+        /// The last purged index.
         purged: u64,
     },
-    /// The log.
+    /// The log can't be opened.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// The vote, the promise or the identity.
+    /// The vote, the promise or the identity can't be opened.
     #[error(transparent)]
     Slot(#[from] SlotError),
-    /// The snapshots.
+    /// The snapshots can't be opened.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The rows.
+    /// The rows can't be opened.
     #[error(transparent)]
     Rows(#[from] RowsError),
     /// The disk failed.

@@ -22,7 +22,7 @@ async fn open_real(dir: &std::path::Path) -> Result<Storage, OpenError> {
 }
 
 #[tokio::test]
-async fn a_real_directory_gives_back_everything_after_a_restart() {
+async fn real_directory_survives_restart() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("data");
     let storage = open_real(&dir).await.unwrap();
@@ -81,7 +81,7 @@ async fn a_directory_in_use_is_refused() {
 }
 
 #[tokio::test]
-async fn a_directory_of_something_else_is_refused_and_left_alone() {
+async fn foreign_directory_is_rejected_and_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("photo.jpg"), b"x").unwrap();
     let refused = open_real(dir.path()).await.err().unwrap();
@@ -113,7 +113,7 @@ async fn a_directory_of_another_node_is_refused() {
 }
 
 #[tokio::test]
-async fn a_newer_layout_is_refused_as_such() {
+async fn newer_layout_is_reported_as_newer() {
     let disk = SimDisk::new();
     let slots = Slots::open(&disk, "identity").await.unwrap();
     slots.save(body(r#"{"format":2,"shape":"unknown"}"#)).await.unwrap();
@@ -122,7 +122,7 @@ async fn a_newer_layout_is_refused_as_such() {
 }
 
 #[tokio::test]
-async fn a_lost_identity_is_never_drawn_again_over_a_log() {
+async fn lost_identity_is_not_regenerated_beside_log() {
     let disk = SimDisk::new();
     open_sim(&disk, &MemRows::new()).await.unwrap();
     let disk = disk.kill();
@@ -151,7 +151,7 @@ async fn raft_ids_differ_and_fit_53_bits() {
     assert!([first, second].iter().all(|id| (1..=identity::MAX_RAFT_ID).contains(id)));
 }
 
-/// Entries 0 to 9 in the log, the rows at `applied`, a snapshot at `snapshot`, the log purged up to `purged`.
+/// Builds a directory with entries 0 to 9, rows at `applied`, a snapshot at `snapshot`, and the log purged up to `purged`.
 async fn directory(applied: Option<u64>, snapshot: Option<u64>, purged: Option<u64>) -> (SimDisk, MemRows) {
     let (disk, rows) = (SimDisk::new(), MemRows::new());
     let storage = open_sim(&disk, &rows).await.unwrap();
@@ -181,14 +181,14 @@ async fn rows_behind_the_newest_snapshot_are_not_used() {
 }
 
 #[tokio::test]
-async fn rows_ahead_of_the_log_say_that_the_log_lost_its_end() {
+async fn log_ending_before_rows_is_rejected() {
     let (disk, rows) = directory(Some(10), Some(4), None).await;
     let refused = refusal(open_sim(&disk, &rows).await);
     assert!(refused.contains("the log ends at entry 9, but entry 10 was committed"), "{refused}");
 }
 
 #[tokio::test]
-async fn a_log_that_begins_after_everything_else_ends_is_refused() {
+async fn log_starting_after_snapshot_and_rows_is_rejected() {
     for (applied, snapshot, opens) in
         [(None, None, false), (None, Some(4), false), (None, Some(5), true), (Some(6), None, true)]
     {
@@ -210,7 +210,7 @@ async fn after_a_power_failure_the_state_comes_from_snapshot_and_log() {
         assert_eq!(storage.snapshots.latest().map(|found| found.index), snapshot);
         let first = purged.map_or(0, |purged| purged + 1);
         assert_eq!(storage.wal.read(first..10, u64::MAX).await.unwrap().len() as u64, 10 - first);
-        // They begin anew, and are of use from the next start on.
+        // The rows are rebuilt from scratch, and are usable at the next start.
         let batch = RowsBatch { rows: Vec::new(), applied: 9, position: Bytes::new() };
         storage.rows.write(batch).await.unwrap();
         assert_eq!(storage.rows.load().await.unwrap().map(|image| image.applied), Some(9));
@@ -218,7 +218,7 @@ async fn after_a_power_failure_the_state_comes_from_snapshot_and_log() {
 }
 
 #[tokio::test]
-async fn rows_that_alone_hold_the_state_are_kept_and_read_after_a_power_failure() {
+async fn rows_are_loaded_after_power_failure_if_nothing_else_has_the_state() {
     let (disk, rows) = directory(Some(6), Some(4), Some(5)).await;
     let storage = open_sim(&disk, &rows.lose_power(0)).await.unwrap();
     assert_eq!(storage.image.map(|image| image.applied), Some(6));
@@ -228,7 +228,7 @@ async fn rows_that_alone_hold_the_state_are_kept_and_read_after_a_power_failure(
 }
 
 #[tokio::test]
-async fn a_machine_that_started_again_does_not_open_the_rows_it_had() {
+async fn rows_from_earlier_boot_are_not_opened() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("data");
     let begin = async |expected: Option<u64>| {
@@ -244,7 +244,7 @@ async fn a_machine_that_started_again_does_not_open_the_rows_it_had() {
     let storage = begin(Some(0)).await;
     storage.wal.close().await.unwrap();
     drop(storage);
-    // A directory of a build that left no mark, one of another boot, and one whose mark was lost in part.
+    // The marker is missing (as with an older build), from another boot, or truncated.
     for mark in [None, Some("d5f1e2c8-another-boot"), Some("")] {
         let boot = dir.join("rows.boot");
         match mark {
@@ -285,14 +285,14 @@ async fn a_voter_whose_log_files_are_gone_is_refused() {
 }
 
 #[tokio::test]
-async fn without_room_for_the_rows_a_directory_opens_from_snapshot_and_log() {
+async fn full_disk_opens_from_snapshot_and_log() {
     for (snapshot, purged) in [(None, None), (Some(4), None), (Some(6), Some(5))] {
         let (disk, rows) = directory(Some(6), snapshot, purged).await;
         rows.set_full(true);
         let storage = open_sim(&disk, &rows).await.unwrap();
         assert!(storage.image.is_none());
         assert_eq!(storage.wal.read(9..10, u64::MAX).await.unwrap(), [(9, body("entry"))]);
-        // What is written now has no base, even when there is room again.
+        // The rows were never loaded, so writes fail even after space is freed.
         rows.set_full(false);
         let batch = RowsBatch { rows: Vec::new(), applied: 9, position: Bytes::new() };
         let refused = storage.rows.write(batch).await.unwrap_err();
@@ -305,7 +305,7 @@ async fn without_room_for_the_rows_a_directory_opens_from_snapshot_and_log() {
 }
 
 #[tokio::test]
-async fn without_room_for_rows_that_alone_hold_the_state_a_directory_says_so() {
+async fn full_disk_is_reported_if_only_rows_have_the_state() {
     let (disk, rows) = directory(Some(6), Some(4), Some(5)).await;
     rows.set_full(true);
     let refused = refusal(open_sim(&disk, &rows).await);

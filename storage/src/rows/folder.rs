@@ -1,9 +1,9 @@
-//! The folder that sled keeps its files in: whether they can be as sled wrote them, and that nothing holds them any more.
+//! sled's directory: tracks whether its files are safe to open, and waits until they are closed.
 //!
-//! sled syncs its files now and then, whatever it has reported as flushed. A killed process loses nothing by that, since the system still
-//! has all that was written. After a power failure the files may be of different moments, and sled can panic on
-//! them, which ends the process. So the folder is marked with the boot under which sled wrote to it, beside it in `rows.boot`.
-//! The mark needs no sync: whatever a power failure leaves of it, it is not the id of the next boot.
+//! sled syncs its files only occasionally, regardless of what it reports as flushed. A killed process loses nothing by that,
+//! since the page cache survives. After a power failure the files may be inconsistent, and sled can panic on them, which ends the
+//! process. So the sibling file `rows.boot` records the boot id under which sled wrote. The marker needs no sync: whatever a
+//! power failure leaves of it won't match the next boot id.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -12,17 +12,17 @@ use std::time::Duration;
 
 use rustix::fs::FlockOperation;
 
-/// How often, and how long apart, a check whether sled has closed its files is repeated: 5 s in all.
+/// The attempts and the interval for checking whether sled has closed its files: 5 s in total.
 const CLOSED_TRIES: u32 = 1_000;
 const CLOSED_PAUSE: Duration = Duration::from_millis(5);
-/// How many opens may begin without ending before no further one is tried.
+/// No further open is attempted after this many unfinished ones.
 const MAX_OPENS: u64 = 3;
 
-/// A folder of sled's, and the boot that this process runs under.
+/// sled's directory and the current boot id.
 #[derive(Clone, Debug)]
 pub(super) struct Folder {
     pub(super) path: PathBuf,
-    /// None where the system has no such id: then every start could be the first after a power failure.
+    /// `None` if the system has no boot id. Every start is then treated as if it followed a power failure.
     pub(super) boot: Option<String>,
 }
 
@@ -37,12 +37,12 @@ impl Folder {
         self.path.with_extension("boot")
     }
 
-    /// As many bytes long as opens were begun since one ended; all of them a hole, for which a full disk has room.
+    /// Returns the marker whose length counts consecutive unfinished opens. It is a sparse file, so it can grow on a full disk.
     fn opening_mark(&self) -> PathBuf {
         self.path.with_extension("opening")
     }
 
-    /// Why the files may be other than sled wrote them; None where they can be trusted to open.
+    /// Returns why the files may be corrupt, or `None` if they are safe to open.
     pub(super) fn doubt(&self) -> Option<&'static str> {
         if !self.path.exists() {
             return None;
@@ -57,7 +57,7 @@ impl Folder {
         None
     }
 
-    /// Marks that sled begins to open the files. False where too many opens began and never ended.
+    /// Records the start of an open. Returns false if too many earlier opens never finished.
     pub(super) fn begin_open(&self) -> io::Result<bool> {
         let begun = fs::metadata(self.opening_mark()).map_or(0, |mark| mark.len());
         if begun >= MAX_OPENS {
@@ -67,12 +67,12 @@ impl Folder {
         Ok(true)
     }
 
-    /// Marks that the open ended, successfully or not.
+    /// Records that the open finished, successfully or not.
     pub(super) fn end_open(&self) -> io::Result<()> {
         fs::remove_file(self.opening_mark())
     }
 
-    /// Marks the files with this boot, under which sled writes to them from here on.
+    /// Records the current boot id, under which sled writes from now on.
     pub(super) fn mark_boot(&self) {
         let Some(boot) = &self.boot else { return };
         if fs::read_to_string(self.boot_mark()).is_ok_and(|marked| marked == *boot) {
@@ -83,10 +83,10 @@ impl Folder {
         }
     }
 
-    /// Waits until sled's threads have let go of files that were closed a moment ago in this process, as they do some time
-    /// after the database is dropped. (Another process can't have them: the data directory is locked.)
+    /// Waits until sled's threads release the files, which happens some time after the database is dropped. No other process can
+    /// hold them, because the data directory is locked.
     pub(super) fn wait_closed(&self) -> io::Result<()> {
-        // NFS locks only what is open for writing.
+        // NFS locks only files that are open for writing.
         let db = fs::OpenOptions::new().read(true).write(true).open(self.path.join("db"));
         let Ok(db) = db else { return Ok(()) };
         for _ in 0..CLOSED_TRIES {
@@ -98,15 +98,15 @@ impl Folder {
         Err(io::Error::new(ErrorKind::WouldBlock, "the rows are still open"))
     }
 
-    /// Removes the files, then their opening mark.
+    /// Removes the files, then the marker of unfinished opens.
     pub(super) fn remove(&self) -> io::Result<()> {
         self.wait_closed()?;
         gone(fs::remove_dir_all(&self.path))?;
         gone(fs::remove_file(self.opening_mark()))
     }
 
-    /// A process killed while opening can leave `snap.*.generating`, which the next open takes for a snapshot (sled issues
-    /// 1527 and 1533).
+    /// Removes `snap.*.generating`. A process killed while opening can leave one, and the next open would treat it as a snapshot
+    /// (sled issues 1527 and 1533).
     pub(super) fn remove_half_snapshots(&self) -> io::Result<()> {
         if !self.path.is_dir() {
             return Ok(());

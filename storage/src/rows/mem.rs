@@ -1,7 +1,7 @@
-//! A model of [`Rows`] in memory for simulations, with the losses that a crash causes to the real ones.
+//! An in-memory model of [`Rows`] for simulations, which loses data in a crash like the real store.
 //!
-//! A killed process loses unwritten batches, since sled gathers them in memory. After a power failure opening them may also fail
-//! for good.
+//! A killed process loses unwritten batches, since sled buffers them in memory. After a power failure, opening the rows may also
+//! fail permanently.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,10 +11,10 @@ use bytes::Bytes;
 
 use super::{Rows, RowsBatch, RowsError, RowsImage, RowsIter, check_size};
 
-/// How many batches a crash may lose, as sled would not have synced them.
+/// The number of recent batches that a crash may lose because sled has not synced them.
 const UNSYNCED_BATCHES: usize = 64;
 
-/// Rows in memory. Clones share them, as a process finds the files of the one before.
+/// An in-memory row store. Clones share it, as successive processes share files.
 #[derive(Clone, Default)]
 pub struct MemRows {
     inner: Arc<Mutex<Inner>>,
@@ -32,18 +32,18 @@ struct Inner {
     content: Content,
     /// Earlier states, oldest first.
     earlier: std::collections::VecDeque<Content>,
-    /// The last batch of this process since the rows were replaced.
+    /// The applied index of this process's last batch since the rows were replaced.
     batched: Option<u64>,
     invalidated: bool,
     full: bool,
-    /// There was no room to open them.
+    /// Whether the last load failed because the disk was full.
     unopened: bool,
-    /// The power failed since they were written.
+    /// Whether the power failed since the rows were written.
     in_doubt: bool,
 }
 
 impl MemRows {
-    /// No rows.
+    /// Creates an empty store.
     pub fn new() -> Self {
         Self::default()
     }
@@ -52,24 +52,25 @@ impl MemRows {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes later writes fail for want of room, and later loads, or lifts that; where a load failed the next one does.
+    /// Simulates a full disk for later writes and loads, or ends that. After a failed load, writes fail until a load succeeds.
     pub fn set_full(&self, full: bool) {
         self.inner().full = full;
     }
 
-    /// Up to where batches of this process brought them; none since they were replaced as a whole.
+    /// Returns the applied index of this process's last batch, or `None` if there was none since the rows were replaced.
     pub fn batched(&self) -> Option<u64> {
         self.inner().batched
     }
 
-    /// Power fails: as [`MemRows::crash`], and the next process must not rely on being able to open them.
+    /// Simulates a power failure. Like [`MemRows::crash`], but the next process must treat the rows as suspect.
     pub fn lose_power(&self, seed: u64) -> Self {
         let rows = self.crash(seed);
         rows.inner().in_doubt = true;
         rows
     }
 
-    /// The process ends. Returns the rows that the next one finds, some batches back, by `seed`. The old rows are left as they are.
+    /// Simulates a crash, and returns the rows for the next process. `seed` decides how many batches are lost. `self` is
+    /// unchanged.
     pub fn crash(&self, seed: u64) -> Self {
         let inner = self.inner();
         let back = usize::try_from(seed % (inner.earlier.len() as u64 + 1)).unwrap_or(0);
@@ -165,7 +166,7 @@ impl Rows for MemRows {
         }
         let mut inner = self.inner();
         inner.check_room()?;
-        // A crash from here on may also leave the rows as they were between the mark and the last row.
+        // A later crash may also roll the rows back to their invalidated state.
         inner.remember();
         inner.content = Content { rows: replaced, meta: Some((applied, position)) };
         inner.invalidated = false;

@@ -1,10 +1,11 @@
-//! [`Rows`] in sled, one tree. The only module that names sled.
+//! Implements [`Rows`] on one sled tree. This is the only module that uses sled.
 //!
-//! sled 0.34 promises less than it seems: its `flush` is no fsync on Linux, values over about 128 KiB go to files that
-//! are never synced, and a process killed while opening can leave a half snapshot that the next open trusts. Hence:
-//! large values are stored in pieces, such left-overs are removed first, and everything read is checked against the
-//! running checksum. Opening damaged files can even abort the process: files that may be damaged are in doubt
-//! ([`super::folder`]), and are opened only where nothing else has the state.
+//! sled 0.34 has weak durability. Its `flush` is not an fsync on Linux. Values over about 128 KiB go to files that are never
+//! synced. A process killed while opening can leave a partial snapshot that the next open trusts. So this module splits large
+//! values into pieces, removes partial snapshots first, and verifies everything it reads against the running checksum.
+//!
+//! Opening corrupt files can even abort the process. So suspect files ([`super::folder`]) are opened only if nothing else holds
+//! the state.
 //!
 //! ```text
 //! "m"                                    format u8 | valid u8 | applied u64 | rows u64 | sum u64 | crc32 u32 | position
@@ -34,10 +35,10 @@ const META_BYTES: usize = 30;
 const PIECE_BYTES: usize = 48 << 10;
 /// The size of sled's cache.
 const CACHE_BYTES: u64 = 64 << 20;
-/// Rows that go into one sled batch while everything is replaced.
+/// The number of rows per sled batch when all rows are replaced.
 const REPLACE_BATCH: usize = 1_000;
 
-/// Rows in a directory of their own. Nothing is opened before [`Rows::load`].
+/// A row store in its own sled directory. Nothing is opened before [`Rows::load`].
 #[derive(Clone)]
 pub struct SledRows {
     folder: Folder,
@@ -48,7 +49,7 @@ pub struct SledRows {
 enum Opened {
     #[default]
     No,
-    /// There was no room to.
+    /// Opening failed because the disk was full.
     Full,
     Yes(Tree),
 }
@@ -71,7 +72,7 @@ pub(super) struct Meta {
 }
 
 impl SledRows {
-    /// Rows in `dir`, which need not exist yet; its parent must.
+    /// Creates a store in `dir`, which need not exist yet. Its parent must exist.
     pub fn new(dir: PathBuf) -> Self {
         Self::on(Folder::new(dir))
     }
@@ -93,7 +94,7 @@ impl SledRows {
         done.await.unwrap_or_else(|join| Err(failed(&self.folder.path, join)))
     }
 
-    /// Where there was no room to open the rows, nothing is written to them either.
+    /// Disables writes if opening failed because the disk is full.
     fn keep_away<T>(&self, opening: Result<T, RowsError>) -> Result<T, RowsError> {
         if let Err(RowsError::Full { .. }) = opening {
             *self.opened.lock().unwrap_or_else(PoisonError::into_inner) = Opened::Full;
@@ -157,7 +158,7 @@ fn failed(dir: &Path, source: impl std::error::Error + Send + Sync + 'static) ->
 impl Rows for SledRows {
     async fn doubt(&self) -> Option<&'static str> {
         let folder = self.folder.clone();
-        // Where even that fails, loading returns the reason.
+        // If the check itself fails, loading reports the cause.
         tokio::task::spawn_blocking(move || folder.doubt()).await.ok().flatten()
     }
 
@@ -189,7 +190,7 @@ impl Rows for SledRows {
     }
 }
 
-/// Whether damaged files are the cause: sled reports that, or panics.
+/// Returns whether the error indicates corrupt files, which sled either reports or panics on.
 fn is_unreadable(error: &(dyn std::error::Error + 'static)) -> bool {
     if let Some(join) = error.downcast_ref::<tokio::task::JoinError>() {
         return join.is_panic();
@@ -204,7 +205,7 @@ fn is_unreadable(error: &(dyn std::error::Error + 'static)) -> bool {
     )
 }
 
-/// None where the files end every process that opens them; they are left as they are.
+/// Opens the tree. Returns `None`, and leaves the files unchanged, if they abort every process that opens them.
 fn open(folder: &Folder) -> Result<Option<Tree>, RowsError> {
     let dir = folder.path.as_path();
     let io = |e: io::Error| failed_io(dir, e);
@@ -267,7 +268,7 @@ impl Meta {
         bytes
     }
 
-    /// `Err` with the format of a newer version; `None` when it can't be read.
+    /// Decodes the meta row. Returns `Err` with the format if a newer version wrote it, and `None` if it is corrupt.
     pub(super) fn decode(bytes: &[u8]) -> Result<Option<Self>, u8> {
         let number = |at: usize| bytes[at..at + 8].iter().rev().fold(0_u64, |n, b| n << 8 | u64::from(*b));
         match bytes.first() {
@@ -304,7 +305,7 @@ impl Tree {
         }
     }
 
-    /// The image, or why there is none; no reason where there never was one.
+    /// Returns the rows, or why they are unusable. The reason is `None` if the store is simply empty.
     fn read_valid(&mut self, dir: &Path) -> Result<Result<RowsImage, Option<&'static str>>, RowsError> {
         let meta = match self.tree.get(META_KEY) {
             Ok(Some(meta)) => meta,
@@ -348,7 +349,7 @@ impl Tree {
         Some(rows)
     }
 
-    /// A row's value and number of pieces.
+    /// Returns a row's number of pieces and its value.
     fn get(&self, dir: &Path, key: &[u8]) -> Result<Option<(u16, Vec<u8>)>, RowsError> {
         let prefix = row_prefix(key);
         let unreadable = || failed(dir, io::Error::new(io::ErrorKind::InvalidData, "a row is unreadable"));
@@ -425,7 +426,7 @@ impl Tree {
             }
         }
         let meta = Meta { valid: true, applied, position, ..self.meta.clone() };
-        // The last part and the mark go separately: valid stands alone, and last.
+        // Write the valid mark last, in its own batch.
         self.change(dir, part, self.meta.clone())?;
         let meta = Meta { rows: self.meta.rows, sum: self.meta.sum, ..meta };
         self.change(dir, Vec::new(), meta)

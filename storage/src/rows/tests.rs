@@ -55,13 +55,13 @@ async fn keeps_the_contract(rows: &dyn Rows) {
 }
 
 #[tokio::test]
-async fn sled_and_its_model_do_the_same() {
+async fn sled_and_model_behave_alike() {
     let dir = tempfile::tempdir().unwrap();
     keeps_the_contract(&SledRows::new(dir.path().join("rows"))).await;
     keeps_the_contract(&MemRows::new()).await;
 }
 
-/// Rows with one batch in them, closed.
+/// Writes one batch to a new store, and closes it.
 async fn written(dir: &Path) {
     let rows = SledRows::new(dir.to_path_buf());
     assert_eq!(rows.load().await.unwrap(), None);
@@ -73,7 +73,7 @@ async fn reopened(dir: &Path) -> Option<RowsImage> {
 }
 
 #[tokio::test]
-async fn rows_survive_reopening_and_what_a_killed_open_left() {
+async fn rows_survive_reopening_with_partial_sled_snapshot() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("rows");
     written(&dir).await;
@@ -84,7 +84,7 @@ async fn rows_survive_reopening_and_what_a_killed_open_left() {
 }
 
 #[tokio::test]
-async fn large_values_come_back_whole_and_leave_nothing_behind() {
+async fn large_values_round_trip_without_leaking_pieces() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("rows");
     let value = |n: usize| Bytes::from((0..n).map(|i| (i % 251) as u8).collect::<Vec<_>>());
@@ -101,13 +101,13 @@ async fn large_values_come_back_whole_and_leave_nothing_behind() {
     assert_eq!(db.open_tree("rows").unwrap().len(), 3);
 }
 
-/// sled's own database, once its threads have let go of it.
+/// Opens the sled database directly, once sled's threads have released it.
 fn raw(dir: &Path) -> ::sled::Db {
     Folder::new(dir.to_path_buf()).wait_closed().unwrap();
     ::sled::open(dir).unwrap()
 }
 
-/// Changes sled's rows behind the back of [`SledRows`].
+/// Modifies the sled tree, bypassing [`SledRows`].
 fn tamper(dir: &Path, change: impl FnOnce(&::sled::Tree)) {
     let db = raw(dir);
     change(&db.open_tree("rows").unwrap());
@@ -146,7 +146,7 @@ async fn rows_of_a_newer_format_are_refused_and_left_alone() {
 }
 
 #[tokio::test]
-async fn rows_are_in_doubt_after_an_open_that_never_ended_and_under_another_boot() {
+async fn rows_are_suspect_after_unfinished_open_or_reboot() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("rows");
     let rows = SledRows::new(dir.clone());
@@ -171,7 +171,7 @@ async fn rows_are_in_doubt_after_an_open_that_never_ended_and_under_another_boot
     assert_eq!(reopened(&dir).await, Some(image(1, &[("a", "1")])));
 }
 
-/// Where nothing else has the state, files that an open ended the process over are opened again, a few times, and never removed.
+/// If nothing else holds the state, files that aborted an open are retried a few times, and are never removed.
 #[tokio::test]
 async fn rows_that_cannot_be_opened_are_left_as_they_are() {
     let parent = tempfile::tempdir().unwrap();
@@ -188,7 +188,7 @@ async fn rows_that_cannot_be_opened_are_left_as_they_are() {
 }
 
 #[tokio::test]
-async fn unreadable_files_make_the_rows_begin_anew() {
+async fn unreadable_files_reset_the_rows() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("rows");
     written(&dir).await;
@@ -197,7 +197,7 @@ async fn unreadable_files_make_the_rows_begin_anew() {
 }
 
 #[tokio::test]
-async fn the_models_crash_goes_back_by_whole_batches() {
+async fn model_crash_loses_whole_batches() {
     let rows = MemRows::new();
     rows.load().await.unwrap();
     for n in 1..=10 {
@@ -228,7 +228,7 @@ fn the_position_row_keeps_its_format() {
 
 /// sled's threads hold the files for a while after the database is dropped.
 #[tokio::test]
-async fn rows_that_were_closed_a_moment_ago_are_opened_again() {
+async fn rows_can_be_reopened_immediately() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("rows");
     written(&dir).await;
@@ -240,7 +240,7 @@ async fn rows_that_were_closed_a_moment_ago_are_opened_again() {
 }
 
 #[tokio::test]
-async fn the_models_crash_may_find_rows_half_replaced_and_takes_none_of_them() {
+async fn model_crash_never_exposes_partly_replaced_rows() {
     let rows = MemRows::new();
     rows.load().await.unwrap();
     rows.write(batch(1, vec![row("a", "1")])).await.unwrap();
@@ -254,7 +254,7 @@ async fn the_models_crash_may_find_rows_half_replaced_and_takes_none_of_them() {
 }
 
 #[tokio::test]
-async fn a_model_without_room_refuses_and_keeps_what_it_has() {
+async fn full_model_rejects_writes_and_keeps_rows() {
     let rows = MemRows::new();
     rows.load().await.unwrap();
     rows.write(batch(1, vec![row("a", "1")])).await.unwrap();
@@ -265,15 +265,15 @@ async fn a_model_without_room_refuses_and_keeps_what_it_has() {
     assert_eq!(rows.load().await.unwrap(), Some(image(1, &[("a", "1")])));
 }
 
-/// An open that failed for want of room counted as one that did not end, and the rows were thrown away at the next.
+/// An open that fails on a full disk must not count as unfinished, or the next start would discard the rows.
 #[tokio::test]
-async fn rows_that_there_was_no_room_to_open_are_there_when_there_is() {
+async fn rows_survive_open_that_fails_on_full_disk() {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("rows");
     written(&dir).await;
     let before = reopened(&dir).await;
     assert!(before.is_some());
-    // sled writes this file anew where it is empty; there is never room in this one.
+    // sled rewrites this file if it is empty. Writes to `/dev/full` always fail as on a full disk.
     let conf = dir.join("conf");
     std::fs::rename(&conf, parent.path().join("kept")).unwrap();
     std::os::unix::fs::symlink("/dev/full", &conf).unwrap();

@@ -1,4 +1,4 @@
-//! The bytes of a snapshot file, format 1, and a check that takes them as they come.
+//! Format 1 of snapshot files, and a streaming verifier for it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -13,9 +13,9 @@ const FIXED_BYTES: usize = 20;
 /// Length and checksum before a part.
 pub(super) const PART_BYTES: usize = 8;
 const END_BYTES: usize = 24;
-/// The longest part, in bytes, which a reader holds in memory.
+/// The maximum size of a part, in bytes. A reader holds a whole part in memory.
 pub(super) const MAX_PART_BYTES: usize = 1 << 20;
-/// The longest meta, in bytes.
+/// The maximum size of the metadata, in bytes.
 const MAX_META_BYTES: usize = 1 << 20;
 
 pub(super) fn encode_header(index: u64, meta: &[u8]) -> Bytes {
@@ -54,7 +54,7 @@ pub(super) struct Header {
     pub(super) content_at: u64,
 }
 
-/// Checks a file given in pieces of any length.
+/// Verifies a file that arrives in chunks of any length.
 pub(super) struct Scan {
     path: String,
     pending: BytesMut,
@@ -64,7 +64,7 @@ pub(super) struct Scan {
     parts: u64,
     bytes: u64,
     ended: bool,
-    /// The content so far, where that is wanted.
+    /// The content so far, if the caller wants it.
     content: Option<BytesMut>,
 }
 
@@ -83,7 +83,7 @@ impl Scan {
         }
     }
 
-    /// The same, keeping the content.
+    /// Creates a verifier that also collects the content.
     pub(super) fn keeping(path: &str) -> Self {
         Self { content: Some(BytesMut::new()), ..Self::new(path) }
     }
@@ -92,7 +92,7 @@ impl Scan {
         Damage::new(&self.path, self.offset, why).into()
     }
 
-    /// Takes the next bytes of the file.
+    /// Verifies the next bytes of the file.
     pub(super) fn take(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.pending.extend_from_slice(bytes);
         loop {
@@ -170,12 +170,12 @@ impl Scan {
         Ok(total)
     }
 
-    /// The content that was kept so far.
+    /// Removes and returns the content collected so far.
     pub(super) fn take_content(&mut self) -> Bytes {
         self.content.take().unwrap_or_default().freeze()
     }
 
-    /// The header, provided that the file is whole.
+    /// Returns the header if the file is complete.
     pub(super) fn finish(self) -> Result<Header, SnapshotError> {
         match &self.header {
             Some(header) if self.ended => Ok(header.clone()),
@@ -186,13 +186,13 @@ impl Scan {
         }
     }
 
-    /// The header, once that much was taken.
+    /// Returns the header once it has been read.
     pub(super) fn header(&self) -> Option<&Header> {
         self.header.as_ref()
     }
 }
 
-/// The part at an offset of a file; `None` at the end.
+/// Reads the part at offset `at` of a file. Returns `None` at the end marker.
 pub(super) async fn read_part(
     file: &dyn DiskFile,
     path: &str,

@@ -1,12 +1,12 @@
-//! The bytes of a snapshot file without the file: made for a client that requests a backup, and read again from wherever an
-//! operator kept them. The same format, so that there is one checker.
+//! Encodes and decodes snapshots as byte streams, for backups. Backups use the format of snapshot files, so both share one
+//! verifier.
 
 use bytes::{Bytes, BytesMut};
 
 use super::SnapshotError;
 use super::format::{self, MAX_PART_BYTES, Scan};
 
-/// Encodes a snapshot piece by piece; the pieces must be kept in order.
+/// Encodes a snapshot incrementally. The caller must concatenate the returned chunks in order.
 #[derive(Debug)]
 pub struct SnapshotEncoder {
     parts: u64,
@@ -14,12 +14,12 @@ pub struct SnapshotEncoder {
 }
 
 impl SnapshotEncoder {
-    /// Begins; the bytes are the file's first ones. `meta` has at most 1 MiB.
+    /// Returns an encoder and the file header. `meta` must be at most 1 MiB.
     pub fn begin(index: u64, meta: &[u8]) -> (Self, Bytes) {
         (Self { parts: 0, bytes: 0 }, format::encode_header(index, meta))
     }
 
-    /// The bytes for the next piece of content.
+    /// Encodes the next chunk of content.
     pub fn content(&mut self, content: &[u8]) -> Bytes {
         let mut out = BytesMut::with_capacity(content.len() + format::PART_BYTES);
         for part in content.chunks(MAX_PART_BYTES) {
@@ -30,7 +30,7 @@ impl SnapshotEncoder {
         out.freeze()
     }
 
-    /// The last bytes, without which the file counts as cut.
+    /// Returns the end marker, without which the file counts as truncated.
     pub fn end(self) -> Bytes {
         let mut out = BytesMut::new();
         format::encode_end(self.parts, self.bytes, &mut out);
@@ -41,7 +41,7 @@ impl SnapshotEncoder {
 /// A decoded snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotBytes {
-    /// The index that it stands at.
+    /// The last log index that it covers.
     pub index: u64,
     /// The writer's metadata.
     pub meta: Bytes,
@@ -49,18 +49,18 @@ pub struct SnapshotBytes {
     pub content: Bytes,
 }
 
-/// Checks bytes as they come, and keeps the content.
+/// Verifies a snapshot incrementally, and collects its content.
 pub struct SnapshotDecoder {
     scan: Scan,
 }
 
 impl SnapshotDecoder {
-    /// Messages call the bytes `name`.
+    /// Creates a decoder. Error messages refer to the input as `name`.
     pub fn new(name: &str) -> Self {
         Self { scan: Scan::keeping(name) }
     }
 
-    /// Takes the next bytes.
+    /// Decodes the next bytes.
     ///
     /// # Errors
     /// [`SnapshotError::Damaged`] with the offset as soon as something is wrong; [`SnapshotError::Newer`].
@@ -68,10 +68,10 @@ impl SnapshotDecoder {
         self.scan.take(bytes)
     }
 
-    /// Ends.
+    /// Returns the decoded snapshot.
     ///
     /// # Errors
-    /// [`SnapshotError::Damaged`] when something is missing.
+    /// [`SnapshotError::Damaged`] if the input is truncated.
     pub fn finish(mut self) -> Result<SnapshotBytes, SnapshotError> {
         let content = self.scan.take_content();
         let header = self.scan.finish()?;

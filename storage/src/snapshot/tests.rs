@@ -46,9 +46,9 @@ async fn the_two_newest_are_kept_and_readable() {
     assert!(latest.raw(latest.len, 7).await.unwrap().is_empty());
 }
 
-/// A large snapshot was synced at its end, all at once, and a sync of the log waited for that.
+/// One large sync at the end would delay the log's syncs.
 #[tokio::test(start_paused = true)]
-async fn a_large_snapshot_is_synced_piece_by_piece() {
+async fn large_snapshot_is_synced_incrementally() {
     let disk = SimDisk::new();
     let mut writer = open(&disk).await.unwrap().writer(1, Bytes::new()).await.unwrap();
     let (before, piece) = (disk.syncs(), vec![7; 1 << 20]);
@@ -60,14 +60,14 @@ async fn a_large_snapshot_is_synced_piece_by_piece() {
 }
 
 #[tokio::test]
-async fn an_empty_snapshot_is_one() {
+async fn empty_snapshot_is_valid() {
     let store = open(&SimDisk::new()).await.unwrap();
     let snapshot = store.writer(0, Bytes::new()).await.unwrap().finish().await.unwrap();
     assert_eq!(snapshot.reader().read_to_end().await.unwrap(), Bytes::new());
 }
 
 #[tokio::test]
-async fn a_file_that_was_never_finished_is_removed_and_the_older_snapshot_counts() {
+async fn unfinished_file_is_removed_and_older_snapshot_used() {
     for seed in 0..20 {
         let disk = SimDisk::new();
         let store = open(&disk).await.unwrap();
@@ -81,7 +81,7 @@ async fn a_file_that_was_never_finished_is_removed_and_the_older_snapshot_counts
 }
 
 #[tokio::test]
-async fn a_damaged_snapshot_gives_way_to_the_older_one() {
+async fn corrupt_snapshot_falls_back_to_older_one() {
     let disk = SimDisk::new();
     let store = open(&disk).await.unwrap();
     write(&store, 1).await;
@@ -120,7 +120,7 @@ async fn damage_anywhere_in_the_only_snapshot_is_refused_with_file_and_offset() 
 }
 
 #[tokio::test]
-async fn a_sent_snapshot_arrives_as_it_was() {
+async fn sent_snapshot_arrives_intact() {
     let store = open(&SimDisk::new()).await.unwrap();
     let sent = write(&store, 7).await;
     for step in [1_000, 1 << 20, 10 << 20] {
@@ -144,7 +144,7 @@ async fn a_sent_snapshot_arrives_as_it_was() {
 }
 
 #[tokio::test]
-async fn what_arrives_damaged_or_short_is_refused_and_not_kept() {
+async fn corrupt_or_truncated_transfer_is_discarded() {
     let store = open(&SimDisk::new()).await.unwrap();
     let sent = write(&store, 7).await;
     let whole = sent.raw(0, usize::MAX >> 1).await.unwrap();
@@ -172,7 +172,7 @@ async fn what_arrives_damaged_or_short_is_refused_and_not_kept() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_of_this_node_waits_for_room_and_is_whole_then() {
+async fn local_snapshot_waits_for_free_space() {
     let disk = SimDisk::new();
     let store = open(&disk).await.unwrap();
     disk.set_capacity(Some(100_000));

@@ -1,4 +1,4 @@
-//! Writing a snapshot: of this node's own state, or one that another node sends.
+//! Writes snapshot files, either from this node's state or as received from a peer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,20 +10,19 @@ use super::format::{self, MAX_PART_BYTES, Scan};
 use super::{SnapshotError, SnapshotFile, SnapshotStore};
 use crate::disk::{DiskFile, is_full};
 
-/// How much is gathered until it is written, in bytes.
+/// The size of the write buffer, in bytes.
 const GATHER_BYTES: usize = 256 << 10;
-/// How much of this node's own snapshot may wait to be durable, in bytes: a sync of the log behind much more would take as long as
-/// all of it.
+/// The maximum unsynced bytes of a local snapshot. A log sync could otherwise have to wait for a much larger write-back.
 const SYNC_BYTES: u64 = 4 << 20;
-/// After each piece the writer of this node's own snapshot rests so many times as long as the piece took to make and write, since
-/// others want the processors: a snapshot is in no hurry.
+/// Throttles a local snapshot, which is background work. After each chunk, the writer sleeps for this multiple of the time that
+/// it took to produce and write the chunk.
 const REST: u32 = 3;
-/// The longest rest.
+/// The maximum sleep between chunks.
 const MAX_REST: Duration = Duration::from_millis(100);
-/// How often a full disk is tried again.
+/// The retry interval on a full disk.
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
-/// Waiting for room on a full disk, with one log line when it begins and one when it ends.
+/// Waits for free space on a full disk. Logs once at the start of the wait and once at its end.
 #[derive(Default)]
 struct SpaceWait {
     tries: u32,
@@ -45,7 +44,7 @@ impl SpaceWait {
     }
 }
 
-/// A temporary file and how far it is written.
+/// A temporary file and its write offset.
 struct Output {
     store: SnapshotStore,
     number: u64,
@@ -68,7 +67,7 @@ impl Output {
         Ok(())
     }
 
-    /// As [`Output::write`], and waits while the disk is full: a node that makes a snapshot goes on without it.
+    /// Like [`Output::write`], but waits while the disk is full. The node keeps running without the new snapshot.
     async fn write_when_room(&mut self, bytes: Bytes) -> Result<(), SnapshotError> {
         let mut waiting = SpaceWait::default();
         loop {
@@ -97,16 +96,16 @@ impl Output {
     }
 }
 
-/// Writes a snapshot of this node. Dropped without [`SnapshotWriter::finish`], it leaves a file that the next open removes.
+/// Writes a local snapshot. If it is dropped before [`SnapshotWriter::finish`], the next open removes its temporary file.
 pub struct SnapshotWriter {
     output: Output,
     index: u64,
     gathered: BytesMut,
     parts: u64,
     bytes: u64,
-    /// Written and not synced, in bytes.
+    /// The bytes written since the last sync.
     unsynced: u64,
-    /// When the last rest ended.
+    /// When the last throttling sleep ended.
     since: Instant,
 }
 
@@ -154,7 +153,7 @@ impl SnapshotWriter {
         self.output.write_when_room(out.freeze()).await
     }
 
-    /// Leaves disk and processors to others.
+    /// Throttles the writer, to leave disk bandwidth and CPU time to other work.
     async fn rest(&mut self) -> Result<(), SnapshotError> {
         if self.unsynced >= SYNC_BYTES {
             self.output.sync().await?;
@@ -165,7 +164,7 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Ends the content: the snapshot is durable, and the newest of its index, when this returns.
+    /// Completes the snapshot. On return it is durable, and supersedes any other snapshot at the same index.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -178,7 +177,7 @@ impl SnapshotWriter {
     }
 }
 
-/// Takes the bytes of a snapshot file from another node, checking them as they come.
+/// Receives a snapshot file from another node, and verifies it as it arrives.
 pub struct SnapshotReceiver {
     output: Output,
     scan: Scan,
@@ -191,7 +190,7 @@ impl SnapshotReceiver {
         Ok(Self { output, scan })
     }
 
-    /// Takes the next bytes of the file.
+    /// Verifies and writes the next bytes of the file.
     ///
     /// # Errors
     /// [`SnapshotError::Damaged`] as soon as something is wrong; [`SnapshotError::Newer`]; [`SnapshotError::Io`].
@@ -200,15 +199,15 @@ impl SnapshotReceiver {
         self.output.write(bytes).await
     }
 
-    /// Index and meta of the snapshot, once enough came to know.
+    /// Returns the snapshot's index and metadata, once the header has arrived.
     pub fn header(&self) -> Option<(u64, Bytes)> {
         self.scan.header().map(|h| (h.index, h.meta.clone()))
     }
 
-    /// Ends the file: the snapshot is durable when this returns.
+    /// Completes the file. The snapshot is durable on return.
     ///
     /// # Errors
-    /// [`SnapshotError::Damaged`] when something is missing; nothing is then kept.
+    /// [`SnapshotError::Damaged`] if the file is truncated. It is then discarded.
     pub async fn finish(self) -> Result<SnapshotFile, SnapshotError> {
         match self.scan.finish() {
             Ok(header) => self.output.adopt(header.index).await,

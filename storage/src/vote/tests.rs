@@ -12,7 +12,7 @@ async fn open(disk: &SimDisk) -> Result<Slots, SlotError> {
 }
 
 #[tokio::test]
-async fn the_last_saved_value_is_found_again() {
+async fn last_saved_value_is_loaded() {
     let disk = SimDisk::new();
     let slots = open(&disk).await.unwrap();
     assert_eq!(slots.load().await, None);
@@ -89,7 +89,7 @@ async fn two_damaged_files_are_refused_by_name() {
 }
 
 #[tokio::test]
-async fn a_newer_format_is_refused_as_such() {
+async fn newer_format_is_reported_as_newer() {
     let disk = SimDisk::new();
     open(&disk).await.unwrap();
     let mut file = encode(1, &value(1)).to_vec();
@@ -103,7 +103,7 @@ async fn a_newer_format_is_refused_as_such() {
 }
 
 #[tokio::test]
-async fn after_a_failed_save_nothing_is_saved_any_more() {
+async fn failed_save_blocks_later_saves() {
     let disk = SimDisk::new();
     let slots = open(&disk).await.unwrap();
     slots.save(value(1)).await.unwrap();
@@ -116,9 +116,9 @@ async fn after_a_failed_save_nothing_is_saved_any_more() {
     slots.save(value(1)).await.unwrap();
 }
 
-/// Found by a leader that handed over on a full disk: its vote for the successor is one byte longer, and it stopped.
+/// A leader that transfers leadership on a full disk may need a longer vote for its successor, and must not stop because of it.
 #[tokio::test(start_paused = true)]
-async fn a_longer_value_waits_for_room_and_is_saved_then() {
+async fn longer_value_waits_for_free_space() {
     let disk = SimDisk::new();
     let slots = open(&disk).await.unwrap();
     slots.save(Bytes::from_static(b"short")).await.unwrap();
@@ -134,7 +134,7 @@ async fn a_longer_value_waits_for_room_and_is_saved_then() {
     assert_eq!(open(&disk.crash(1)).await.unwrap().load().await, Some(Bytes::from_static(b"a longer one")));
 }
 
-/// Found by the simulation: a node's term went back at a power failure, after a save and its repair had both failed to sync.
+/// If a save and its repair both fail to sync, a later power failure must not roll back the node's term.
 #[tokio::test]
 async fn a_value_that_was_read_from_the_page_cache_survives_a_power_failure() {
     let disk = SimDisk::new();

@@ -1,5 +1,5 @@
-//! After any sequence of operations on a log, and a power failure at any moment, the log is as some prefix of the operations left it, and
-//! that prefix has all acknowledged ones.
+//! After any sequence of operations and a power failure at any moment, the log must match a prefix of the operations. That prefix
+//! must include every acknowledged operation.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -50,7 +50,7 @@ struct Model {
 struct Run {
     disk: SimDisk,
     wal: Wal,
-    /// After each operation, in order.
+    /// The expected state after each operation, in order.
     states: Vec<Model>,
     /// How many operations were acknowledged.
     acked: Arc<Mutex<usize>>,
@@ -187,7 +187,7 @@ impl Run {
         let indices: Vec<_> = entries.keys().collect();
         let found =
             found.unwrap_or_else(|| panic!("lost or invented: {indices:?} purged {purged:?}")).clone();
-        // Raft never truncates what it knows to be committed, and knows no more than it has.
+        // Raft never truncates entries that it knows to be committed, and its commit index never exceeds its log.
         self.committed = wal.committed().map_or(0, |c| c.0).max(floor.unwrap_or(0));
         self.acked = Arc::default();
         self.states = vec![found];

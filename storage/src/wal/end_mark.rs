@@ -1,7 +1,7 @@
-//! The number of parts that the log had when it was last closed in order.
+//! Records the number of frames that the log had at its last clean close.
 //!
-//! A log that is cut between two parts looks whole. By this number, kept beside it, the next open finds that parts are
-//! missing. It is only ever a lower bound: a process that is killed leaves the number of the close before.
+//! A log truncated at a frame boundary looks complete. This separately stored count lets the next open detect the missing frames.
+//! It is only a lower bound, because a killed process leaves the count from the previous close.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::disk::Disk;
 use crate::error::Damage;
 use crate::vote::{SlotError, Slots, slot_names};
 
-/// The name of the mark among the directory's values.
+/// The base name of the mark's slot files.
 const NAME: &str = "log-end";
 const FORMAT: u8 = 1;
 const BYTES: usize = 9;
@@ -23,7 +23,7 @@ pub(super) struct EndMark {
 }
 
 impl EndMark {
-    /// The mark of `disk`, and its number of parts; `None` where the log was never closed in order.
+    /// Opens the mark on `disk`. Returns it with its frame count, which is `None` if the log was never closed cleanly.
     pub(super) async fn open(disk: &dyn Disk) -> Result<(Self, Option<u64>), WalError> {
         let file = disk.describe(&slot_names(NAME)[0]);
         let slots = Slots::open(disk, NAME).await.map_err(|e| failed(&file, e))?;
@@ -31,8 +31,8 @@ impl EndMark {
         Ok((Self { slots, file }, marked))
     }
 
-    /// Durable when this returns, but for a full disk: then the mark before stands, which is a lower bound too. All of the parts
-    /// must be durable before.
+    /// Durably saves the frame count. All those frames must already be durable. On a full disk the previous count remains, which
+    /// is still a lower bound.
     pub(super) async fn save(&self, parts: u64) -> Result<(), WalError> {
         let mut bytes = BytesMut::with_capacity(BYTES);
         bytes.put_u8(FORMAT);

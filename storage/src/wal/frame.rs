@@ -1,4 +1,4 @@
-//! The bytes of a segment, format 1. Integers are little-endian.
+//! Format 1 of segment files. Integers are little-endian.
 //!
 //! ```text
 //! segment: magic "ruvcwal" | format u8 | salt u64 | number u64 | crc32 of the 24 bytes before | 0 u32
@@ -8,36 +8,36 @@
 //! ```
 //!
 //! A frame is one write and one sync, and the next is written only after that sync. So a frame that can't be read is
-//! an unfinished write only if no readable frame follows it anywhere; otherwise it had been synced, and is damage. The
-//! salt (the directory's Raft id) goes into each frame's checksum: nothing that a record's body holds, nor a segment
-//! of another directory, is ever taken for a frame.
+//! Each frame takes one write and one sync, and the next frame is written only after that sync. So an unreadable frame is a torn
+//! write only if no valid frame follows it. Otherwise it had been synced, and is corrupt. Each frame's checksum includes the salt
+//! (the directory's Raft id), so neither a record's body nor a segment from another directory can be mistaken for a frame.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// The newest format that this version writes, and the only one that it reads.
 pub(crate) const FORMAT: u8 = 1;
-/// Length of a segment's head.
+/// The length of a segment header.
 pub(crate) const HEAD_BYTES: usize = 32;
-/// Length of a frame's head.
+/// The length of a frame header.
 pub(crate) const FRAME_BYTES: usize = 24;
-/// Length of a record's head.
+/// The length of a record header.
 pub(crate) const RECORD_BYTES: usize = 20;
 
 const HEAD_MAGIC: &[u8; 7] = b"ruvcwal";
 const FRAME_MAGIC: &[u8; 4] = b"RVWF";
 
-/// One record of the log. Applied in order, they give the log's extent and contents.
+/// A log record. Replaying the records in order yields the log's bounds and entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Record {
-    /// The bounds of the log when its segment began.
+    /// The bounds of the log at the start of this segment.
     State { first: u64, next: u64 },
-    /// An entry at the end of the log.
+    /// Appends an entry.
     Entry { index: u64, body: Bytes },
-    /// Entries from `next` on are gone.
+    /// Removes the entries from `next` on.
     Truncate { next: u64 },
-    /// Entries up to `upto` are gone.
+    /// Removes the entries up to `upto`.
     Purge { upto: u64, meta: Bytes },
-    /// All entries are gone; the next is `upto + 1`.
+    /// Removes all entries. The next index is `upto + 1`.
     Reset { upto: u64, meta: Bytes },
     /// The newest commit index.
     Committed { index: u64, meta: Bytes },
@@ -67,7 +67,7 @@ impl Record {
         })
     }
 
-    /// Length of its body in bytes.
+    /// Returns the length of the record's body, in bytes.
     pub(crate) fn body_bytes(&self) -> usize {
         match self {
             Self::State { .. } => 8,
@@ -78,7 +78,7 @@ impl Record {
     }
 }
 
-/// A segment's head.
+/// Encodes a segment header.
 pub(crate) fn encode_head(salt: u64, number: u64) -> [u8; HEAD_BYTES] {
     let mut head = [0; HEAD_BYTES];
     head[..7].copy_from_slice(HEAD_MAGIC);
@@ -90,16 +90,16 @@ pub(crate) fn encode_head(salt: u64, number: u64) -> [u8; HEAD_BYTES] {
     head
 }
 
-/// What a segment begins with.
+/// The result of decoding a segment header.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Head {
-    /// Of this directory, and in its place.
+    /// Valid, with this directory's salt and the expected segment number.
     Ours,
     /// Written by a newer version.
     Newer(u8),
-    /// Whole, but of another directory or another place.
+    /// Intact, but with another salt or segment number.
     Foreign,
-    /// Not a head: never written, torn, or damaged.
+    /// Never written, torn, or corrupt.
     Unreadable,
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn decode_head(bytes: &[u8], salt: u64, number: u64) -> Head {
     }
 }
 
-/// A frame of `records`, and for each the offset of its head in the frame.
+/// Encodes `records` as a frame. Also returns each record's offset in the frame.
 pub(crate) fn encode_frame(salt: u64, sequence: u64, records: &[Record]) -> (Bytes, Vec<u32>) {
     let payload: usize = records.iter().map(|r| RECORD_BYTES + r.body_bytes()).sum();
     let mut frame = BytesMut::with_capacity(FRAME_BYTES + payload);
@@ -160,7 +160,7 @@ fn frame_crc(salt: u64, frame: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// A frame that was read: its sequence number, its length with the head, its records and where each begins in it.
+/// A decoded frame: its sequence number, its length including the header, and its records with their offsets.
 #[derive(Debug)]
 pub(crate) struct Frame {
     pub(crate) sequence: u64,
@@ -168,16 +168,16 @@ pub(crate) struct Frame {
     pub(crate) records: Vec<(u32, Record)>,
 }
 
-/// Why bytes with a good checksum can't be understood.
+/// Why a frame or record can't be decoded.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Unreadable {
-    /// No whole frame with a good checksum begins here.
+    /// No complete frame with a valid checksum starts here.
     NoFrame,
     /// A record of a newer version, at this offset in the frame.
     Newer { offset: usize, format: u8, kind: u8 },
 }
 
-/// Sequence number and length of the frame that begins `bytes`, if its checksum is good.
+/// Returns the sequence number and length of the frame at the start of `bytes`, if its checksum is valid.
 pub(crate) fn check_frame(bytes: &[u8], salt: u64) -> Option<(u64, usize)> {
     if bytes.len() < FRAME_BYTES || &bytes[..4] != FRAME_MAGIC {
         return None;
@@ -206,7 +206,7 @@ pub(crate) fn decode_frame(bytes: &Bytes, offset: usize, salt: u64) -> Result<Fr
     Ok(Frame { sequence, len, records })
 }
 
-/// Reads the record whose head is at `at`. Returns it with the offset of its end.
+/// Decodes the record at offset `at`. Returns it with its end offset.
 pub(crate) fn decode_record(bytes: &Bytes, at: usize) -> Result<(Record, usize), Unreadable> {
     let head = bytes.get(at..at + RECORD_BYTES).ok_or(Unreadable::NoFrame)?;
     let body_len = u32_at(head, 4) as usize;
@@ -224,7 +224,7 @@ pub(crate) fn decode_record(bytes: &Bytes, at: usize) -> Result<(Record, usize),
     Ok((record, end))
 }
 
-/// Where in `bytes`, at or after `from`, a frame with a good checksum begins.
+/// Returns the offset of the first frame with a valid checksum at or after `from`.
 pub(crate) fn find_frame(bytes: &[u8], from: usize, salt: u64) -> Option<usize> {
     let end = written_bytes(bytes);
     let mut at = from;
@@ -238,7 +238,7 @@ pub(crate) fn find_frame(bytes: &[u8], from: usize, salt: u64) -> Option<usize> 
     None
 }
 
-/// Length without the zeros at the end, which were allocated and never written.
+/// Returns the length without trailing zeros, which were preallocated and never written.
 pub(crate) fn written_bytes(bytes: &[u8]) -> usize {
     static ZEROS: [u8; 4096] = [0; 4096];
     let mut end = bytes.len();

@@ -1,7 +1,10 @@
-//! The index of the log: its entries and where they are. Pure bookkeeping, without I/O.
+//! The in-memory index of the log's entries and their locations. It does no I/O.
 //!
-//! Invariants: entries are contiguous; every entry is in memory, or has a place in a file, or both; those in memory
-//! are the newest ones; the first `durable` entries have a place.
+//! Invariants:
+//! - The entries are contiguous.
+//! - Every entry is cached in memory, has a file location (`Place`), or both.
+//! - The cached entries are the newest ones.
+//! - The first `durable` entries have a file location.
 
 use std::collections::VecDeque;
 
@@ -19,17 +22,17 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
-    /// Whether `index` is where the next entry goes. An empty log that was never purged begins anywhere.
+    /// Returns whether an entry can be appended at `index`. An empty log that was never purged can start at any index.
     pub(crate) fn takes(&self, index: u64) -> bool {
         index == self.next || (self.first == self.next && self.purged.is_none())
     }
 
-    /// The highest index that is, or once was, in the log.
+    /// Returns the last index, or the purged index if the log is empty.
     pub(crate) fn end(&self) -> Option<u64> {
         if self.first == self.next { self.purged.as_ref().map(|p| p.0) } else { self.next.checked_sub(1) }
     }
 
-    /// Takes a record; false when it doesn't fit.
+    /// Applies a record. Returns false if it is inconsistent with the log.
     #[must_use]
     pub(crate) fn apply(&mut self, record: &Record) -> bool {
         match record {
@@ -69,12 +72,12 @@ impl Extent {
     }
 }
 
-/// Where an entry's record begins.
+/// The file location of an entry's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     /// Number of the segment.
     pub(crate) segment: u64,
-    /// Offset of the record's head in it.
+    /// The record's offset in the segment.
     pub(crate) offset: u64,
 }
 
@@ -94,15 +97,16 @@ pub(crate) struct Index {
     pub(crate) extent: Extent,
     slots: VecDeque<Slot>,
     next_serial: u64,
-    /// How many entries from the first on have a place.
+    /// The number of leading entries that have a file location.
     durable: usize,
-    /// How many entries at the end are in memory, and their bytes.
+    /// The number of trailing entries that are cached, and their total size.
     cached: usize,
     cached_bytes: u64,
 }
 
 impl Index {
-    /// Takes a record as written, at `place` if it has been; false when it doesn't fit. Returns the serial of an entry.
+    /// Applies a record, with its `place` if it is already on disk. Returns the serial for an entry, or `None` if the record is
+    /// inconsistent with the log.
     #[must_use]
     pub(crate) fn apply(&mut self, record: &Record, place: Option<Place>) -> Option<u64> {
         let old_first = self.extent.first;
@@ -163,29 +167,29 @@ impl Index {
         }
     }
 
-    /// The first index, unless the log is empty.
+    /// Returns the first index, or `None` if the log is empty.
     pub(crate) fn first(&self) -> Option<u64> {
         (!self.slots.is_empty()).then_some(self.extent.first)
     }
 
-    /// The last index, unless the log is empty.
+    /// Returns the last index, or `None` if the log is empty.
     pub(crate) fn last(&self) -> Option<u64> {
         self.slots.len().checked_sub(1).map(|n| self.extent.first + n as u64)
     }
 
-    /// The entry at `index`.
+    /// Returns the entry at `index`.
     pub(crate) fn get(&self, index: u64) -> Option<&Slot> {
         self.slots.get(usize::try_from(index.checked_sub(self.extent.first)?).ok()?)
     }
 
-    /// The bytes of all entries above `index`. Walks over them: a million takes about a millisecond.
+    /// Returns the total size of the entries above `index`. Takes linear time: about a millisecond per million entries.
     pub(crate) fn bytes_above(&self, index: u64) -> u64 {
         let below = index.saturating_add(1).saturating_sub(self.extent.first);
         let above = self.slots.iter().skip(usize::try_from(below).unwrap_or(usize::MAX));
         above.map(|slot| u64::from(slot.len)).sum()
     }
 
-    /// Records where an entry is on disk, unless it was removed or another one has its index.
+    /// Records an entry's file location, unless the entry was removed or replaced.
     pub(crate) fn set_place(&mut self, index: u64, serial: u64, place: Place) {
         let Some(at) = index.checked_sub(self.extent.first).and_then(|n| usize::try_from(n).ok()) else {
             return;
@@ -195,13 +199,13 @@ impl Index {
         }
     }
 
-    /// The first entry that has neither place nor body.
+    /// Returns the first entry that is neither cached nor in a file.
     pub(crate) fn first_missing(&self) -> Option<u64> {
         let at = self.slots.iter().position(|s| s.place.is_none() && s.body.is_none())?;
         Some(self.extent.first + at as u64)
     }
 
-    /// The highest index such that it and all before it are on disk.
+    /// Returns the highest index up to which all entries are on disk.
     pub(crate) fn durable(&mut self) -> Option<u64> {
         while self.slots.get(self.durable).is_some_and(|s| s.place.is_some()) {
             self.durable += 1;
@@ -212,7 +216,7 @@ impl Index {
         }
     }
 
-    /// Drops the oldest bodies that are on disk until the rest has at most `limit_bytes`.
+    /// Evicts the oldest durable entries from the cache until it holds at most `limit_bytes`.
     pub(crate) fn evict(&mut self, limit_bytes: u64) {
         while self.cached_bytes > limit_bytes {
             let oldest = self.slots.len() - self.cached;

@@ -1,4 +1,4 @@
-//! Reading entries: the newest from memory, older ones from their files, neighbours in one read.
+//! Reads recent entries from the cache and older ones from their segments. Adjacent entries share one file read.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use super::frame::{RECORD_BYTES, Record, decode_record};
 use super::{Segment, Shared, WalError};
 use crate::error::Damage;
 
-/// The most that one read of a file fetches, in bytes.
+/// The maximum size of one file read, in bytes.
 const RUN_BYTES: u64 = 4 << 20;
 
 enum Piece {
@@ -17,13 +17,13 @@ enum Piece {
     Stored(Run),
 }
 
-/// Entries that follow each other in a file.
+/// Consecutive entries in one segment.
 struct Run {
     segment: Segment,
     number: u64,
     start: u64,
     end: u64,
-    /// Index and offset of each.
+    /// The index and offset of each entry.
     entries: Vec<(u64, u64)>,
 }
 

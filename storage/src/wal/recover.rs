@@ -1,4 +1,4 @@
-//! Recovery of the log: which segments are part of it, which records they hold, and whether its end is an unfinished write.
+//! Recovers the log: finds its segments, replays their records, and truncates a torn last write.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,24 +12,24 @@ use super::{Record, Segment, WalError, WalOptions};
 use crate::disk::{Disk, OpenMode, read_all};
 use crate::error::Damage;
 
-/// The log as its files hold it.
+/// The log as recovered from its files.
 pub(super) struct Recovered {
     pub(super) index: Index,
     pub(super) segments: BTreeMap<u64, Segment>,
     /// The sequence number that the next frame gets.
     pub(super) sequence: u64,
-    /// Where the next frame goes: segment and offset. `None` when a new segment is due.
+    /// The segment and offset for the next frame. `None` if a new segment is needed.
     pub(super) end: Option<(u64, u64)>,
     /// The number for the next new segment.
     pub(super) next_number: u64,
 }
 
-/// The file of segment `number`.
+/// Returns the file name of segment `number`.
 pub(super) fn segment_name(number: u64) -> String {
     format!("wal-{number:016x}.log")
 }
 
-/// The number of the segment in a file of this name.
+/// Parses the segment number from a file name.
 fn segment_number(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("wal-")?.strip_suffix(".log")?;
     (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok()).flatten()
@@ -47,7 +47,7 @@ pub(super) fn failed(what: String) -> impl FnOnce(io::Error) -> WalError {
     move |source| WalError::Failed { what, source: Arc::new(source) }
 }
 
-/// Reads the log. `marked` is how many parts it had when it was last closed.
+/// Recovers the log. `marked` is its frame count at the last clean close.
 pub(super) async fn recover(
     disk: &Arc<dyn Disk>,
     options: &WalOptions,
@@ -85,7 +85,7 @@ pub(super) async fn recover(
         return Err(Damage::new(file, 0, format!("the file with log entry {missing} is missing")).into());
     }
     required.check(disk, &recovered)?;
-    // Only now is it certain that the older files beyond a gap are not needed: their removal was under way.
+    // Only now is it certain that the segments before a gap are unneeded, and were left by an interrupted removal.
     let stale = leftover.iter().chain(live.last().filter(|_| unused));
     for number in stale {
         let name = segment_name(*number);
@@ -95,7 +95,7 @@ pub(super) async fn recover(
     Ok(recovered)
 }
 
-/// Where the last run of contiguous numbers begins.
+/// Returns the start of the last run of contiguous numbers.
 fn contiguous_from(numbers: &[u64]) -> usize {
     let mut from = numbers.len().saturating_sub(1);
     while from > 0 && numbers[from - 1] + 1 == numbers[from] {
@@ -104,8 +104,8 @@ fn contiguous_from(numbers: &[u64]) -> usize {
     from
 }
 
-/// A segment is allocated only once the one before is in use, and that one stays until another is: an unused last segment
-/// without its predecessor says that the newest part of the log was taken away.
+/// Rejects an unused last segment without a predecessor, which means that the end of the log was deleted. A segment is allocated
+/// only once its predecessor is active, and the predecessor stays until a later segment is active.
 fn check_active_is_there(disk: &Arc<dyn Disk>, numbers: &[u64], in_use: usize) -> Result<(), WalError> {
     match numbers.last() {
         Some(last) if in_use == 0 && *last > 1 => {
@@ -116,11 +116,11 @@ fn check_active_is_there(disk: &Arc<dyn Disk>, numbers: &[u64], in_use: usize) -
     }
 }
 
-/// The least that the log must hold. One that ends before was damaged.
+/// The minimum that the log must contain. A shorter log is corrupt.
 struct RequiredEnd {
     /// An entry that was committed or applied.
     entry: Option<u64>,
-    /// The number of parts when the log was last closed.
+    /// The frame count at the last clean close.
     parts: u64,
 }
 
@@ -149,7 +149,7 @@ struct Replay<'a> {
     salt: u64,
     required: RequiredEnd,
     recovered: Recovered,
-    /// The segment before, and where it ends.
+    /// The previous segment's name and end offset.
     previous_end: (String, u64),
 }
 
@@ -163,7 +163,7 @@ impl Replay<'_> {
         Ok((Segment { name: path, file, max_index: None }, bytes))
     }
 
-    /// Whether the last segment was prepared but never came into use: its head was not completely written.
+    /// Returns whether the last segment was preallocated but never used, meaning that its header was not completely written.
     async fn unused_last(&self, live: &[u64]) -> Result<bool, WalError> {
         let Some(number) = live.last() else { return Ok(false) };
         let (segment, bytes) = self.load(*number).await?;
@@ -258,7 +258,8 @@ impl Replay<'_> {
     ) -> Result<(), WalError> {
         for (at, record) in &found.records {
             let offset = (offset as u64) + u64::from(*at);
-            // Each segment begins with the state so far, which only the oldest one adds to the log.
+            // Each segment starts with the log's state so far. Apply it for the oldest segment, and only verify it for the
+            // others.
             if let Record::State { first, next } = record {
                 let extent = &self.recovered.index.extent;
                 if !base && (extent.first, extent.next) != (*first, *next) {
@@ -288,14 +289,14 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Writes the last frame again, and syncs it. It alone may be in the page cache only, written by a process that was killed before its
-    /// sync, or whose sync failed; a sync without a write would not cover it then.
+    /// Rewrites and syncs the last frame. After a kill or a failed sync, this frame (and no other) may exist only in the page
+    /// cache. A sync without a write would then not cover it.
     async fn make_durable(&self, segment: &Segment, offset: u64, last_frame: Bytes) -> Result<(), WalError> {
         let what = failed(format!("cannot sync {}", segment.name));
         segment.file.write_synced(offset, last_frame).await.map_err(|e| what(e.into()))
     }
 
-    /// The end of the last segment: nothing more, an unfinished write (cut), or damage.
+    /// Checks what follows the last valid frame. Truncates a torn write, and rejects corruption.
     async fn end(
         &mut self,
         segment: &Segment,
@@ -312,11 +313,11 @@ impl Replay<'_> {
             let why = format!("a part of the log is unreadable, but a later one at byte {at} is whole");
             return Err(Damage::new(&segment.name, offset as u64, why).into());
         }
-        // A refused log is left as it was.
+        // Check before truncating, so that a rejected log is left unchanged.
         self.required.check(self.disk, &self.recovered)?;
         tracing::warn!(file = segment.name, offset, "cut an unfinished write at the end of the log");
         let what = failed(format!("cannot cut {}", segment.name));
-        // In place: a full disk may have no room for what a shorter file gave back.
+        // Zero the bytes in place. If the file shrank, a full disk might not give the space back.
         let zeros = Bytes::from(vec![0; unfinished]);
         segment.file.write_synced(offset as u64, zeros).await.map_err(|e| what(e.into()))
     }

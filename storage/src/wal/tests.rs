@@ -1,4 +1,4 @@
-//! The log on a simulated disk, by subject.
+//! Tests of the log on a simulated disk, with one submodule per subject.
 
 use super::*;
 use crate::disk::SimDisk;
@@ -23,7 +23,7 @@ fn body(index: u64) -> Bytes {
     Bytes::from(format!("entry {index} ").repeat(20))
 }
 
-/// Appends. The receiver gets the outcome once the records are durable.
+/// Appends records. The returned receiver gets the outcome once they are durable.
 async fn append(wal: &Wal, first: u64, records: Vec<Bytes>) -> oneshot::Receiver<Result<(), WalError>> {
     let (done, outcome) = oneshot::channel();
     let done = Box::new(move |result| drop(done.send(result)));
@@ -43,7 +43,7 @@ async fn entries(wal: &Wal) -> Vec<u64> {
     all.into_iter().map(|(index, _)| index).collect()
 }
 
-/// A log of these entries, each in a frame of its own, as a process that is killed leaves it.
+/// Returns the disk of a killed process whose log has these entries, one per frame.
 async fn written(range: Range<u64>) -> SimDisk {
     let disk = SimDisk::new();
     let wal = open(&disk).await.unwrap();

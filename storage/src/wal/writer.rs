@@ -1,4 +1,4 @@
-//! The one task that writes the log. It encodes all queued records as one frame, writes and syncs it, then calls their callbacks.
+//! The log's writer task. It encodes all queued records as one frame, writes and syncs it, then runs their callbacks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use super::recover::{Recovered, failed, segment_name};
 use super::{AppendDone, Op, Segment, Shared, Space, State, WalError, WalOptions};
 use crate::disk::{Disk, OpenMode, WriteSyncError, is_full};
 
-/// The most bytes of entries that one frame takes, beyond its first append: a bound on how long one sync can last.
+/// A frame takes no further appends once its entries reach this size, which bounds the duration of a sync.
 const FRAME_LIMIT_BYTES: u64 = 8 << 20;
-/// How long the log must be idle until the commit index is written by itself.
+/// How long the log must be idle before the commit index is written in its own frame.
 const COMMITTED_IDLE: Duration = Duration::from_millis(200);
-/// How often a full disk is tried again.
+/// The retry interval on a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(500);
 
 pub(super) struct Writer {
@@ -29,7 +29,7 @@ pub(super) struct Writer {
     written: Extent,
     active: Active,
     next_number: u64,
-    /// The segment that comes next, allocated.
+    /// The preallocated next segment.
     spare: Option<(u64, Segment)>,
     end_mark: EndMark,
 }
@@ -44,7 +44,7 @@ struct Active {
 #[derive(Default)]
 struct Batch {
     records: Vec<Record>,
-    /// Serial and record number of each entry.
+    /// The serial of each entry, and its position in `records`.
     entries: Vec<(u64, usize)>,
     appends: Vec<AppendDone>,
     changes: Vec<oneshot::Sender<Result<(), WalError>>>,
@@ -53,13 +53,13 @@ struct Batch {
 
 enum Work {
     Batch(Batch),
-    /// Nothing to write, and the disk was full: time to check whether it still is.
+    /// There is nothing to write, and it is time to check whether the disk is still full.
     CheckSpace,
     Closed,
 }
 
 impl Writer {
-    /// Makes the log ready for its first append: the segment that recovery ended in, or a new one.
+    /// Prepares for the first append, in the last recovered segment or a new one.
     pub(super) async fn start(
         disk: Arc<dyn Disk>,
         options: &WalOptions,
@@ -107,7 +107,8 @@ impl Writer {
         self.active.segment.clone()
     }
 
-    /// Head and first frame of the active segment: the state so far, so that older segments can go.
+    /// Encodes the active segment's header and first frame. The frame repeats the log's state, so that older segments can be
+    /// deleted.
     fn encode_beginning(&mut self) -> Bytes {
         let extent = &self.written;
         let mut records = vec![Record::State { first: extent.first, next: extent.next }];
@@ -125,7 +126,7 @@ impl Writer {
         let mut end = EndGuard { shared, result: None };
         let shared = Arc::clone(&end.shared);
         end.result = Some(self.serve(&shared).await);
-        // A task that waits for the end may open the directory again: the disk, with its lock, is dropped first.
+        // Release the disk and its lock first, because a task waiting for the end may reopen the directory.
         drop(self);
         drop(end);
     }
@@ -143,14 +144,15 @@ impl Writer {
             };
             match self.write(shared, &batch.records).await {
                 Ok(frame) => self.finish(shared, batch, &frame).await?,
-                // Held for want of room until the close. It was never reported as durable, and the end mark must not count it.
+                // The batch was blocked on a full disk until the close. It was never acknowledged, and the end mark must not
+                // count it.
                 Err(WalError::Closed) => {
                     tracing::warn!("the log is closed on a full disk, without what waited for room");
                     batch.fail(&WalError::Closed);
                     return Ok(());
                 }
                 Err(error) => {
-                    // First the state, so that the callbacks find the log failed.
+                    // Set the state first, so that the callbacks see the log as failed.
                     shared.lock().failed = Some(error.clone());
                     batch.fail(&error);
                     return Err(error);
@@ -183,7 +185,7 @@ impl Writer {
             if wait_idle {
                 idle = tokio::time::timeout(COMMITTED_IDLE, shared.wake.notified()).await.is_err();
             } else if self.spare.is_none() {
-                // Writes are refused while the disk counts as full, so that no append wakes this task.
+                // Poll for free space. Writes are rejected while the disk counts as full, so no append would wake this task.
                 if tokio::time::timeout(FULL_RETRY, shared.wake.notified()).await.is_err() {
                     return Work::CheckSpace;
                 }
@@ -195,7 +197,7 @@ impl Writer {
         }
     }
 
-    /// The record of the commit index, once that entry is in the log on disk or in this batch.
+    /// Returns the unsaved commit index as a record, if its entry is on disk or in this batch.
     fn committed_to_write(&self, state: &State, batch: &Batch) -> Option<Record> {
         let (index, meta) = state.index.extent.committed.clone().filter(|_| state.committed_unsaved)?;
         let mut after = self.written.clone();
@@ -203,7 +205,7 @@ impl Writer {
         (fits && after.end().is_some_and(|end| end >= index)).then_some(Record::Committed { index, meta })
     }
 
-    /// Writes and syncs one frame, holding it while the disk is full and the log is not being closed. Returns where each record begins.
+    /// Writes and syncs one frame, and returns each record's offset. Waits while the disk is full, unless the log is closing.
     async fn write(&mut self, shared: &Shared, records: &[Record]) -> Result<Vec<u64>, WalError> {
         let (mut bytes, mut offsets) = frame::encode_frame(self.salt, self.sequence, records);
         let used = self.active.offset > HEAD_BYTES as u64;
@@ -249,7 +251,7 @@ impl Writer {
         }
     }
 
-    /// Goes on in the next segment.
+    /// Rolls over to the next segment.
     async fn roll(&mut self, shared: &Shared) -> Result<(), WalError> {
         while self.spare.is_none() {
             self.prepare_spare(shared).await?;
@@ -266,10 +268,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Allocates the next segment, unless that is done. A full disk is reported by [`Shared::space`], and tried again later.
+    /// Preallocates the next segment if needed. Reports a full disk through [`Shared::space`], to be retried later.
     async fn prepare_spare(&mut self, shared: &Shared) -> Result<(), WalError> {
         if self.spare.is_some() {
-            // A write that was held has gone through.
+            // A write that was blocked on a full disk has completed.
             set_space(shared, Space::Ok);
             return Ok(());
         }
@@ -288,7 +290,7 @@ impl Writer {
         }
     }
 
-    /// Reports everything of the batch as durable, and removes files that are no longer needed.
+    /// Reports the batch as durable, and deletes segments that are no longer needed.
     async fn finish(&mut self, shared: &Shared, batch: Batch, offsets: &[u64]) -> Result<(), WalError> {
         let unneeded = {
             let mut state = shared.lock();
@@ -318,10 +320,10 @@ fn panicked() -> WalError {
     failed("the log's writing task panicked".to_owned())(std::io::Error::other("panic"))
 }
 
-/// Marks the log as ended when the task ends, however it does, and fails all queued operations.
+/// Marks the log as ended and fails all queued operations when the task exits, for any reason.
 struct EndGuard {
     shared: Arc<Shared>,
-    /// `None` where the task did not come to its end: it panicked, or the process ends with the log open.
+    /// `None` if the task did not finish, because it panicked or the process is exiting with the log open.
     result: Option<Result<(), WalError>>,
 }
 
@@ -364,7 +366,7 @@ fn set_space(shared: &Shared, space: Space) {
     });
 }
 
-/// Waits for room, unless the log is being closed.
+/// Reports a full disk and sleeps before a retry. Fails if the log is closing.
 async fn hold(shared: &Shared, name: &str) -> Result<(), WalError> {
     set_space(shared, Space::Full);
     if shared.lock().closing {
@@ -386,7 +388,7 @@ async fn create(disk: &Arc<dyn Disk>, number: u64, bytes: u64) -> Result<Segment
     Ok(Segment { name: path, file, max_index: None })
 }
 
-/// The caller may have stopped waiting.
+/// Sends the outcome of a change, unless the caller has stopped waiting.
 fn reply(done: oneshot::Sender<Result<(), WalError>>, outcome: Result<(), WalError>) {
     if done.send(outcome).is_err() {
         tracing::trace!("nobody waits for a change of the log any more");
@@ -453,7 +455,7 @@ impl State {
         }
     }
 
-    /// Removes the oldest segments without entries above the purged ones, and returns their files' names.
+    /// Removes the oldest segments that hold only purged entries, and returns their file names.
     fn take_unneeded(&mut self, active: u64, written: &Extent) -> Vec<String> {
         let purged = written.purged.as_ref().map(|p| p.0);
         let mut names = Vec::new();

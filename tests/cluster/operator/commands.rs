@@ -42,6 +42,8 @@ async fn each_command_answers_and_mistakes_are_named() {
     world.until("status", 0, &["Moving: nothing"]).await;
     let to = world.json("shards show 7").await["replicas"][0].as_str().unwrap().to_owned();
     world.until(&format!("migrations start 7 --to {to} --wait"), 0, &["done"]).await;
+    world.run(&format!("migrations start 7 --to {to} --wait"), 0, &["already"]).await;
+    world.run(&format!("migrations start 7 --to {to} --from d9"), 1, &["d9 has no copy"]).await;
     for (line, exit, part) in [
         ("migrations list --shard 7", 0, "asked for by an operator"),
         ("migrations show 1", 0, "phase:"),
@@ -50,9 +52,10 @@ async fn each_command_answers_and_mistakes_are_named() {
         ("hotspots", 0, "No shard"),
         ("rebalance plan", 0, "move"),
         ("rebalance run --max-moves 1", 0, "move"),
-        ("rebalance policy", 0, "Active at once"),
+        ("rebalance policy", 0, "concurrent migrations in the cluster"),
         ("rebalance policy set max_migration=1", 2, "max_migrations"),
         ("rebalance policy set disk_watermark=0,8", 2, "the default is 0.9"),
+        ("rebalance policy set max_bytes_per_s=10GiB hot_factor=250% enabled=off", 0, "10737418240"),
         ("rebalance policy set max_migrations=0", 1, "from 1"),
         ("nodes set d1 --label a=1 --label b=2", 0, "a=1,b=2"),
         ("nodes set d1 --label a= --label c=3 --capacity 2", 0, " b=2,c=3"),

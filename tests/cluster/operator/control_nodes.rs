@@ -1,3 +1,5 @@
+mod restores;
+
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -10,7 +12,10 @@ async fn a_dead_former_leader_is_a_row_and_is_replaced_by_one_command() {
     let new = world.cluster.add();
     world.cluster.spawn(new);
     world.until("members list", 0, &["n4"]).await;
-    world.run(&format!("members add n4 --replaces {name}"), 0, &["has replaced"]).await;
+    world.run("members add n4 --replaces n9", 1, &["no control node n9"]).await;
+    for _ in 0..2 {
+        world.run(&format!("members add n4 --replaces {name}"), 0, &["has replaced"]).await;
+    }
     world.until("status", 0, &["may still fail: 1"]).await;
     assert!(!world.run("members list -o name", 0, &["n4"]).await.contains(&name));
     world.until("leader transfer --to n4", 0, &["n4 leads"]).await;

@@ -33,6 +33,8 @@ async fn a_dead_data_node_is_named_logged_and_counted_and_its_remedies_end_in_he
     world.until("health", 0, &["notice [nodes_down]"]).await;
     world.mend("nodes_down").await;
     world.until("health --wait", 0, &["3 of 3 data nodes"]).await;
+    world.run(&format!("nodes remove {name}"), 0, &["is removed"]).await;
+    world.run("nodes remove d9", 1, &["no node d9"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -64,14 +64,14 @@ export class Cluster {
   }
 
   /** Starts nginx with default settings, and returns the URL at which it serves n1. */
-  async startProxy() {
+  async startProxy(prefix = "/a/b") {
     const address = await freeAddress();
     const folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((name) => `${name}_temp_path nginx;`).join(" ");
     writeFileSync(join(this.dir, "nginx.conf"), `daemon off; master_process off; pid nginx.pid; events {}
-      http { access_log off; ${folders} server { listen ${address}; location /a/b/ { proxy_pass ${this.url("n1")}/; } } }`);
+      http { access_log off; ${folders} server { listen ${address}; location ${prefix}/ { proxy_pass ${this.url("n1")}/; } } }`);
     this.start("nginx", ["nginx", "-p", this.dir, "-c", "nginx.conf", "-e", "stderr"]);
-    await until(async () => (await fetch(`http://${address}/a/b/livez`)).ok);
-    return `http://${address}/a/b`;
+    await until(async () => (await fetch(`http://${address}${prefix}/livez`)).ok);
+    return `http://${address}${prefix}`;
   }
 
   start(id, command = this.#commands.get(id)) {
@@ -101,6 +101,13 @@ export class Cluster {
   shell(line) {
     const where = this.scheme === "https" ? { RUVECTOR_CLUSTER_ACCESS: "sec/admin.json" } : { RUVECTOR_CLUSTER_URL: this.seeds };
     return execFileSync("sh", ["-c", line], { cwd: this.dir, env: { ...ENV, ...where }, encoding: "utf8", stdio: "pipe", timeout: LIMIT_MS });
+  }
+
+  /** Runs a line in a shell that knows nothing of this cluster but `environment`. */
+  paste(line, environment = {}) {
+    assert.match(line, / --url /, "it would go to the default address");
+    const env = { ...ENV, HOME: this.dir, ...environment };
+    return execFileSync("sh", ["-c", line], { cwd: this.dir, env, encoding: "utf8", stdio: "pipe", timeout: LIMIT_MS });
   }
 
   /** A request under /v1/. It is repeated while the cluster is busy or has no leader. */

@@ -1,4 +1,4 @@
-//! The way to control nodes over sockets of one's own.
+//! The HTTP transport from the chaos run's clients to the control nodes.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use futures::StreamExt;
 use ruvector_cluster_client::security::{Https, NodeKind, send};
 use ruvector_cluster_witness::{Api, Body, NoReply, Way};
 
-/// Loopback answers at once, or the process is paused.
+/// The connect timeout. On loopback a connection succeeds immediately unless the process is paused.
 const CONNECT: Duration = Duration::from_millis(1_000);
 
-/// An HTTP client with connections of its own.
+/// An HTTP client with its own connection pool.
 #[derive(Clone)]
 pub(crate) struct HttpWay(reqwest::Client, Option<Https>);
 

@@ -1,4 +1,4 @@
-//! Control nodes as processes, each behind the proxy of its peer listener, in a folder of the run.
+//! Runs control nodes as processes, with their files in the run's directory and a proxy in front of each peer listener.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -20,19 +20,19 @@ use crate::process::{self, Log};
 use crate::record::{Recorder, Trace};
 use crate::vectors::VectorNodes;
 
-/// Shards of the map: enough that failovers and moves change something all the time.
+/// Number of shards: enough that failovers and moves constantly change the map.
 pub(crate) const SHARDS: u32 = 8;
-/// Of data nodes: shorter than by default, so that the longest pauses outlast leases.
+/// Data node timeouts. They are shorter than the defaults, so that the longest pauses outlast a lease.
 const FLAGS: &[&str] = &["--failure-timeout", "2500ms", "--heartbeat-interval", "300ms"];
-/// Within this time after everything was put right the cluster serves again, on a machine with much else to do.
+/// How long the cluster may take to recover after all faults are healed, even on a busy machine.
 const RECOVERY: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(50);
 /// What a control node logs when it has opened its files.
 const OPENED: &str = " listening node=";
-/// The control node whose files are on the small disk, where there is one.
+/// The control node whose files are on the small disk, if there is one.
 pub(crate) const ON_SMALL_DISK: usize = 1;
 
-/// What others see of a control node.
+/// The identity and address of a control node, for observers.
 #[derive(Clone)]
 pub(crate) struct Face {
     pub(crate) name: String,
@@ -51,36 +51,36 @@ struct Node {
     is_member: bool,
 }
 
-/// What to start.
+/// The configuration of the cluster.
 pub(crate) struct Plan {
-    /// The control nodes' binaries: one, or two builds, of which each node has its own.
+    /// The control node binaries: one build, or two that the nodes use alternately.
     pub(crate) programs: Vec<PathBuf>,
     pub(crate) work: PathBuf,
-    /// Control nodes that found the cluster.
+    /// Number of control nodes that bootstrap the cluster.
     pub(crate) founders: usize,
-    /// Names for others that may join later.
+    /// Number of spare control nodes that may join later.
     pub(crate) spares: usize,
-    /// More flags, for all of them.
+    /// Extra flags for every control node.
     pub(crate) flags: Vec<String>,
 }
 
-/// The control cluster; its processes end with it.
+/// The control cluster. Dropping it kills its processes.
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
     pub(crate) links: Links,
     plan: Plan,
     pub(crate) api: Api<HttpWay>,
     pub(crate) recorder: Recorder,
-    /// Addresses of those that are members, for clients.
+    /// The client addresses of the current members.
     pub(crate) addrs: Arc<Mutex<Vec<String>>>,
     pub(crate) disk: Option<SmallDisk>,
-    /// Data nodes, where they are processes.
+    /// The data nodes, if they run as processes.
     pub(crate) vectors: Option<VectorNodes>,
     trace: Trace,
 }
 
 impl Cluster {
-    /// Names, ports and links; nothing runs yet.
+    /// Allocates names, ports and links. Starts no process.
     pub(crate) async fn prepare(plan: Plan, recorder: Recorder) -> Result<Self> {
         let count = plan.founders + plan.spares;
         let nodes: Vec<Node> = (0..count)
@@ -126,7 +126,7 @@ impl Cluster {
         format!("http://127.0.0.1:{}", self.nodes[node].proxy.port)
     }
 
-    /// Where a control node keeps its files.
+    /// Returns a control node's data directory.
     pub(crate) fn data_dir(&self, node: usize) -> PathBuf {
         let name = &self.nodes[node].face.name;
         match &self.disk {
@@ -135,17 +135,17 @@ impl Cluster {
         }
     }
 
-    /// Control nodes that belong to the cluster.
+    /// Returns the indices of the current members.
     pub(crate) fn members(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|node| self.nodes[*node].is_member).collect()
     }
 
-    /// All that could.
+    /// Returns the number of control nodes, including the spares.
     pub(crate) fn count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// From now on a control node belongs to the cluster, or doesn't.
+    /// Records whether a control node is a member.
     pub(crate) fn set_member(&mut self, node: usize, is_member: bool) {
         self.nodes[node].is_member = is_member;
         self.publish();
@@ -171,7 +171,7 @@ impl Cluster {
         args
     }
 
-    /// Starts a control node, unless it runs.
+    /// Starts a control node unless it is already running.
     pub(crate) fn start(&mut self, node: usize) -> Result<()> {
         if self.nodes[node].process.is_some() {
             return Ok(());
@@ -187,7 +187,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGKILL.
+    /// Kills a control node with SIGKILL.
     pub(crate) fn kill(&mut self, node: usize) {
         self.check_process(node);
         self.note(&format!("kill {}", self.name(node)));
@@ -195,7 +195,7 @@ impl Cluster {
         self.nodes[node].process = None;
     }
 
-    /// Whether it has opened its files and answers.
+    /// Whether the node has opened its files and is listening.
     pub(crate) fn has_opened(&self, node: usize) -> bool {
         self.nodes[node].log.says(OPENED)
     }
@@ -204,24 +204,24 @@ impl Cluster {
         self.nodes[node].process.is_some()
     }
 
-    /// SIGSTOP: it keeps its connections and answers nothing.
+    /// Pauses a control node with SIGSTOP. Its connections stay open, but it does not respond.
     pub(crate) fn pause(&self, node: usize) {
         if let Some(process) = &self.nodes[node].process {
             self.note(&format!("pause {}", self.name(node)));
-            // One that is gone needs no signal: its end is noticed elsewhere.
+            // This fails if the process has exited, which `check_process` detects.
             process.signal(Signal::STOP).ok();
         }
     }
 
-    /// SIGCONT.
+    /// Resumes a control node with SIGCONT.
     pub(crate) fn resume(&self, node: usize) {
         if let Some(process) = &self.nodes[node].process {
-            // One that is gone needs no signal: its end is noticed elsewhere.
+            // This fails if the process has exited, which `check_process` detects.
             process.signal(Signal::CONT).ok();
         }
     }
 
-    /// Notices a process that ended by itself; it is forgotten then.
+    /// Records a violation if the process has exited on its own or logged a panic. Drops the handle of an exited process.
     fn check_process(&mut self, node: usize) {
         let node = &mut self.nodes[node];
         if let Some(status) = node.process.as_mut().and_then(|process| process.ended().ok().flatten()) {
@@ -235,13 +235,13 @@ impl Cluster {
         }
     }
 
-    /// Notices everything that ended or panicked by itself.
+    /// Checks all processes for unexpected exits and panics.
     pub(crate) fn check_processes(&mut self) {
         (0..self.nodes.len()).for_each(|node| self.check_process(node));
         self.vectors.iter_mut().for_each(VectorNodes::check);
     }
 
-    /// The leader according to the first member that names one.
+    /// Returns the leader according to the first member that knows one.
     pub(crate) async fn leader(&self) -> Option<usize> {
         for node in self.members() {
             if let Ok(view) = self.view(node).await
@@ -254,7 +254,7 @@ impl Cluster {
         None
     }
 
-    /// What a control node says of the cluster, as far as it has applied.
+    /// Returns a control node's view of the cluster, by a stale read.
     pub(crate) async fn view(&self, node: usize) -> Result<ClusterView, String> {
         let ask = Ask::get("/v1/cluster?consistency=stale");
         let reply = self.api.ask(&self.addr(node), &ask).await.map_err(|e| format!("{e:?}"))?;
@@ -262,7 +262,7 @@ impl Cluster {
         serde_json::from_value(reply.body).map_err(|_| text)
     }
 
-    /// Asks one member after the other until an answer is as wanted, or `patience` is over.
+    /// Sends the request to each member in turn until a response satisfies `wanted`, or the timeout `patience` expires.
     pub(crate) async fn insist(
         &self,
         ask: &Ask,
@@ -273,7 +273,7 @@ impl Cluster {
         insist(&self.api, &addrs, ask, patience, wanted).await
     }
 
-    /// Puts everything right: all links work, all members run, disks have room.
+    /// Heals all faults: restores the links, frees the disk, and resumes or restarts all members.
     pub(crate) fn heal(&mut self) -> Result<()> {
         self.note("heal");
         self.links.heal();
@@ -288,8 +288,8 @@ impl Cluster {
         self.vectors.as_mut().map_or(Ok(()), VectorNodes::heal)
     }
 
-    /// Waits until every member answers linearizably, in one term, with all members in their seats. Says what is missing when that
-    /// takes too long.
+    /// Waits until every member serves linearizable reads, all agree on the leader and term, and all are voters. On a timeout,
+    /// records a violation that says what is missing.
     pub(crate) async fn wait_until_it_serves(&mut self) -> bool {
         let started = Instant::now();
         loop {
@@ -338,14 +338,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Deletes the files of a control node that does not run.
+    /// Deletes the files of a stopped control node.
     pub(crate) fn wipe(&self, node: usize) -> Result<()> {
         let dir = self.data_dir(node);
         std::fs::remove_dir_all(&dir).with_context(|| format!("cannot delete {}", dir.display()))
     }
 }
 
-/// As [`Cluster::insist`], without the cluster.
+/// Like [`Cluster::insist`], for an explicit list of addresses.
 pub(crate) async fn insist(
     api: &Api<HttpWay>,
     addrs: &[String],
@@ -368,7 +368,7 @@ pub(crate) async fn insist(
     Err(format!("{} {}: {last}", ask.method, ask.path))
 }
 
-/// The binary of this name, in `dir`.
+/// Returns the path of the binary `name` in `dir`.
 pub(crate) fn program(dir: &Path, name: &str) -> Result<PathBuf> {
     let program = dir.join(name);
     anyhow::ensure!(program.exists(), "{} is missing: build it, or name its folder", program.display());

@@ -1,5 +1,7 @@
-//! Data nodes in our own process: the client library's agent over a handler that holds no data. They register, send heartbeats,
-//! hold leases and carry out assignments; and no two of them may serve a shard at once.
+//! In-process data nodes: the client library's agent with a handler that stores no data.
+//!
+//! They register, send heartbeats, hold leases and carry out assignments. A monitor checks that no two of them serve a shard at
+//! the same time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -20,14 +22,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::record::Recorder;
 
-/// Between two looks at who serves.
+/// The interval between two checks of which node serves each shard.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// What a data node knows of itself.
+/// A data node's own view of its lease and primary roles.
 #[derive(Default)]
 pub(crate) struct Seat {
     lease: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    /// Shards that it leads, while it may answer for them: not before they are opened, not while they are handed over.
+    /// The shards that it may serve as primary. Excludes shards that are not initialized yet or are being handed over.
     leads: Mutex<BTreeMap<ShardId, Epoch>>,
 }
 
@@ -36,9 +38,9 @@ impl Seat {
         self.leads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Under which epoch it serves `shard` right now.
+    /// Returns the epoch under which the node currently serves `shard`.
     fn serves(&self, shard: ShardId) -> Option<Epoch> {
-        // The lease is checked last, as for each answer to a request.
+        // Check the lease last, as a real node does before each response.
         let epoch = self.leads().get(&shard).copied()?;
         let runs = self.lease.get()?;
         runs().then_some(epoch)
@@ -50,7 +52,7 @@ struct Handler(Arc<Seat>);
 #[async_trait]
 impl ShardHandler for Handler {
     fn attach(&self, lease: LeaseWatch) {
-        // Called once for each seat.
+        // Called once per node.
         drop(self.0.lease.set(Box::new(move || lease.runs())));
     }
 
@@ -75,7 +77,7 @@ impl ShardHandler for Handler {
     }
 }
 
-/// Starts data nodes with these names, and looks at who serves, until `tasks` ends.
+/// Spawns data nodes with these names, and the monitor that checks them, on `tasks`.
 pub(crate) fn start(
     names: &[String],
     coordinators: &[String],
@@ -128,12 +130,12 @@ pub(crate) fn start(
     Ok(())
 }
 
-/// Two that serve `shard` at one moment.
+/// Describes two nodes that serve `shard` at the same moment, if there are any.
 fn served_twice(seats: &[(String, Arc<Seat>)], shard: ShardId) -> Option<String> {
     let mut serving = seats.iter().filter_map(|(name, seat)| Some((name, seat, seat.serves(shard)?)));
     let (first, seat, epoch) = serving.next()?;
     let (second, _, other) = serving.next()?;
-    // The first one still does, so it did when the second one was looked at.
+    // If the first node still serves, it also did when the second one was checked.
     let still = seat.serves(shard) == Some(epoch);
     still.then(|| format!("shard {shard} by {first} under {epoch:?} and by {second} under {other:?}"))
 }
@@ -143,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_leaders_of_a_shard_with_running_leases_are_found() {
+    fn two_primaries_with_valid_leases_are_detected() {
         let seat = |name: &str, runs: bool, epoch: u64| {
             let seat = Seat::default();
             drop(seat.lease.set(Box::new(move || runs)));

@@ -1,13 +1,13 @@
-//! A small disk for one control node, which can be filled: a tmpfs, where mounting one is permitted.
+//! A small disk that a fault can fill, for one control node. It is a tmpfs, so it needs permission to mount.
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Room for two log segments (64 MiB each) and the rows.
+/// Enough space for two log segments (64 MiB each) and the rows.
 const SIZE: &str = "size=176m";
-/// Takes what is left.
+/// The file that fills the remaining space.
 const BALLAST: &str = "ballast";
 static PIECE: [u8; 64 << 10] = [0; 64 << 10];
 
@@ -17,7 +17,7 @@ pub(crate) struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts one on `dir`, or says why not.
+    /// Mounts a tmpfs on `dir`, or returns the error message.
     pub(crate) fn mount(dir: &Path) -> Result<Self, String> {
         fs::create_dir_all(dir).map_err(|e| e.to_string())?;
         let mut command = Command::new("mount");
@@ -30,12 +30,12 @@ impl SmallDisk {
         }
     }
 
-    /// Where it is.
+    /// Returns the mount point.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Fills it but for some bytes; whether it was.
+    /// Fills the disk until `left` bytes remain. Returns whether that worked.
     pub(crate) fn fill(&self, left: u64) -> bool {
         let path = self.dir.join(BALLAST);
         let Ok(mut file) = File::create(&path) else { return false };
@@ -44,16 +44,16 @@ impl SmallDisk {
         file.set_len(size.saturating_sub(left)).is_ok()
     }
 
-    /// Gives the room back.
+    /// Frees the space again.
     pub(crate) fn empty(&self) {
-        // There is none unless it was filled.
+        // The file exists only if the disk was filled.
         fs::remove_file(self.dir.join(BALLAST)).ok();
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // What can't be unmounted is left to the script that started us.
+        // If this fails, the calling script cleans up the mount.
         Command::new("umount").arg("-l").arg(&self.dir).status().ok();
     }
 }

@@ -1,4 +1,4 @@
-//! What goes wrong. Each fault begins here; what it leaves behind is put right by [`Cluster::heal`].
+//! Fault injection. Each fault starts here, and [`Cluster::heal`] undoes it.
 
 mod members;
 
@@ -61,21 +61,21 @@ pub(crate) enum Kind {
     PauseData,
 }
 
-/// A majority that is connected serves within this time, whomever a former leader still reaches.
+/// A connected majority must serve within this time, whichever nodes a former leader still reaches.
 const SERVES_WITHIN: Duration = Duration::from_secs(20);
 
 impl Kind {
-    /// Its name on the command line.
+    /// Returns the fault's name on the command line.
     pub(crate) fn name(self) -> String {
         self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    /// Changes of the membership come alone, with small faults of their own.
+    /// Whether this is a membership change. Those are not combined with other faults, but inject small ones themselves.
     pub(crate) fn is_of_members(self) -> bool {
         matches!(self, Self::MemberAdded | Self::MemberRemoved | Self::MemberReplaced)
     }
 
-    /// Only data nodes that are processes can be killed.
+    /// Whether the fault targets a data node, which must then run as a process.
     pub(crate) fn is_of_data(self) -> bool {
         matches!(self, Self::KillData | Self::PauseData)
     }
@@ -85,9 +85,9 @@ impl Kind {
 pub(crate) struct Faults {
     chance: Chance,
     pub(crate) counts: BTreeMap<Kind, u64>,
-    /// Processes that were killed and are started again on the same files.
+    /// Number of processes that were killed and restarted on the same files.
     pub(crate) reopened: u64,
-    /// Those of them that were killed before they had opened their files.
+    /// How many of those were killed before they had opened their files.
     pub(crate) killed_opening: u64,
     numbered: u64,
 }
@@ -97,7 +97,7 @@ impl Faults {
         Self { chance, counts: BTreeMap::new(), reopened: 0, killed_opening: 0, numbered: 0 }
     }
 
-    /// Begins a fault; whether it took effect.
+    /// Starts a fault. Returns whether it took effect.
     pub(crate) async fn begin(&mut self, cluster: &mut Cluster, kind: Kind) -> Result<bool> {
         cluster.note(&kind.name());
         let took_effect = match kind {
@@ -165,13 +165,13 @@ impl Faults {
         Ok(true)
     }
 
-    /// Up to 100 ms, mostly short: a node opens within some milliseconds.
+    /// Sleeps for up to 100 ms, biased toward short times, since a node opens its files within a few milliseconds.
     pub(crate) async fn in_the_midst(&self) {
         let step = self.chance.between(0, 100);
         tokio::time::sleep(Duration::from_micros(step * step * 10)).await;
     }
 
-    /// All directed links between members.
+    /// Returns all directed links between members.
     fn links(cluster: &Cluster) -> Vec<(usize, usize)> {
         let members = cluster.members();
         let pairs = members.iter().flat_map(|from| members.iter().map(|to| (*from, *to)));
@@ -232,7 +232,8 @@ impl Faults {
         true
     }
 
-    /// Of five voters the leader has no quorum then, and must not keep the one that it reaches from voting for another.
+    /// Partially partitions the leader, so that it reaches only one other node. With five voters it then has no quorum, and must
+    /// not keep that node from voting for another candidate.
     async fn part(&self, cluster: &Cluster) -> bool {
         let Some(leader) = cluster.leader().await else { return false };
         let others: Vec<usize> = cluster.members().into_iter().filter(|node| *node != leader).collect();
@@ -258,7 +259,7 @@ impl Faults {
             return Ok(false);
         }
         if self.chance.per_mille(500) && cluster.is_up(ON_SMALL_DISK) {
-            // Only a start allocates a log segment so soon, which is what a full disk refuses.
+            // A full disk only fails the allocation of a log segment, and only a restart triggers one this soon.
             cluster.kill(ON_SMALL_DISK);
             cluster.start(ON_SMALL_DISK)?;
             self.reopened += 1;

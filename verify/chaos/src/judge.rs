@@ -1,4 +1,4 @@
-//! Puts what was seen before every checker.
+//! Runs every checker on the recorded history.
 
 use ruvector_cluster_check::history::{MetadataAct, MetadataOp, WriteOutcome};
 use ruvector_cluster_check::wgl::Bounds;
@@ -7,10 +7,10 @@ use ruvector_cluster_client::ids::Revision;
 
 use crate::record::History;
 
-/// An hour's operations on one register, and some seconds to search their order.
+/// Allows an hour of operations on one register, and a few seconds to search for a linearization.
 const BOUNDS: Bounds = Bounds { ops: 400_000, steps: 20_000_000 };
 
-/// All that is wrong.
+/// Returns all violations in the history.
 pub(crate) fn judge(history: &History) -> Vec<Violation> {
     let mut found = history.violations.clone();
     found.extend(consensus::check(&history.nodes));

@@ -1,13 +1,14 @@
-//! A proxy before each control node's peer listener: one switch for each directed link between two control nodes.
+//! A proxy in front of each control node's peer listener. Each directed link between two control nodes can fail independently.
 //!
-//! Control nodes publish the proxy's address (`--peer-advertise`). Who opened a connection is found in /proc: the socket's
-//! owner is one of our processes, so the nodes need not know that there is a proxy. On a connection that `a` opened to `b`, what
-//! `a` sends goes by the link a -> b, and what comes back by b -> a. Gossip's datagrams come from their sender's own peer port,
-//! and are passed on from the proxy's port for that sender, so that the answer finds its way back.
+//! Control nodes advertise the proxy's address (`--peer-advertise`). The proxy identifies the sender of a connection by looking
+//! up the socket's owner in /proc, so the nodes need not know about the proxy. On a connection from `a` to `b`, data from `a`
+//! uses the link `a -> b`, and replies use `b -> a`. A gossip datagram comes from its sender's peer port. The proxy forwards it
+//! from that sender's proxy port, so that the reply also passes through the proxy.
 //!
-//! What a link that drops has swallowed is sent when it is healed, as TCP would send it again; datagrams are gone. Caveats: the proxy
-//! accepts a connection before it knows whether the other side does, so a dead node looks like one that hangs up; what control
-//! nodes ask each other's client listeners (`/v1/hello`, while they look for the cluster) goes past the proxy.
+//! A dropping link buffers TCP data and delivers it when healed, as retransmission would. Datagrams are lost.
+//!
+//! Caveats: the proxy accepts a connection before it knows whether the target does, so a dead node looks like one that hangs up.
+//! Requests between the control nodes' client listeners (`/v1/hello`, during discovery) bypass the proxy.
 
 mod owner;
 
@@ -26,38 +27,38 @@ use tokio::time::Instant;
 
 use crate::record::Trace;
 
-/// What a link does with what is sent over it.
+/// The state of a directed link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Link {
-    /// Passes it on.
+    /// Forwards data.
     #[default]
     Open,
-    /// Passes it on later.
+    /// Forwards data after a delay.
     Delay(Duration),
-    /// Keeps it, and the connection.
+    /// Holds data back, but keeps connections open.
     Drop,
-    /// Ends connections and lets none come.
+    /// Closes existing connections and any new ones.
     Cut,
 }
 
-/// Pieces under way on one half of a connection.
+/// Maximum number of chunks in flight in one direction of a connection.
 const PIECES: usize = 256;
 const PIECE_BYTES: usize = 64 << 10;
 
-/// One end: a control node as the proxy sees it.
+/// A control node as the proxy sees it.
 pub(crate) struct End {
-    /// Where it really listens for its peers.
+    /// The port of its real peer listener.
     pub(crate) peer_port: u16,
-    /// Where it says that it does.
+    /// The peer port that it advertises, where the proxy listens.
     pub(crate) proxy_port: u16,
-    /// Its process's id, 0 while there is none.
+    /// Its process id, or 0 while it is not running.
     pub(crate) pid: AtomicU32,
 }
 
 /// All links between some control nodes.
 pub(crate) struct Links {
     shared: Arc<Shared>,
-    // Ends with it.
+    // Dropping this aborts the proxy's tasks.
     _tasks: JoinSet<()>,
 }
 
@@ -70,7 +71,7 @@ struct Shared {
 }
 
 impl Links {
-    /// Listens before all of `ends`; all links are open.
+    /// Starts a proxy for each of `ends`. All links start open.
     pub(crate) async fn listen(ends: Vec<End>, trace: Trace) -> Result<Self> {
         let row = || ends.iter().map(|_| watch::Sender::new(Link::Open)).collect();
         let links = ends.iter().map(|_| row()).collect();
@@ -89,18 +90,18 @@ impl Links {
         Ok(Self { shared, _tasks: tasks })
     }
 
-    /// From now on the process of `node` has this id.
+    /// Records the process id of `node`.
     pub(crate) fn is_process(&self, node: usize, pid: u32) {
         self.shared.ends[node].pid.store(pid, Ordering::Relaxed);
     }
 
-    /// Switches one link.
+    /// Sets the state of one link.
     pub(crate) fn set(&self, from: usize, to: usize, link: Link) {
         self.shared.trace.note(&format!("link n{} -> n{}: {link:?}", from + 1, to + 1));
         self.shared.links[from][to].send_replace(link);
     }
 
-    /// All links work.
+    /// Opens all links.
     pub(crate) fn heal(&self) {
         self.shared.links.iter().flatten().for_each(|link| {
             link.send_replace(Link::Open);
@@ -124,9 +125,9 @@ async fn accept(listener: TcpListener, to: usize, shared: Arc<Shared>) {
 async fn connect(stream: TcpStream, peer: SocketAddr, to: usize, shared: Arc<Shared>) {
     let pids: Vec<u32> = shared.ends.iter().map(|end| end.pid.load(Ordering::Relaxed)).collect();
     let proxy_port = shared.ends[to].proxy_port;
-    // Reads files of the kernel.
+    // Reading /proc blocks.
     let found = tokio::task::spawn_blocking(move || owner::owner(peer.port(), proxy_port, &pids)).await;
-    // The connection of a process that has ended, or is not ours, is closed.
+    // Close the connection if its process has exited or is not one of the control nodes.
     let Ok(Some(from)) = found else { return };
     let (there, mut back) = (shared.links[from][to].subscribe(), shared.links[to][from].subscribe());
     if *there.borrow() == Link::Cut || *back.borrow_and_update() == Link::Cut {
@@ -137,14 +138,14 @@ async fn connect(stream: TcpStream, peer: SocketAddr, to: usize, shared: Arc<Sha
         return;
     }
     let ((near_in, near_out), (far_in, far_out)) = (stream.into_split(), target.into_split());
-    // When one direction ends, so does the other: a half-closed connection says nothing of a cut.
+    // When one direction ends, end the other too. A half-closed connection would not look like a cut.
     tokio::select! {
         () = pump(near_in, far_out, there) => {}
         () = pump(far_in, near_out, back) => {}
     }
 }
 
-/// One direction of one connection, until it ends or is cut.
+/// Forwards one direction of a connection until it ends or is cut.
 async fn pump(from: OwnedReadHalf, to: OwnedWriteHalf, link: watch::Receiver<Link>) {
     let (pieces, arriving) = mpsc::channel(PIECES);
     tokio::join!(read(from, pieces), write(to, arriving, link));
@@ -187,7 +188,7 @@ async fn is_cut(link: &mut watch::Receiver<Link>) {
     }
 }
 
-/// Waits until what arrived at `at` may go on; false when it never will.
+/// Waits until data that arrived at `at` may be forwarded. Returns false if it never will.
 async fn may_pass(at: Instant, link: &mut watch::Receiver<Link>) -> bool {
     loop {
         let now = *link.borrow_and_update();
@@ -209,14 +210,14 @@ async fn pass_gossip(to: usize, shared: Arc<Shared>) {
     let mut datagram = vec![0; PIECE_BYTES];
     loop {
         let Ok((n, sender)) = shared.gossip[to].recv_from(&mut datagram).await else {
-            // An answer to a datagram for a dead node: nothing to pass on.
+            // The error comes from an earlier datagram to a dead node. There is nothing to forward.
             continue;
         };
         let Some(from) = shared.ends.iter().position(|end| end.peer_port == sender.port()) else { continue };
         let target = loopback(shared.ends[to].peer_port);
         let link = *shared.links[from][to].borrow();
         match link {
-            // Whether it arrives is not known of a datagram anyway.
+            // Datagrams may be lost anyway, so ignore send errors.
             Link::Open => drop(shared.gossip[from].send_to(&datagram[..n], target).await),
             Link::Delay(delay) => {
                 let (shared, datagram) = (shared.clone(), datagram[..n].to_vec());

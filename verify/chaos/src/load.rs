@@ -1,4 +1,5 @@
-//! Everybody who uses the cluster: data nodes, watchers and the monitor for as long as the run takes, clients in stretches.
+//! The workload. Data nodes, watchers and the monitor run throughout. Clients run in rounds ("stretches"), and the history is
+//! checked after each.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,11 +23,12 @@ use ruvector_cluster_witness::{Ask, Chance, Client, Habits, Registers, TakesDown
 
 const WATCHERS: u32 = 3;
 pub(crate) const DATA_NODES: u32 = 4;
-/// Enough for anything that has only to be asked for.
+/// The timeout for conditions that a healthy cluster meets quickly.
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(50);
 
-/// What clients do. A condition on what was just read often holds, one on what was seen some time ago hardly ever.
+/// The clients' operation mix. A condition on a revision that was just read often holds, but one on an older revision rarely
+/// does.
 const HABITS: Habits = Habits {
     pause_ms: 40,
     retry_ms: 200,
@@ -35,26 +37,26 @@ const HABITS: Habits = Habits {
     fresh_per_mille: 750,
 };
 
-/// Who uses a cluster.
+/// The workload of a cluster.
 pub(crate) struct Load {
     registers: Registers<Recorder>,
     chance: Chance,
-    /// Clients at once.
+    /// Number of concurrent clients.
     clients: u32,
     numbered: u32,
     pub(crate) looks: Looks,
     watches: Vec<Arc<Mutex<WatchRecord>>>,
-    /// Where data nodes answer that are processes.
+    /// The addresses of the data nodes, if they run as processes.
     vectors: Option<Vec<String>>,
     stretches: u32,
     points: Option<Points>,
     stretch: JoinSet<()>,
-    // Ends with it.
+    // Dropping this aborts the background tasks.
     _tasks: JoinSet<()>,
 }
 
 impl Load {
-    /// Registers data nodes with a cluster that serves, and begins to watch; clients come later.
+    /// Registers data nodes with a running cluster, and starts the watchers and the monitor. Clients start later.
     pub(crate) async fn start(cluster: &Cluster, clients: u32, chance: Chance) -> Result<Self> {
         let nodes: Vec<String> = (1..=DATA_NODES).map(|n| format!("d{n}")).collect();
         let addrs = cluster.addrs.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -111,7 +113,7 @@ impl Load {
         Ok(Client::new(self.registers.clone(), HttpWay::new()?, self.chance.fork(), self.numbered))
     }
 
-    /// Clients begin.
+    /// Starts a round of clients.
     pub(crate) fn begin_stretch(&mut self) -> Result<()> {
         self.registers.stop.store(false, Ordering::Relaxed);
         for _ in 0..self.clients {
@@ -127,7 +129,8 @@ impl Load {
         Ok(())
     }
 
-    /// Clients finish; every register is written and read at each control node; what was seen is judged. The cluster serves.
+    /// Stops the clients, writes and reads every register at each control node, and checks the history. The cluster must be
+    /// healed.
     pub(crate) async fn end_stretch(&mut self, cluster: &mut Cluster) -> Result<Vec<Violation>> {
         self.registers.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.stretch.join_next().await {
@@ -168,7 +171,7 @@ impl Load {
         self.verdict(cluster).await
     }
 
-    /// What the checkers say of what was seen so far.
+    /// Runs the checkers on the history so far.
     pub(crate) async fn verdict(&self, cluster: &Cluster) -> Result<Vec<Violation>> {
         let record =
             |watch: &Arc<Mutex<WatchRecord>>| watch.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -180,7 +183,7 @@ impl Load {
     async fn read_everything_back(&mut self, cluster: &mut Cluster) -> Result<()> {
         for node in cluster.members() {
             let started = Instant::now();
-            // Each try is another client: one whose request had no answer may not know what it did.
+            // Use a new client for each attempt, since a client whose request timed out may not know its effect.
             while !self.new_client()?.round(&cluster.addr(node)).await {
                 if started.elapsed() > PATIENCE || cluster.recorder.is_broken() {
                     let detail = cluster.name(node);

@@ -1,7 +1,8 @@
-//! `chaos`: real control nodes under kills, pauses, cut links, full disks and changes of their membership, on one machine. What
-//! clients, watches and an onlooker saw is judged by the checkers of `verify/checkers/`, as in the simulation. Linux only: whose
-//! a connection is stands in /proc. scripts/chaos.sh builds what it needs; docs/reliability.md says what it shows and what it
-//! doesn't.
+//! `chaos` runs real control nodes on one machine under kills, pauses, cut links, full disks and membership changes.
+//!
+//! It records what clients, watchers and a monitor observe, and checks that history with `verify/checkers/`, as the simulation
+//! does. It runs only on Linux, since it finds the owner of a connection in /proc. scripts/chaos.sh builds the binaries that it
+//! needs. docs/internals/reliability.md describes what it does and doesn't show.
 
 mod api;
 mod cluster;
@@ -101,7 +102,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Until it ends, or a signal ends it.
+/// Runs until completion, or until SIGINT or SIGTERM.
 async fn supervised(options: &Options) -> Result<ExitCode> {
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {

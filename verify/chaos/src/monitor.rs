@@ -1,4 +1,4 @@
-//! Looks at each control node again and again: who leads which term, which state it has at which revision.
+//! Polls each control node, and records the leader of each term and the state hash at each revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -14,27 +14,27 @@ use crate::cluster::Face;
 use crate::record::Recorder;
 use ruvector_cluster_witness::{Api, Ask, TakesDown, hash_of};
 
-/// Between two looks at all.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// What was counted; clones share it.
+/// The monitor's statistics. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct Looks(Arc<Mutex<Counted>>);
 
 #[derive(Default)]
 struct Counted {
     terms: BTreeSet<u64>,
-    /// At a revision: the hash's first owner, and whether another one was seen there.
+    /// By revision: the first node seen at it, and whether another node was seen at it too.
     states: BTreeMap<u64, (u64, bool)>,
 }
 
 impl Looks {
-    /// Terms in which somebody led, but for the first.
+    /// Counts the terms that had a leader, except the first.
     pub(crate) fn elections(&self) -> usize {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).terms.len().saturating_sub(1)
     }
 
-    /// Revisions at which the states of two control nodes were compared.
+    /// Counts the revisions at which the states of two control nodes were compared.
     pub(crate) fn compared(&self) -> usize {
         let counted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         counted.states.values().filter(|(_, twice)| *twice).count()
@@ -52,13 +52,13 @@ impl Looks {
     }
 }
 
-/// Looks without end.
+/// Polls forever.
 pub(crate) async fn run(faces: Vec<Face>, api: Api<HttpWay>, recorder: Recorder, looks: Looks) {
-    // How far each run of each process was seen.
+    // The last revision seen from each run of each process.
     let mut published: BTreeMap<(String, u32), u64> = BTreeMap::new();
     loop {
         tokio::time::sleep(LOOK).await;
-        // All at once, so that many are seen at one revision.
+        // Poll concurrently, so that many nodes are seen at the same revision.
         let views = join_all(faces.iter().map(|face| look(face, &api))).await;
         for (face, run, view) in views.into_iter().flatten() {
             let before = published.insert((face.name.clone(), run), view.revision.0).unwrap_or(0);
@@ -71,7 +71,7 @@ pub(crate) async fn run(faces: Vec<Face>, api: Api<HttpWay>, recorder: Recorder,
     }
 }
 
-/// What a control node says, with the number of its run.
+/// Returns a control node's view and its run number. Returns `None` if the request fails or the node restarts meanwhile.
 async fn look<'a>(face: &'a Face, api: &Api<HttpWay>) -> Option<(&'a Face, u32, ClusterView)> {
     let run = face.run.load(Ordering::Relaxed);
     let ask = Ask::get("/v1/cluster?consistency=stale&state_hash=true");
@@ -83,7 +83,8 @@ async fn look<'a>(face: &'a Face, api: &Api<HttpWay>) -> Option<(&'a Face, u32, 
 fn take_down(face: &Face, view: &ClusterView, recorder: &Recorder, looks: &Looks) {
     let Some(own) = view.members.iter().find(|member| member.id.as_str() == face.name) else { return };
     let own = own.raft_id;
-    // Of another one it knows the name, which may have been given to a new disk since its list of members was made.
+    // Trust only a node's claim to be the leader itself. It knows another leader only by name, and that name may now belong to a
+    // new disk.
     if view.leader.as_ref().is_some_and(|leader| leader.id.as_str() == face.name) {
         recorder.node(own, Seen::Leads { term: view.term });
     }

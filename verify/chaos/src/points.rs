@@ -1,7 +1,7 @@
-//! Clients that write and read points at any `vector-node`, and record the answers for the checkers.
+//! Clients that write and read points at random `vector-node`s, and record the responses for the checkers.
 //!
-//! Each stretch has keys of its own, so that what is judged stays small. A point's first component is its value, which no other write
-//! has. Answers name no position and no primary; the checker used here looks at neither.
+//! Each round ("stretch") uses new keys, which keeps each key's history small. A point's first component is its value, which is
+//! unique to the write. Responses include neither a position nor the primary; the checker used here needs neither.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -22,19 +22,19 @@ use crate::record::Recorder;
 
 /// Components of a vector.
 pub(crate) const DIMENSIONS: usize = 4;
-/// Keys of a stretch.
+/// Number of keys per round.
 const KEYS: usize = 48;
-/// Clients at once.
+/// Number of concurrent clients.
 const CLIENTS: u32 = 4;
 /// Longer than a data node holds a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest pause between two operations.
 const PAUSE_MS: u64 = 40;
-/// Within this time after everything was put right each key can be read at each data node.
+/// After all faults are healed, every key must be readable at every data node within this time.
 const PATIENCE: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_millis(200);
 
-/// The clients of one stretch; clones are clients of the same.
+/// The shared state of one round's clients. Each client has a clone.
 #[derive(Clone)]
 pub(crate) struct Points {
     http: reqwest::Client,
@@ -47,7 +47,7 @@ pub(crate) struct Points {
 }
 
 impl Points {
-    /// Nobody asks yet.
+    /// Creates the shared state without starting any client.
     ///
     /// # Errors
     /// When the HTTP client can't be set up.
@@ -69,7 +69,7 @@ impl Points {
         })
     }
 
-    /// They ask until `stop`.
+    /// Spawns the clients, which run until `stop` is set.
     pub(crate) fn start(&self, chance: &Chance, stop: &Arc<AtomicBool>, tasks: &mut JoinSet<()>) {
         for process in 1..=CLIENTS {
             let (client, chance, stop) = (self.clone(), chance.fork(), stop.clone());
@@ -110,7 +110,7 @@ impl Points {
         self.push(process, span, key, DataAct::Write { value: value.to_string(), outcome });
     }
 
-    /// Whether there was an answer.
+    /// Reads a key and records the result. Returns whether the read succeeded.
     async fn read(&self, process: u32, addr: &str, key: usize) -> bool {
         let call = self.recorder.event();
         let asked = self.http.get(format!("http://{addr}/v1/vectors/{}", self.keys[key].0));
@@ -126,7 +126,7 @@ impl Points {
         is_answered
     }
 
-    /// Each key is read at each data node: all run.
+    /// Reads every key at every data node. All nodes must be running.
     pub(crate) async fn read_everything_back(&self) {
         let started = Instant::now();
         for addr in self.addrs.iter() {
@@ -148,7 +148,7 @@ fn vector_of(value: u32) -> Vec<u32> {
     (0..DIMENSIONS).map(|place| if place == 0 { value } else { 1 }).collect()
 }
 
-/// The value of a vector; one that was mixed from two writes is none that was ever written.
+/// Extracts the value of a vector. A malformed vector, such as a mix of two writes, yields a value that was never written.
 fn value_of(vector: &Value) -> String {
     let parts: Vec<f64> = vector.as_array().into_iter().flatten().filter_map(Value::as_f64).collect();
     match parts.split_first() {
@@ -159,11 +159,11 @@ fn value_of(vector: &Value) -> String {
     }
 }
 
-/// Why there is no answer.
+/// Why there is no response.
 enum NoAnswer {
-    /// Nobody took the request.
+    /// The request was not delivered.
     NotAsked,
-    /// Somebody may have.
+    /// The request may have been delivered.
     Silence,
 }
 

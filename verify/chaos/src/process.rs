@@ -1,7 +1,9 @@
-//! A control node's process: started with its output in a file, signalled, and ended with us, whatever ends us.
+//! Starts child processes that log to a file and die with this process, however it ends.
 //!
-//! A process is started through this very binary (`chaos as-child PID PROGRAM ..`), which asks the kernel to be killed with its
-//! parent and then becomes PROGRAM. Caveat: the kernel means the parent's *thread*, so processes are started on the main one.
+//! A child starts as this same binary (`chaos as-child PID PROGRAM ..`), which sets its parent-death signal and then execs
+//! PROGRAM.
+//!
+//! Caveat: the kernel sends that signal when the parent *thread* exits, so processes are started from the main thread.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -11,10 +13,10 @@ use anyhow::{Context, Result};
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 use ruvector_cluster_local::process::{Process, last_lines};
 
-/// The first argument of a process that becomes another one.
+/// The first argument that selects the exec wrapper.
 pub(crate) const AS_CHILD: &str = "as-child";
 
-/// Becomes the program that `args` name (parent's id, program, its arguments).
+/// Sets the parent-death signal and execs the program. `args` are the parent's pid, the program, and its arguments.
 pub(crate) fn become_child(args: &[String]) -> ExitCode {
     let [parent, program, rest @ ..] = args else { return ExitCode::from(2) };
     let bound = set_parent_process_death_signal(Some(Signal::KILL));
@@ -27,20 +29,20 @@ pub(crate) fn become_child(args: &[String]) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Starts `program` with what it prints appended to `log`.
+/// Starts `program`, appending its output to `log`.
 pub(crate) fn start(program: &Path, args: &[String], log: &Path) -> Result<Process> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg(AS_CHILD).arg(std::process::id().to_string()).arg(program).args(args);
-    // In a group of its own, so that Ctrl-C reaches only us.
+    // Use a separate process group, so that Ctrl-C reaches only this process.
     command.process_group(0);
     Process::start(command, log).with_context(|| format!("cannot start {}", program.display()))
 }
 
-/// A log, of which each line is read once.
+/// A process's log file, with a cursor for incremental reads.
 pub(crate) struct Log {
     pub(crate) path: PathBuf,
     read: usize,
-    /// Where the running process's part begins.
+    /// The offset at which the current process's output begins.
     begun: usize,
 }
 
@@ -49,7 +51,7 @@ impl Log {
         Self { path, read: 0, begun: 0 }
     }
 
-    /// Lines about panics since the last call.
+    /// Returns the panic messages logged since the last call.
     pub(crate) fn new_panics(&mut self) -> Vec<String> {
         let bytes = std::fs::read(&self.path).unwrap_or_default();
         let text = String::from_utf8_lossy(bytes.get(self.read..).unwrap_or_default()).into_owned();
@@ -57,18 +59,18 @@ impl Log {
         text.lines().filter(|line| line.contains("panicked at")).map(str::to_owned).collect()
     }
 
-    /// A process is started.
+    /// Marks the start of a new process's output.
     pub(crate) fn begin(&mut self) {
         self.begun = std::fs::metadata(&self.path).map_or(0, |data| data.len() as usize);
     }
 
-    /// Whether the process that was started last has said this.
+    /// Whether the most recently started process has logged `text`.
     pub(crate) fn says(&self, text: &str) -> bool {
         let bytes = std::fs::read(&self.path).unwrap_or_default();
         String::from_utf8_lossy(bytes.get(self.begun..).unwrap_or_default()).contains(text)
     }
 
-    /// Its last lines.
+    /// Returns the last lines of the log.
     pub(crate) fn tail(&self) -> String {
         let bytes = std::fs::read(&self.path).unwrap_or_default();
         last_lines(&String::from_utf8_lossy(&bytes), 6)

@@ -1,4 +1,4 @@
-//! Takes down what clients, watchers and the monitor saw, for the checkers of `verify/checkers/`, and for the summary.
+//! Records what clients, watchers and the monitor observe, for the checkers in `verify/checkers/` and for the summary.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,20 +15,20 @@ use ruvector_cluster_check::history::{
 use ruvector_cluster_witness::TakesDown;
 use tokio::time::Instant;
 
-/// A longer time without an acknowledged write gets a line in the trace.
+/// A gap between acknowledged writes is logged to the trace if it is at least this long.
 const LONG: Duration = Duration::from_secs(1);
-/// Of one rule so many breaches are kept.
+/// Maximum number of violations retained per rule.
 const KEPT_OF_A_RULE: usize = 5;
 
-/// Everything that was seen in a run.
+/// Everything that was observed in a run.
 #[derive(Clone, Default)]
 pub(crate) struct History {
     pub(crate) metadata: Vec<MetadataOp>,
     pub(crate) watches: Vec<WatchRecord>,
     pub(crate) nodes: Vec<NodeRecord>,
-    /// What clients of data nodes did, where those are processes.
+    /// The operations of data clients, if data nodes run as processes.
     pub(crate) data: Vec<DataOp>,
-    /// What was wrong the moment it was seen.
+    /// Violations that were detected immediately, without a checker.
     pub(crate) violations: Vec<Violation>,
     /// The last event's number.
     pub(crate) events: Event,
@@ -37,15 +37,15 @@ pub(crate) struct History {
     pub(crate) gaps: Gaps,
 }
 
-/// Times without an acknowledged write.
+/// The longest gaps between acknowledged writes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Gaps {
     last: Option<Instant>,
     is_disturbed: bool,
     calm_since: Option<Instant>,
-    /// The longest that a fault, or what it left behind, touched.
+    /// The longest gap that overlapped a fault or the recovery from it.
     pub(crate) disturbed: Duration,
-    /// The longest of the others.
+    /// The longest gap without a fault.
     pub(crate) calm: Duration,
 }
 
@@ -59,7 +59,7 @@ impl History {
 }
 
 impl Gaps {
-    /// Notes an acknowledged write. Returns the time since the last one if that deserves a line in the trace.
+    /// Records an acknowledged write. Returns the gap since the previous one if it is long enough for the trace.
     fn acknowledged(&mut self, now: Instant) -> Option<Duration> {
         let last = self.last.replace(now)?;
         let gap = now - last;
@@ -85,32 +85,32 @@ pub(crate) struct Trace {
 }
 
 impl Default for Trace {
-    /// Nothing is kept.
+    /// Creates a trace that discards its lines.
     fn default() -> Self {
         Self { begun: Instant::now(), file: None }
     }
 }
 
 impl Trace {
-    /// In `file`, which is made.
+    /// Creates `file` and traces to it.
     pub(crate) fn to(file: &Path) -> std::io::Result<Self> {
         let file = Some(Arc::new(Mutex::new(File::create(file)?)));
         Ok(Self { begun: Instant::now(), file })
     }
 
-    /// Writes a line; returns the time since the run began.
+    /// Writes a line, and returns the formatted time since the run began.
     pub(crate) fn note(&self, what: &str) -> String {
         let time = format!("{:.3} s", self.begun.elapsed().as_secs_f64());
         if let Some(file) = &self.file {
             let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
-            // A trace that can't be written is no reason to end a run.
+            // A failure to write the trace should not end the run.
             writeln!(file, "{time}  {what}").ok();
         }
         time
     }
 }
 
-/// Clones write into the same history.
+/// Records the history. Clones write to the same one.
 #[derive(Clone, Default)]
 pub(crate) struct Recorder {
     history: Arc<Mutex<History>>,
@@ -118,7 +118,7 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// With a trace for people.
+    /// Creates a recorder that also writes a human-readable trace.
     pub(crate) fn new(trace: Trace) -> Self {
         Self { trace, ..Self::default() }
     }
@@ -131,48 +131,48 @@ impl Recorder {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Something was seen at a control node.
+    /// Records an observation of a control node.
     pub(crate) fn node(&self, raft_id: u64, seen: Seen) {
         let at = self.event();
         self.history().nodes.push(NodeRecord { at, raft_id, seen });
     }
 
-    /// An operation on a point ended.
+    /// Records a completed operation on a point.
     pub(crate) fn data(&self, op: DataOp) {
         let mut history = self.history();
         *history.counts.entry(kind_of_data(&op.act)).or_default() += 1;
         history.data.push(op);
     }
 
-    /// Watches ended, or are looked at.
+    /// Replaces the records of the watches.
     pub(crate) fn watches(&self, records: Vec<WatchRecord>) {
         self.history().watches = records;
     }
 
-    /// A fault begins, or the cluster serves again after one.
+    /// Records that a fault has started, or that the cluster has recovered.
     pub(crate) fn disturbed(&self, on: bool) {
         self.history().gaps.disturbed(on, Instant::now());
     }
 
-    /// Nobody writes for a while: that is no gap.
+    /// Records that the clients have paused, so that the pause does not count as a gap.
     pub(crate) fn rests(&self) {
         self.history().gaps.last = None;
     }
 
-    /// Whether something was wrong the moment it was seen.
+    /// Whether a violation has already been recorded.
     pub(crate) fn is_broken(&self) -> bool {
         !self.history().violations.is_empty()
     }
 
-    /// Operations that had an answer.
+    /// Counts the completed operations.
     pub(crate) fn operations(&self) -> u64 {
         self.history().counts.values().sum()
     }
 
-    /// The highest revision of an acknowledged write.
+    /// Returns the highest revision of an acknowledged write.
     pub(crate) fn acknowledged(&self) -> u64 {
         let history = self.history();
-        // Writes are few beside what is looked through here, and the last ones are the highest but for those under way.
+        // Only concurrent writes can be recorded out of order, so the highest revision is among the last few.
         let last = history.metadata.iter().rev().filter_map(|op| match &op.act {
             MetadataAct::Write { outcome: WriteOutcome::Acknowledged { revision }, .. } => Some(revision.0),
             MetadataAct::Write { .. } | MetadataAct::Read { .. } => None,
@@ -180,7 +180,7 @@ impl Recorder {
         last.take(100).max().unwrap_or(0)
     }
 
-    /// The history so far, clients' operations under way left out.
+    /// Returns a copy of the history so far, without in-flight operations.
     pub(crate) fn so_far(&self) -> History {
         self.history().clone()
     }
@@ -204,7 +204,7 @@ impl TakesDown for Recorder {
         history.metadata.push(op);
     }
 
-    /// Of one rule the first few breaches are kept.
+    /// Retains only the first few violations of each rule.
     fn violation(&self, rule: &'static str, detail: String) {
         let time = self.trace.note(&format!("VIOLATION {rule}: {detail}"));
         let detail = format!("at {time}: {detail}");

@@ -1,4 +1,5 @@
-//! One control node's directory, killed and opened again and again under writes; a third of the times it is killed while it opens.
+//! Repeatedly kills one control node under write load and restarts it on the same directory. A third of the kills hit it during
+//! startup.
 
 use std::time::Duration;
 
@@ -13,16 +14,16 @@ use crate::run::Task;
 use crate::summary::Summary;
 use ruvector_cluster_witness::{Chance, TakesDown};
 
-/// The node whose directory it is.
+/// The node that is restarted.
 const NODE: usize = 0;
-/// Within this time a node that was started has what was acknowledged before.
+/// Within this time, a restarted node must have every write that was acknowledged before.
 const OPENING: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Runs `cycles` of them; where the cluster is one node, what was acknowledged is on that disk alone.
+/// Runs `cycles` restarts. In a single-node cluster, this directory has the only copy of the acknowledged writes.
 ///
 /// # Errors
-/// When there is no cluster to begin with, or a process can't be started.
+/// If the cluster does not come up, or a process can't be started.
 pub(crate) async fn run(task: &Task, cycles: u64) -> Result<Summary> {
     let recorder = Recorder::new(Trace::to(&task.work.join("trace.log"))?);
     let chance = Chance::new(task.seed);

@@ -1,4 +1,5 @@
-//! A run: faults, one or two at a time, under load; after each period all is put right, and the cluster has to serve again.
+//! The main loop of a chaos run. Each period injects one or two faults under load, heals them, and waits for the cluster to
+//! recover.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,12 +16,12 @@ use crate::summary::Summary;
 use crate::vectors::VectorNodes;
 use ruvector_cluster_witness::Chance;
 
-/// The history is checked at least so often.
+/// Maximum interval between two checks of the history.
 const STRETCH: Duration = Duration::from_secs(300);
-/// Between two messages of progress.
+/// The interval between progress messages.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
-/// What an older build does not bear, so that a mixed cluster would be blamed for it.
+/// Faults that an older build can't tolerate. They are skipped in a mixed-version cluster, with the reason.
 const NOT_IN_MIXED: [(Kind, &str); 2] = [
     (
         Kind::MemberReplaced,
@@ -32,36 +33,36 @@ const NOT_IN_MIXED: [(Kind, &str); 2] = [
     ),
 ];
 
-/// Control nodes that vote at most, by default.
+/// The default maximum number of voters.
 const MAX_VOTERS: usize = 5;
-/// What needs a seat for one more.
+/// Faults that need a free voter slot.
 const NOT_IN_LARGE: [(Kind, &str); 2] = [
     (Kind::MemberAdded, "no more than 5 control nodes vote"),
     (Kind::MemberRemoved, "no control node was added"),
 ];
 
-/// What to do.
+/// The configuration of a run.
 pub(crate) struct Task {
     pub(crate) seed: u64,
     pub(crate) duration: Duration,
     pub(crate) kinds: Vec<Kind>,
     pub(crate) clients: u32,
-    /// The control nodes' binaries, by turns.
+    /// The control node binaries, assigned round-robin.
     pub(crate) programs: Vec<PathBuf>,
-    /// The data nodes' binaries, by turns; none: data nodes are in this process, and hold nothing.
+    /// The data node binaries, assigned round-robin. If empty, data nodes run in this process and store nothing.
     pub(crate) vector_programs: Vec<PathBuf>,
-    /// Control nodes that found the cluster.
+    /// Number of control nodes that bootstrap the cluster.
     pub(crate) control_nodes: usize,
     /// Where nodes keep their files and logs.
     pub(crate) work: PathBuf,
-    /// More flags, for all control nodes.
+    /// Extra flags for every control node.
     pub(crate) flags: Vec<String>,
 }
 
-/// Runs it.
+/// Runs the task.
 ///
 /// # Errors
-/// When there is no cluster to begin with, or a process can't be started.
+/// If the cluster does not come up, or a process can't be started.
 pub(crate) async fn run(task: &Task) -> Result<Summary> {
     let recorder = Recorder::new(Trace::to(&task.work.join("trace.log"))?);
     let chance = Chance::new(task.seed);
@@ -134,13 +135,13 @@ impl Run {
 
     async fn end_stretch(&mut self) -> Result<Vec<ruvector_cluster_check::Violation>> {
         if self.cluster.recorder.is_broken() {
-            // Clients are cut off here, so that registers are not read back; the rest is judged.
+            // The run has already failed, so return its violations without reading the registers back.
             return Ok(self.cluster.recorder.so_far().violations);
         }
         self.load.end_stretch(&mut self.cluster).await
     }
 
-    /// One or two faults, then all is put right.
+    /// Injects one or two faults, then heals them.
     async fn period(&mut self) -> Result<()> {
         self.chance.wait_ms(100, 800).await;
         self.cluster.recorder.disturbed(true);
@@ -162,7 +163,7 @@ impl Run {
     fn second(&self, first: Option<Kind>) -> Option<Kind> {
         let alone = first.is_none_or(Kind::is_of_members) || self.chance.per_mille(500);
         let second = self.chance.pick(&self.kinds).cloned().filter(|kind| !alone && !kind.is_of_members());
-        // Beside another fault there may be no majority that is connected.
+        // `Partial` requires a connected majority, which another fault may remove.
         second.filter(|kind| *kind != Kind::Partial)
     }
 

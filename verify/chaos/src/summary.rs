@@ -1,4 +1,4 @@
-//! What came of a run, for people.
+//! The human-readable summary of a run.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,11 +10,11 @@ use crate::faults::{Faults, Kind};
 use crate::monitor::Looks;
 use crate::record::History;
 
-/// What came of a run.
+/// The results of a run.
 pub(crate) struct Summary {
     took: Duration,
     pub(crate) history: History,
-    /// Of one directory that was killed and opened again and again.
+    /// Number of restarts, in a run with `--reopen`.
     pub(crate) cycles: Option<u64>,
     faults: BTreeMap<Kind, u64>,
     reopened: u64,

@@ -1,4 +1,4 @@
-//! Data nodes as processes of their own: `vector-node`s, killed and paused as control nodes are.
+//! Runs data nodes as `vector-node` processes, which can be killed and paused like control nodes.
 
 use std::path::{Path, PathBuf};
 
@@ -21,14 +21,15 @@ struct VectorNode {
     process: Option<Process>,
 }
 
-/// All of them; they end with this.
+/// All data node processes. Dropping this kills them.
 pub(crate) struct VectorNodes {
     nodes: Vec<VectorNode>,
     recorder: Recorder,
 }
 
 impl VectorNodes {
-    /// `d1` and so on, each on a rack of its own, with files in `work`; `programs` take turns. Nothing runs yet.
+    /// Configures the nodes `d1`, `d2`, ..., each in its own rack and with its files in `work`. Assigns `programs` round-robin.
+    /// Starts no process.
     pub(crate) fn prepare(
         count: u32,
         programs: &[PathBuf],
@@ -56,12 +57,12 @@ impl VectorNodes {
         Self { nodes, recorder: recorder.clone() }
     }
 
-    /// Where they answer.
+    /// Returns the nodes' addresses.
     pub(crate) fn addrs(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.ports.addr()).collect()
     }
 
-    /// SIGKILL of one.
+    /// Kills a random node with SIGKILL.
     pub(crate) fn kill(&mut self, chance: &Chance) -> bool {
         self.check();
         let Some(at) = self.any(chance) else { return false };
@@ -70,11 +71,11 @@ impl VectorNodes {
         true
     }
 
-    /// SIGSTOP of one.
+    /// Pauses a random node with SIGSTOP.
     pub(crate) fn pause(&self, chance: &Chance) -> bool {
         let Some(node) = self.any(chance).map(|at| &self.nodes[at]) else { return false };
         self.recorder.trace().note(&format!("pause {}", node.name));
-        // One that is gone needs no signal: its end is noticed elsewhere.
+        // This fails if the process has exited, which `check` detects.
         node.process.iter().for_each(|process| drop(process.signal(Signal::STOP)));
         true
     }
@@ -84,7 +85,7 @@ impl VectorNodes {
         chance.pick(&up).copied()
     }
 
-    /// All run.
+    /// Resumes or restarts all nodes.
     pub(crate) fn heal(&mut self) -> Result<()> {
         self.check();
         for node in &mut self.nodes {
@@ -96,7 +97,7 @@ impl VectorNodes {
         Ok(())
     }
 
-    /// Notices those that ended or panicked by themselves.
+    /// Records a violation for each unexpected exit or panic.
     pub(crate) fn check(&mut self) {
         for node in &mut self.nodes {
             if let Some(status) = node.process.as_mut().and_then(|process| process.ended().ok().flatten()) {

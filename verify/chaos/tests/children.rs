@@ -1,4 +1,4 @@
-//! What `chaos` starts ends with it, whatever ends it. (That there is a test here is also why `cargo test` builds the binary.)
+//! Checks that the children of `chaos` die with it, however it ends. This test also makes `cargo test` build the binary.
 
 #![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 #[test]
 fn a_child_is_killed_with_its_parent() {
-    // The shell stands for a run that is killed; what it starts becomes a sleep that would outlast the test.
+    // The shell stands in for a run that is killed. Its child execs a sleep that would outlast the test.
     let script = format!("{} as-child $$ /bin/sleep 600 & echo $!; wait", env!("CARGO_BIN_EXE_chaos"));
     let mut shell = Command::new("sh").args(["-c", &script]).stdout(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();

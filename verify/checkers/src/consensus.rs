@@ -1,17 +1,18 @@
-//! What was seen at the control nodes, judged by what Raft promises.
+//! Checks observations of the control nodes against Raft's safety properties.
 //!
-//! 1. A term has one leader.
-//! 2. An index that any node applied has the same entry on each node, at each time.
-//! 3. Equal index means equal state.
-//! 4. Term and vote never go back, not even across restarts; in one term a node votes once.
-//! 5. Committed and applied never go back within a run; a later run that caught up is at least as far as any before it.
-//! 6. A node applies nothing beyond what it knows to be committed.
-//! 7. What a node knew to be committed, and had on its disk, stays on its disk.
+//! 1. A term has at most one leader.
+//! 2. Once any node has applied an index, every node has the same entry at that index, forever.
+//! 3. Nodes at the same applied index have the same state.
+//! 4. Term and vote never regress, even across restarts. A node votes once per term.
+//! 5. The commit index and the applied index never decrease within a run. Once a later run has caught up, it is at least as far
+//!    as every earlier run.
+//! 6. A node applies only entries that it knows to be committed.
+//! 7. An entry that a node knew to be committed and had persisted stays on its disk.
 //!
-//! A node here is a Raft id, i.e. a data directory; one that was wiped comes back under another.
+//! A node here is a Raft id, i.e. a data directory. A wiped node comes back with a new id.
 //!
-//! Caveat: rule 5 says nothing of a run that has not caught up. The commit index is not synced, since Raft doesn't need it:
-//! after a power failure a node learns it again from the leader.
+//! Caveat: rule 5 does not compare a run with earlier ones until it has caught up. The commit index is not synced to disk, since
+//! Raft doesn't need that: after a power failure, a node learns it again from the leader.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +38,7 @@ pub const APPLIED_UNCOMMITTED: &str = "only what is committed is applied";
 /// Rule 7.
 pub const LOG_LOST: &str = "what is committed and on disk stays there";
 
-/// Every breach of the rules above. The records of each node are judged in the order of their event numbers.
+/// Returns every violation of the module's rules. Records are checked in the order of their event numbers.
 #[must_use]
 pub fn check(records: &[NodeRecord]) -> Vec<Violation> {
     let mut sorted: Vec<&NodeRecord> = records.iter().collect();
@@ -64,7 +65,7 @@ pub fn check(records: &[NodeRecord]) -> Vec<Violation> {
     found
 }
 
-/// What the records so far show.
+/// The state accumulated from the records so far.
 #[derive(Default)]
 struct Observed {
     leaders: Agreed,
@@ -73,7 +74,7 @@ struct Observed {
     nodes: BTreeMap<u64, Past>,
 }
 
-/// Values that all nodes must agree on: for each term or index the first value, its node and its event.
+/// Values that all nodes must agree on. Maps a term or index to the first value seen, with its node and event.
 #[derive(Default)]
 struct Agreed(BTreeMap<u64, (u64, u64, Event)>);
 
@@ -101,7 +102,7 @@ struct Past {
     last: Standing,
     committed: u64,
     applied: u64,
-    /// Observed to be committed, and on disk, at one time.
+    /// The highest index that was observed to be both committed and on disk.
     kept: u64,
 }
 

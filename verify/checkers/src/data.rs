@@ -1,16 +1,16 @@
-//! Data operations judged by the epochs and positions of their answers, and key by key.
+//! Checks data operations, using the epochs and positions in their responses, and each key's history.
 //!
-//! 1. A number in a shard's log belongs to one acknowledged write; numbers and epochs rise together.
-//! 2. The position of a write is above all positions of its shard in answers that returned before the write was called.
-//! 3. Take the highest position of a shard in answers that returned before a read was called. The read returns the newest write of
-//!    its key up to that position, or a newer one. So a write that was acknowledged, or read once, doesn't vanish.
-//! 4. Some order of each key's operations explains all answers, those on writes of unknown outcome too: see `zones`.
-//! 5. Only written values are read, at the position of their write.
-//! 6. Nothing that is called after an answer under a higher epoch returned is answered under a lower one.
-//! 7. One node answers as primary under an epoch of a shard.
+//! 1. Each sequence number in a shard's log belongs to one acknowledged write. Epochs never decrease as the numbers increase.
+//! 2. A write's position is above every position of its shard that was returned before the write was called.
+//! 3. Let P be the highest position of a shard that was returned before a read was called. The read returns its key's latest
+//!    write up to P, or a newer one. So a write that was acknowledged or read is never lost.
+//! 4. Each key's history is linearizable, including writes with an unknown outcome. See `zones`.
+//! 5. A read returns only a value that was written, at the position of that write.
+//! 6. Once a response under an epoch has returned, no later call is served under a lower epoch.
+//! 7. Only one node serves as primary in each epoch of a shard.
 //!
-//! Caveat: all this supposes that no shard was given up (`force-primary`, `accept_data_loss`) and no backup restored: those
-//! lose writes with the operator's leave. Judge the time before and after apart.
+//! Caveat: the rules assume that no operator accepted data loss (`force-primary`, `accept_data_loss`) or restored a backup. Those
+//! actions lose writes by design. Check the histories before and after them separately.
 
 use std::collections::BTreeMap;
 
@@ -34,12 +34,12 @@ pub const PHANTOM: &str = "only what was written is read, where it was written";
 pub const OLD_EPOCH: &str = "nothing is answered under an epoch that ended before it was asked";
 /// Rule 7.
 pub const TWO_PRIMARIES: &str = "an epoch of a shard has one primary";
-/// The history breaks its own rules.
+/// The history is malformed: two writes have the same value.
 pub const MALFORMED: &str = "a value names its data write";
-/// The final reads leave an acknowledged write unexamined.
+/// An acknowledged write was never checked by a later read.
 pub const NOT_READ_BACK: &str = "every key is read after its last acknowledged write";
 
-/// Every breach of the rules above; see there.
+/// Returns every violation of the module's rules.
 #[must_use]
 pub fn check(ops: &[DataOp]) -> Vec<Violation> {
     let mut found = Vec::new();
@@ -58,7 +58,7 @@ pub fn check(ops: &[DataOp]) -> Vec<Violation> {
     found
 }
 
-/// Keys with an acknowledged write after which no read succeeded, so that nothing shows it kept.
+/// Reports each key with no successful read after its last acknowledged write, since nothing shows that the write survived.
 #[must_use]
 pub fn check_read_back(ops: &[DataOp]) -> Vec<Violation> {
     let mut last: BTreeMap<(ShardId, &str), (Event, Event)> = BTreeMap::new();
@@ -91,7 +91,7 @@ struct Shard<'a> {
     writes: BTreeMap<(&'a str, &'a str), Write<'a>>,
 }
 
-/// Who answered, and under which epoch.
+/// Returns the node that served the operation, and its epoch.
 fn answered(op: &DataOp) -> Option<(&NodeId, Epoch)> {
     match &op.act {
         DataAct::Write { outcome: DataWriteOutcome::Acknowledged { by, position }, .. } => {
@@ -116,7 +116,7 @@ impl<'a> Shard<'a> {
         }
     }
 
-    /// Rule 5. Also takes positions from reads, for writes without an answer.
+    /// Checks rule 5. Also infers the positions of unacknowledged writes from reads.
     fn note_reads(&mut self, found: &mut Vec<Violation>) {
         for op in &self.ops {
             let DataAct::Read(Some(read)) = &op.act else { continue };
@@ -178,7 +178,7 @@ impl<'a> Shard<'a> {
         points.sort_by_key(|(at, ..)| *at);
         let mut highest = (0, 0);
         let mut newest = (Epoch(0), 0);
-        // What an operation had to know of is fixed at its call.
+        // What an operation must observe is determined when it is called.
         for (at, is_call, op) in points {
             let Some((_, epoch)) = answered(op) else { continue };
             let number = self.number_of(op);
@@ -211,7 +211,7 @@ impl<'a> Shard<'a> {
         }
     }
 
-    /// The number of the write that was made or read, as far as it is known.
+    /// Returns the sequence number of the write that the operation made or read, if it is known.
     fn number_of(&self, op: &DataOp) -> Option<u64> {
         let value = match &op.act {
             DataAct::Write { value, .. } => Some(value.as_str()),
@@ -245,7 +245,7 @@ impl<'a> Shard<'a> {
     }
 }
 
-/// A read's write has a lower number than `least`. Of a write of unknown outcome none may be known.
+/// Whether the read returned a write with a sequence number below `least`. The number may be unknown if the write's outcome is.
 fn is_older(read: &DataRead, number: Option<u64>, least: u64) -> bool {
     match (&read.value, number) {
         (None, _) => least > 0,

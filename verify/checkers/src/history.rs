@@ -1,14 +1,15 @@
-//! The records of a run, for its checkers.
+//! The recorded history of a run, which is the input of the checkers.
 //!
-//! All times are event numbers: one counter a run, from 1, that rises with each call and each return, so no two are
-//! equal. `a` happened before `b` if `a` returned at a lower number than that of `b`'s call. Records need no order.
+//! All times are event numbers. They come from one counter per run, which starts at 1 and increases with each call and each
+//! return, so they are unique. `a` happened before `b` if `a` returned at a lower number than `b` was called. Records may be in
+//! any order.
 //!
 //! Rules for the recorder:
-//! 1. Each written value is used for one write only (and its repetitions under one key), so a value names its write.
-//! 2. A process has one operation under way at a time.
-//! 3. An outcome is [`WriteOutcome::Refused`] only when the cluster said so in an answer that a repetition gets as well,
-//!    and [`WriteOutcome::NotDone`] only when it is certain; in all other cases it is unknown.
-//! 4. Data keys are never deleted, and a data write is sent once: a repetition is a write of another value.
+//! 1. Each value is used for only one write (and its retries with the same idempotency key), so a value identifies its write.
+//! 2. A process has at most one operation in flight.
+//! 3. An outcome is [`WriteOutcome::Refused`] only if the cluster rejected the write with a response that a retry would also get.
+//!    It is [`WriteOutcome::NotDone`] only if the request certainly had no effect. Otherwise it is unknown.
+//! 4. Data keys are never deleted. A data write is sent only once: a retry is a new write with a new value.
 
 use ruvector_cluster_client::ids::{Epoch, NodeId, Position, Revision, ShardId};
 use serde::{Deserialize, Serialize};
@@ -21,55 +22,55 @@ pub type Event = u64;
 pub struct Span {
     /// Before the request was sent.
     pub call: Event,
-    /// After its answer was read, or it was given up.
+    /// After the response was read, or the client gave up.
     pub returned: Event,
 }
 
 impl Span {
-    /// From `call` to `returned`.
+    /// Creates the span from `call` to `returned`.
     #[must_use]
     pub const fn new(call: Event, returned: Event) -> Self {
         Self { call, returned }
     }
 }
 
-/// What clients of the control cluster did to its registers: rows that hold one value each, e.g. a label of a node.
+/// A client's operation on a register of the control cluster. A register is a row that holds one value, such as a node's label.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataOp {
-    /// Who asked.
+    /// The client.
     pub process: u32,
-    /// When.
+    /// When the operation ran.
     pub span: Span,
-    /// Which register.
+    /// The register.
     pub key: String,
-    /// What, and what came of it.
+    /// The operation and its outcome.
     pub act: MetadataAct,
 }
 
 /// An operation on a metadata register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MetadataAct {
-    /// Set it.
+    /// A write.
     Write {
-        /// Its new value.
+        /// The new value.
         value: String,
-        /// The row's revision on which it depends.
+        /// The row revision that the write is conditional on.
         if_match: Option<Revision>,
-        /// Requests with the same key are repetitions of one write.
+        /// The idempotency key. Requests with the same key are retries of one write.
         idempotency: Option<String>,
-        /// What came of it.
+        /// The outcome.
         outcome: WriteOutcome,
     },
-    /// Read it.
+    /// A read.
     Read {
-        /// What was asked for.
+        /// The requested consistency.
         consistency: Consistency,
-        /// The answer; none when it failed.
+        /// The result, or `None` if the read failed.
         answer: Option<MetadataRead>,
     },
 }
 
-/// How new a read's answer has to be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consistency {
     /// As of some moment between call and return.
@@ -78,113 +79,113 @@ pub enum Consistency {
     Stale,
 }
 
-/// The answer to a metadata read.
+/// The result of a metadata read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataRead {
-    /// The register's value; none before its first write.
+    /// The register's value, or `None` before its first write.
     pub value: Option<String>,
-    /// The row's; 0 when there is no row. Other changes of the row raise it too.
+    /// The row's revision, or 0 if there is no row. Changes to other fields of the row also increase it.
     pub row_revision: Revision,
-    /// Of the state from which the answer was made.
+    /// The revision of the state that served the read.
     pub cluster_revision: Revision,
 }
 
-/// What came of a metadata write.
+/// The outcome of a metadata write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteOutcome {
-    /// It took effect.
+    /// The write took effect.
     Acknowledged {
-        /// The revision that it has.
+        /// The write's revision.
         revision: Revision,
     },
-    /// It had no effect and never will.
+    /// The cluster rejected the write. It will never take effect.
     Refused {
-        /// The problem's code.
+        /// The error code.
         code: String,
     },
-    /// It took effect once, will, or never.
+    /// The write may have taken effect or may still do so, at most once.
     Unknown,
     /// This request had no effect, and never will.
     NotDone,
 }
 
-/// What clients of data nodes did to keys.
+/// A client's operation on a key at the data nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataOp {
-    /// Who asked.
+    /// The client.
     pub process: u32,
-    /// When.
+    /// When the operation ran.
     pub span: Span,
     /// The key's shard.
     pub shard: ShardId,
-    /// Which key.
+    /// The key.
     pub key: String,
-    /// What, and what came of it.
+    /// The operation and its outcome.
     pub act: DataAct,
 }
 
 /// An operation on a data key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataAct {
-    /// Set it.
+    /// A write.
     Write {
-        /// Its new value.
+        /// The new value.
         value: String,
-        /// What came of it.
+        /// The outcome.
         outcome: DataWriteOutcome,
     },
-    /// Read it from the primary.
+    /// A read from the primary, with its result, or `None` if it failed.
     Read(Option<DataRead>),
 }
 
-/// What came of a data write.
+/// The outcome of a data write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataWriteOutcome {
-    /// It is on every in-sync copy.
+    /// The write is on every in-sync copy.
     Acknowledged {
-        /// The primary that answered, even where another node passed the answer on.
+        /// The primary that acknowledged it, even if another node forwarded the response.
         by: NodeId,
-        /// The write's; it was answered under this epoch.
+        /// The write's position, which includes the epoch of the acknowledgement.
         position: Position,
     },
-    /// It took effect once, will, or never.
+    /// The write may have taken effect or may still do so, at most once.
     Unknown,
-    /// It had no effect, and never will.
+    /// The write had no effect, and never will.
     NotDone,
 }
 
-/// The answer to a data read.
+/// The result of a data read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataRead {
-    /// The primary that answered.
+    /// The primary that served the read.
     pub by: NodeId,
-    /// Under which epoch.
+    /// The epoch under which it served the read.
     pub epoch: Epoch,
-    /// The key's value; none before its first write.
+    /// The key's value, or `None` before its first write.
     pub value: Option<String>,
-    /// The position of the write that was read, where the answer says it.
+    /// The position of the write that was read, if the response includes it.
     pub position: Option<Position>,
 }
 
-/// All that one watch delivered, from its beginning to its end.
+/// Everything that one watch delivered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchRecord {
-    /// To find it in a trace.
+    /// Identifies the watch in a trace.
     pub stream: u32,
-    /// The map's, as of the first answer.
+    /// The map's generation in the first response.
     pub generation: u64,
-    /// In the order of arrival.
+    /// The items, in order of arrival.
     pub items: Vec<WatchItem>,
 }
 
 /// A message of a watch, or a request of its watcher.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WatchItem {
-    /// The watcher asked for everything after this revision: at the beginning, and on each new connection.
+    /// The watcher requested all changes after this revision. It does so at the start and on each reconnect.
     From(Revision),
-    /// The whole state as of this revision; what follows comes after it.
+    /// The whole state at this revision. Later items continue from it.
     Snapshot(Revision),
-    /// All that one entry changed.
+    /// The changes of one log entry.
     Change(Change),
     /// The watch has delivered all changes up to this revision.
     Bookmark(Revision),
@@ -197,63 +198,63 @@ pub enum WatchItem {
 pub struct Change {
     /// The entry's index.
     pub revision: Revision,
-    /// Of each change, in their order.
+    /// A digest of each change, in order.
     pub digests: Vec<u64>,
 }
 
-/// Something that was seen at a control node.
+/// An observation of a control node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
-    /// When.
+    /// When the observation was made.
     pub at: Event,
-    /// The node's Raft id: of its data directory, not of its name.
+    /// The node's Raft id, which identifies its data directory rather than its name.
     pub raft_id: u64,
-    /// What.
+    /// What was observed.
     pub seen: Seen,
 }
 
-/// What was seen at a control node.
+/// What was observed at a control node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Seen {
-    /// It took itself for the leader of this term.
+    /// The node considered itself the leader of this term.
     Leads {
         /// The term.
         term: u64,
     },
-    /// How far it was.
+    /// The node's Raft state.
     Standing(Standing),
-    /// It applied an entry.
+    /// The node applied an entry.
     Applied {
-        /// The entry's.
+        /// The entry's index.
         index: u64,
-        /// Of the entry: its term and all that it says.
+        /// A digest of the entry's term and content.
         digest: u64,
     },
-    /// Its state once all up to `index` was applied.
+    /// The node's state after applying all entries up to `index`.
     State {
-        /// The last applied entry's.
+        /// The index of the last applied entry.
         index: u64,
-        /// Of the whole replicated state.
+        /// A hash of the whole replicated state.
         hash: u64,
     },
 }
 
-/// How far a control node was.
+/// A control node's term, vote and log indices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
     /// Counts the starts of its process.
     pub run: u32,
-    /// Of its vote.
+    /// The term of its vote.
     pub term: u64,
     /// The node that it voted for in that term. None if it did not vote, or follows the term's leader.
     pub vote: Option<u64>,
-    /// It knows everything up to here to be committed.
+    /// The commit index.
     pub committed: u64,
-    /// It applied everything up to here.
+    /// The applied index.
     pub applied: u64,
-    /// Everything in its log up to here is on its disk.
+    /// The last log index that is durable on disk.
     pub durable: u64,
-    /// This run has answered a linearizable read. Before that, a run may not know yet what its predecessor knew: Raft keeps
-    /// the commit index in memory.
+    /// Whether this run has served a linearizable read. Until then, its commit index may be behind the previous run's, since Raft
+    /// keeps that index in memory.
     pub caught_up: bool,
 }

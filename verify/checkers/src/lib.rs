@@ -1,17 +1,17 @@
-//! What must hold of every run, simulated or of real processes, judged on its history alone.
+//! Checkers for the properties that every run must have, whether it is simulated or uses real processes.
 //!
-//! A [`history`] says what clients, watchers and an onlooker at the nodes saw; how it came about is unknown here, so a
-//! checker can't repeat an error of the code under test. Each `check` is a pure function from records to violations,
-//! and none of them waits, draws chance or reads a clock.
+//! A [`history`] records what clients, watchers and a monitor of the nodes observed. The checkers see only that history, so they
+//! can't share a bug with the code under test. Each `check` is a pure function from records to violations: it does not wait, use
+//! randomness or read a clock.
 //!
-//! - [`linearizable`] judges metadata by revisions, which order all writes; [`wgl`] judges the same operations, and
-//!   those on data keys, without them.
-//! - [`data`] judges data operations by epoch and position, and key by key.
+//! - [`linearizable`] checks metadata operations using revisions, which order all writes.
+//! - [`wgl`] checks metadata and data operations without revisions, by searching for a linearization.
+//! - [`data`] checks data operations using epochs and positions, and key by key.
 //! - [`watch`] compares the changes that watches delivered with the committed ones.
-//! - [`consensus`] judges what was seen at the control nodes.
-//! - [`racks`] judges planned changes of where copies stand.
+//! - [`consensus`] checks observations of the control nodes against Raft's safety properties.
+//! - [`racks`] checks that planned changes keep copies spread over racks and zones.
 //!
-//! Caveat: a history in which little happened keeps every rule. How much happened is for the caller to count.
+//! Caveat: a nearly empty history passes every check. The caller must verify that enough happened.
 
 use std::fmt;
 
@@ -28,12 +28,12 @@ mod zones;
 #[cfg(test)]
 mod tests;
 
-/// A rule that a history breaks.
+/// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The rule's name; the same for every breach of it.
+    /// The rule's name, which is the same for all its violations.
     pub rule: &'static str,
-    /// What was seen, with the numbers of the events concerned.
+    /// What was observed, with the relevant event numbers.
     pub detail: String,
 }
 

@@ -1,17 +1,19 @@
-//! Metadata operations judged by revisions.
+//! Checks metadata operations for linearizability, using their revisions.
 //!
-//! A revision is an index of the log, so acknowledged writes and the states that reads were made from stand in one known
-//! order, and no search is needed: the checker asks whether that order agrees with the answers and with real time.
+//! A revision is a log index, so acknowledged writes and the states that served reads have a known total order. No search is
+//! needed: the checker verifies that this order agrees with the responses and with real time.
 //!
-//! 1. An acknowledged write has a revision of its own, above all revisions in answers that returned before the write was called.
-//! 2. A linearizable read is made from a state no older than those of all answers that returned before the read was called.
-//! 3. A read, stale or not, returns the register's value as of both its revisions: the row's and the state's.
-//! 4. A write that was refused, or not done, is never read; one of unknown outcome takes effect at one revision or none.
-//! 5. A repetition gets the answer that the first request got.
-//! 6. `If-Match`: between the revision that was asked for and that of the write, no other write took effect.
+//! 1. An acknowledged write has a unique revision, above every revision that was returned before the write was called.
+//! 2. A linearizable read sees a state at least as new as every revision that was returned before the read was called.
+//! 3. Any read, even a stale one, returns the register's value at both its row revision and its cluster revision.
+//! 4. A write that was rejected or not done is never read. A write with an unknown outcome takes effect at most once.
+//! 5. A retry gets the same response as the original request.
+//! 6. With `If-Match`, no other write took effect between the expected revision and the write's own.
 //!
-//! The revision of a write of unknown outcome is taken to be the lowest row revision at which it was read: it is no higher, and
-//! nothing was read in between. Caveat: other changes of a row raise its revision, so a row revision names no write.
+//! A write with an unknown outcome is assigned the lowest row revision at which it was read. Its true revision is no higher, and
+//! no read falls in between.
+//!
+//! Caveat: changes to other fields also increase a row's revision, so a row revision does not identify a write.
 
 use std::collections::BTreeMap;
 
@@ -30,14 +32,14 @@ pub const WRITE_ORDER: &str = "revisions of writes agree with real time";
 pub const STALE: &str = "a linearizable read is not stale";
 /// Rule 3.
 pub const VALUE: &str = "a read returns the value as of its revisions";
-/// Rules 3 and 4: a value that no write can have left.
+/// Rules 3 and 4: a read returned a value that no write could have produced.
 pub const PHANTOM: &str = "only what was written is read";
 /// Rule 6.
 pub const CONDITION: &str = "a conditional write takes effect only on the row that it names";
-/// The final reads leave an acknowledged write unexamined.
+/// An acknowledged write was never checked by a later read.
 pub const NOT_READ_BACK: &str = "every register is read after its last acknowledged write";
 
-/// Every breach of the rules above; see there.
+/// Returns every violation of the module's rules.
 #[must_use]
 pub fn check(ops: &[MetadataOp]) -> Vec<Violation> {
     let mut found = Vec::new();
@@ -54,7 +56,8 @@ pub fn check(ops: &[MetadataOp]) -> Vec<Violation> {
     found
 }
 
-/// Registers with an acknowledged write after which no linearizable read succeeded, so that nothing shows it kept.
+/// Reports each register with no successful linearizable read after its last acknowledged write, since nothing shows that the
+/// write survived.
 #[must_use]
 pub fn check_read_back(ops: &[MetadataOp]) -> Vec<Violation> {
     let mut last: BTreeMap<&str, (Event, Event)> = BTreeMap::new();
@@ -90,7 +93,7 @@ impl<'a> Read<'a> {
     }
 }
 
-/// Gives writes of unknown outcome that were read a revision, and finds the values that can't have been read.
+/// Assigns a revision to each write with an unknown outcome that was read. Reports reads of impossible values.
 fn place_unknown<'a>(all: &mut [Write<'a>], reads: &[Read<'a>], found: &mut Vec<Violation>) {
     let by_value: BTreeMap<_, _> =
         all.iter().enumerate().map(|(at, write)| ((write.key, write.value), at)).collect();
@@ -114,7 +117,7 @@ fn place_unknown<'a>(all: &mut [Write<'a>], reads: &[Read<'a>], found: &mut Vec<
     }
 }
 
-/// Of each register, the revisions at which it changed and the value that it took.
+/// For each register, the revisions at which it changed and its new values.
 struct Registers<'a>(BTreeMap<&'a str, Vec<(Revision, &'a str)>>);
 
 impl<'a> Registers<'a> {
@@ -130,7 +133,7 @@ impl<'a> Registers<'a> {
         let mut effects: BTreeMap<&str, Vec<(Revision, bool, &str)>> = BTreeMap::new();
         for write in all.iter().filter(|write| write.fate != Fate::Never) {
             let Some(revision) = write.revision else { continue };
-            // A write of unknown outcome was no later than where it stands, so that an acknowledged one there follows it.
+            // An unknown write's revision is an upper bound, so it sorts before an acknowledged write at the same revision.
             effects.entry(write.key).or_default().push((revision, write.fate == Fate::Done, write.value));
         }
         let sorted = effects.into_iter().map(|(key, mut effects)| {
@@ -181,9 +184,9 @@ impl<'a> Registers<'a> {
     }
 }
 
-/// The other half of rule 6: a condition that held for as long as the request was under way is not refused.
+/// Checks the converse of rule 6: a write is not rejected if its condition held for the whole time that it was in flight.
 fn check_refused_conditions(ops: &[MetadataOp], reads: &[Read<'_>], found: &mut Vec<Violation>) {
-    // When each revision of each row was first known to be there, and when it was last seen to be there still.
+    // For each revision of each row: when it was first known to exist, and when it was last known to be current.
     let mut first: BTreeMap<(&str, Revision), Event> = BTreeMap::new();
     let mut last: BTreeMap<(&str, Revision), Event> = BTreeMap::new();
     for read in reads {
@@ -210,10 +213,10 @@ fn check_refused_conditions(ops: &[MetadataOp], reads: &[Read<'_>], found: &mut 
     }
 }
 
-/// What happens at one event number, as far as rules 1 and 2 are concerned.
+/// An event that is relevant to rules 1 and 2.
 #[derive(Clone, Copy)]
 enum Point<'a> {
-    /// A client was returned this revision.
+    /// A client received this revision.
     Returned(Revision),
     Write(&'a Write<'a>),
     Read(&'a Read<'a>),

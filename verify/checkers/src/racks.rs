@@ -1,12 +1,12 @@
-//! How far apart the copies of a shard stand, and what a planned change has to leave of that.
+//! Checks that planned changes keep a shard's copies spread over racks and zones.
 //!
-//! One rule, of racks and of zones alike: no planned change leaves fewer than `replication_factor - 1` copies of a shard outside
-//! any one rack while the racks suffice, or fewer than before where there were fewer already. So the loss of one rack costs a
-//! shard one copy, also while a copy that moves away is still there beside the one that replaces it.
+//! The same rule applies to racks and to zones. If there are enough racks, a planned change must leave at least
+//! `replication_factor - 1` copies outside any one rack. If there were fewer before, it must not reduce their number. So losing a
+//! rack costs a shard one copy, even while a moving copy and its replacement both exist.
 //!
-//! The rule is about plans. A failure takes copies wherever they are, and an operator who moves a copy by name may have reasons.
+//! The rule covers only plans. A failure can remove any copy, and an operator's explicit move may have its own reasons.
 //!
-//! Racks of one name in different zones are different racks. Nodes without a rack share one, as nodes without a zone do.
+//! Racks with the same name in different zones are distinct. Nodes without a rack count as one rack, and likewise for zones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,21 +17,21 @@ use ruvector_cluster_client::wire::{
 
 use crate::Violation;
 
-/// Where a data node stands.
+/// A data node's location and eligibility for copies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Site {
-    /// Failure domain above racks.
+    /// The node's zone.
     pub zone: Option<String>,
-    /// Failure domain inside the zone.
+    /// The node's rack within the zone.
     pub rack: Option<String>,
-    /// It is not down.
+    /// Whether the node is not down.
     pub is_up: bool,
-    /// It may hold copies: neither being emptied nor without capacity.
+    /// Whether the node may hold copies: it is not draining or drained, and its capacity is above 0.
     pub keeps_copies: bool,
 }
 
 impl Site {
-    /// As the API describes the node.
+    /// Builds a site from the API's description of a node.
     #[must_use]
     pub fn of(node: &Node) -> Self {
         let is_emptied = matches!(node.intent, Intent::Draining | Intent::Drained);
@@ -60,15 +60,15 @@ enum Level {
     Rack,
 }
 
-/// Which copies count. A node that is down may be expected back, or be given up: only the planner knows.
+/// Which copies to count. Only the planner knows whether it expects a node that is down to come back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Counted {
     All,
     OnNodesThatAreUp,
 }
 
-/// Judges a planned change of a shard's full copies: what breaks the rule, or nothing. A shard that had no copies has to get them in
-/// different racks; so a shard at rest is judged as one that gets all its copies now.
+/// Checks a planned change of a shard's full copies, and describes the violation if there is one. If `before` is empty, the
+/// copies must all be in different racks. Pass an empty `before` to check a shard's final placement.
 #[must_use]
 pub fn judge(
     sites: &Sites,
@@ -80,7 +80,7 @@ pub fn judge(
         if !suffice(sites, level, replication_factor) {
             return None;
         }
-        // Whichever way the planner saw nodes that are down, it has to have kept the rule.
+        // The change is valid if it keeps the rule under either way of counting nodes that are down.
         let judged = [Counted::All, Counted::OnNodesThatAreUp].map(|counted| {
             let left = outside_any_one(sites, level, counted, after);
             let most = replication_factor.saturating_sub(1);
@@ -96,7 +96,7 @@ pub fn judge(
     })
 }
 
-/// Copies that are left when the zone or rack that holds most of them is lost.
+/// Counts the copies that survive the loss of the zone or rack with the most copies.
 fn outside_any_one(sites: &Sites, level: Level, counted: Counted, copies: &[NodeId]) -> usize {
     let mut held: BTreeMap<_, usize> = BTreeMap::new();
     for site in places(sites, counted, copies) {
@@ -110,8 +110,8 @@ fn places<'a>(sites: &'a Sites, counted: Counted, copies: &'a [NodeId]) -> impl 
     copies.iter().filter_map(|node| sites.get(node)).filter(counts)
 }
 
-/// Whether each copy can have a zone, or a rack, of its own. Zones come first: copies that could stand in different racks of one zone
-/// share a rack of another one where that keeps the zones apart.
+/// Whether there are enough zones or racks for each copy to have its own. Zones take priority: copies may have to share a rack in
+/// one zone, despite free racks in another, to stay spread over the zones.
 fn suffice(sites: &Sites, level: Level, replication_factor: usize) -> bool {
     let usable = || sites.values().filter(|site| site.is_up && site.keeps_copies);
     let (mut nodes, mut racks): (BTreeMap<_, usize>, BTreeMap<_, BTreeSet<_>>) = Default::default();
@@ -133,23 +133,23 @@ fn suffice(sites: &Sites, level: Level, replication_factor: usize) -> bool {
     }
 }
 
-/// Follows a watch and judges every change that it reports, in a cluster where no operator moves copies by name into a rack that
-/// has its share.
+/// Checks every change that a watch reports. Assumes that no operator explicitly moves a copy into a rack that already has its
+/// share.
 #[derive(Clone, Debug, Default)]
 pub struct RackWatch {
     replication_factor: usize,
     sites: Sites,
     copies: BTreeMap<ShardId, Vec<NodeId>>,
-    /// The last revision that was judged.
+    /// The last revision that was checked.
     pub revision: Revision,
-    /// How many were.
+    /// Number of revisions that were checked.
     pub revisions: usize,
-    /// What broke the rule.
+    /// The violations found so far.
     pub violations: Vec<Violation>,
 }
 
 impl RackWatch {
-    /// Begins, or begins anew, with a whole map.
+    /// Starts or restarts from a whole map.
     pub fn begin(&mut self, map: &ShardMap) {
         self.replication_factor = map.replication_factor as usize;
         let site = |node: &MapNode| Site {
@@ -165,7 +165,7 @@ impl RackWatch {
         self.advance(map.revision);
     }
 
-    /// Takes and judges what one revision changed.
+    /// Applies and checks the changes of one revision.
     pub fn take(&mut self, event: &WatchEvent) {
         for change in &event.changes {
             match change {
@@ -192,7 +192,7 @@ impl RackWatch {
     fn take_shard(&mut self, revision: Revision, shard: &Shard) {
         let after: Vec<NodeId> = shard.primary.iter().chain(&shard.replicas).cloned().collect();
         let was = self.copies.insert(shard.id, after.clone()).unwrap_or_default();
-        // A copy that has to be filled again was lost: no plan took it away.
+        // A copy that became a learner again was lost, not removed by a plan.
         let before: Vec<NodeId> = was.iter().filter(|node| !shard.learners.contains(node)).cloned().collect();
         if before.is_empty() && !was.is_empty() {
             return;
@@ -201,7 +201,7 @@ impl RackWatch {
         self.note(revision, shard.id, broken);
     }
 
-    /// Judges where all copies stand now that nothing is to change any more.
+    /// Checks the final placement of all copies, once the cluster has settled.
     pub fn judge_rest(&mut self) {
         for (shard, copies) in self.copies.clone() {
             let broken = judge(&self.sites, self.replication_factor, &[], &copies);

@@ -1,4 +1,4 @@
-//! Each rule kept and broken by hand, and the checkers of registers compared with one another and with brute force.
+//! Tests each rule with a valid and an invalid history, and compares the register checkers with each other and with brute force.
 
 mod consensus;
 mod data;
@@ -20,7 +20,7 @@ fn assert_kept(found: &[Violation]) {
     assert_eq!(found, []);
 }
 
-/// Exactly these rules are broken.
+/// Asserts that exactly these rules are violated.
 #[track_caller]
 fn assert_broken(found: &[Violation], expected: &[&'static str]) {
     assert_eq!(rules(found), expected.iter().copied().collect(), "{found:#?}");

@@ -1,11 +1,11 @@
-//! The changes that watches delivered, compared with the committed ones.
+//! Compares the changes that watches delivered with the committed ones.
 //!
-//! 1. From its beginning, or its last snapshot, to the last revision that it named, a watch delivers each committed change once, in
-//!    order, as it was committed, and nothing else. A bookmark says that all changes up to it were delivered.
-//! 2. A new connection goes on exactly after the revision that it asks for.
-//! 3. After the answer that the whole state has to be read again, a watch delivers nothing until that was done.
+//! 1. From its start or its last snapshot up to the last revision that it reported, a watch delivers exactly the committed
+//!    changes, once each and in order. A bookmark asserts that all changes up to its revision were delivered.
+//! 2. A new connection resumes exactly after the requested revision.
+//! 3. After a `compacted` response, a watch delivers nothing until the whole state has been read again.
 //!
-//! Caveat: the committed changes have to be complete from the lowest revision at which any watch began.
+//! Caveat: the list of committed changes must be complete from the lowest revision at which any watch started.
 
 use ruvector_cluster_client::ids::Revision;
 
@@ -18,10 +18,10 @@ pub const GAP: &str = "a watch has no gap";
 pub const ORDER: &str = "a watch delivers each change once, in ascending order";
 /// A delivered change differs from the committed one.
 pub const UNTRUE: &str = "a watch delivers changes as they were committed";
-/// Something was delivered that no starting point covers.
+/// An item was delivered before the watch had a starting revision.
 pub const NO_START: &str = "a watch delivers nothing before it has a starting point";
 
-/// Judges each watch of a map's `generation` by the changes committed in it, in the order of their revisions.
+/// Checks each watch of this `generation` against its `committed` changes, which must be sorted by revision.
 #[must_use]
 pub fn check(records: &[WatchRecord], generation: u64, committed: &[Change]) -> Vec<Violation> {
     let mut found = Vec::new();
@@ -39,8 +39,8 @@ pub fn check(records: &[WatchRecord], generation: u64, committed: &[Change]) -> 
     found
 }
 
-/// The changes that every watch must have delivered between its beginning and its end, for [`check`]: those that any watch delivered,
-/// and a change at each revision of `others`.
+/// Builds the list of committed changes for [`check`]: every change that any watch delivered, plus one at each revision in
+/// `others`.
 #[must_use]
 pub fn expected_changes(records: &[WatchRecord], others: impl IntoIterator<Item = Revision>) -> Vec<Change> {
     let items = records.iter().flat_map(|record| &record.items);
@@ -73,7 +73,7 @@ impl Stream<'_> {
             WatchItem::From(revision) => self.delivered = Some(*revision),
             WatchItem::Compacted => self.delivered = None,
             WatchItem::Snapshot(revision) => {
-                // A snapshot may come in the midst of a watch, but never lead it back.
+                // A snapshot may arrive in the middle of a watch, but must not move it backward.
                 if self.delivered.is_some_and(|delivered| delivered > *revision) {
                     self.wrong(ORDER, item);
                 }
@@ -102,7 +102,7 @@ impl Stream<'_> {
         }
     }
 
-    /// Checks that nothing was committed between `delivered` and `now`; at `now` neither, if `inclusive`.
+    /// Checks that nothing was committed between `delivered` and `now`, including `now` if `inclusive` is set.
     fn check_gap(&mut self, delivered: Revision, now: Revision, inclusive: bool, item: &WatchItem) {
         let next = self.committed.partition_point(|change| change.revision <= delivered);
         let Some(missed) = self.committed.get(next) else { return };

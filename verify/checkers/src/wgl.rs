@@ -1,15 +1,15 @@
-//! Registers judged without revisions, epochs or positions: is there an order that explains every answer?
+//! Checks registers for linearizability by search, without using revisions, epochs or positions.
 //!
-//! The search of Wing and Gong ("Testing and verifying concurrent objects", 1993) as Lowe made it fast ("Testing for
-//! linearizability", 2017): operations are tried in the order of their calls, an operation that returned can't be passed
-//! over, and a set of operations done, with the value that they left, is explored once. Linearizability is local, so each
-//! register is searched alone (Herlihy and Wing, 1990).
+//! This is the algorithm of Wing and Gong ("Testing and verifying concurrent objects", 1993) with Lowe's optimizations ("Testing
+//! for linearizability", 2017). It tries operations in call order, and never skips past an operation's return. It explores each
+//! combination of linearized operations and register value only once. Linearizability is local, so each register is searched
+//! separately (Herlihy and Wing, 1990).
 //!
-//! A write of unknown outcome never returns: it may come at any point after its call, or never. Those that nobody read are
-//! left out, since an order with such a write is an order without it as well. Failed and stale reads say nothing.
+//! A write with an unknown outcome never returns: it may take effect at any point after its call, or never. Such a write is
+//! omitted if no read saw it, since any valid order stays valid without it. Failed and stale reads are ignored.
 //!
-//! Caveat: the search is exponential at worst, so it is bounded; a register that is too large is a violation, since nothing
-//! was shown of it.
+//! Caveat: the search is exponential in the worst case, so it is bounded. Exceeding a bound counts as a violation, since the
+//! register was not verified.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -19,32 +19,32 @@ use super::Violation;
 use super::history::{Consistency, DataAct, DataOp, DataWriteOutcome, Event, MetadataAct, MetadataOp};
 use super::writes::{Fate, writes};
 
-/// No order of the operations explains the answers.
+/// The register's history is not linearizable.
 pub const NOT_LINEARIZABLE: &str = "some order of the operations explains every answer";
-/// The bounds were reached.
+/// The search exceeded its bounds.
 pub const TOO_LARGE: &str = "a register's history is small enough to be searched";
 
 /// Bounds of the search, for each register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// Operations.
+    /// Maximum number of operations in the history.
     pub ops: usize,
-    /// Operations tried.
+    /// Maximum number of search steps.
     pub steps: u64,
 }
 
 impl Default for Bounds {
-    /// A second or so for each register, and at most about 100 MB, at worst; a history of a few clients needs a few
-    /// steps an operation.
+    /// Limits each register to about a second and 100 MB in the worst case. A history with a few clients needs only a few steps
+    /// per operation.
     fn default() -> Self {
         Self { ops: 20_000, steps: 2_000_000 }
     }
 }
 
-/// Searches an order for each metadata register.
+/// Searches for a linearization of each metadata register.
 #[must_use]
 pub fn check_metadata(ops: &[MetadataOp], bounds: Bounds) -> Vec<Violation> {
-    // What is wrong with the history itself is said by the checker that goes by revisions.
+    // The `linearizable` checker already reports malformed histories.
     let all = writes(ops, &mut Vec::new());
     let mut registers: BTreeMap<&str, Vec<Op<'_>>> = BTreeMap::new();
     for write in all.iter().filter(|write| write.fate != Fate::Never) {
@@ -63,7 +63,7 @@ pub fn check_metadata(ops: &[MetadataOp], bounds: Bounds) -> Vec<Violation> {
     registers.into_iter().filter_map(|(key, ops)| verdict(key, ops, bounds)).collect()
 }
 
-/// Searches an order for each data key.
+/// Searches for a linearization of each data key.
 #[must_use]
 pub fn check_data(ops: &[DataOp], bounds: Bounds) -> Vec<Violation> {
     let mut registers: BTreeMap<(ShardId, &str), Vec<Op<'_>>> = BTreeMap::new();
@@ -84,7 +84,8 @@ pub fn check_data(ops: &[DataOp], bounds: Bounds) -> Vec<Violation> {
     verdicts.flatten().collect()
 }
 
-/// An operation that took effect between its call and its return, or, where it never returned, after its call or never.
+/// An operation that took effect between its call and its return. If it never returned, it took effect after its call or not at
+/// all.
 #[derive(Clone, Copy, Debug)]
 struct Op<'a> {
     call: Event,
@@ -123,19 +124,20 @@ enum Found {
     TooLarge,
 }
 
-/// The entries (calls and returns, in the order of time) that are not done yet are a doubly linked list; entry 0 is its head.
+/// The search state. The calls and returns that are not linearized yet form a doubly linked list in time order. Entry 0 is its
+/// head.
 struct Search<'a> {
     ops: &'a [Op<'a>],
     entries: Vec<Entry>,
     next: Vec<usize>,
     before: Vec<usize>,
-    /// Of each operation: its entries. One that never returned has no second one.
+    /// For each operation, the indices of its call entry and, if it returned, its return entry.
     places: Vec<(usize, Option<usize>)>,
     done: Done,
     value: Option<&'a str>,
-    /// Operations that returned and are not done.
+    /// Number of operations that returned and are not linearized yet.
     required: usize,
-    /// The return that the search was stuck at farthest from the beginning: the place to look at.
+    /// The operation with the latest return at which the search got stuck. Start debugging there.
     deepest: Option<usize>,
     deepest_entry: usize,
 }
@@ -217,7 +219,7 @@ impl<'a> Search<'a> {
         Found::Order
     }
 
-    /// The value after the operation, if it can come next.
+    /// Returns the register's value after the operation, or `None` if the operation can't come next.
     fn after(&self, op: usize) -> Option<Option<&'a str>> {
         match self.ops[op].act {
             Act::Write(value) => Some(Some(value)),
@@ -270,13 +272,13 @@ impl<'a> Search<'a> {
     }
 }
 
-/// The set of operations that are done. All but the last few calls are done, or none of the later: so it is short once
-/// the full words at its beginning and the empty ones at its end are left off.
+/// A bit set of the linearized operations. It is mostly a run of ones followed by a run of zeros, so it is short once the leading
+/// full words and trailing empty words are trimmed.
 struct Done {
     words: Vec<u64>,
-    /// Full words at the beginning.
+    /// Number of leading words with all bits set.
     full: usize,
-    /// No word from here on has a bit.
+    /// All words from this index on are zero.
     used: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Metadata writes with their repetitions folded together: what each one of them did, as its clients know it.
+//! Merges each metadata write with its retries, to determine its outcome as known to the clients.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ use ruvector_cluster_client::ids::Revision;
 use super::Violation;
 use super::history::{Event, MetadataAct, MetadataOp, WriteOutcome};
 
-/// Repetitions under one key got different answers.
+/// Retries with the same idempotency key got different responses.
 pub const REPEAT_DIFFERS: &str = "a repeated request gets the answer that it had";
-/// The history breaks its own rules.
+/// The history is malformed: a value or an idempotency key is used for two different writes.
 pub const MALFORMED: &str = "a value names its write";
 
 /// Whether a write took effect.
@@ -20,22 +20,22 @@ pub(super) enum Fate {
     Never,
 }
 
-/// A write and all its repetitions.
+/// A write and all its retries.
 #[derive(Clone, Debug)]
 pub(super) struct Write<'a> {
     pub(super) key: &'a str,
     pub(super) value: &'a str,
     pub(super) if_match: Option<Revision>,
-    /// Its first request's.
+    /// When its first request was called.
     pub(super) call: Event,
-    /// Of its first acknowledgement; without one it may take effect at any time.
+    /// When it was first acknowledged. Without an acknowledgement, it may take effect at any later time.
     pub(super) returned: Event,
     pub(super) fate: Fate,
     pub(super) revision: Option<Revision>,
     refusal: Option<&'a str>,
 }
 
-/// The writes of a history, in no order.
+/// Returns the merged writes of a history, in no particular order.
 pub(super) fn writes<'a>(ops: &'a [MetadataOp], found: &mut Vec<Violation>) -> Vec<Write<'a>> {
     let mut all: Vec<Write<'a>> = Vec::new();
     let mut repeated: BTreeMap<&str, usize> = BTreeMap::new();

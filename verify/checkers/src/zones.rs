@@ -1,10 +1,10 @@
-//! A register whose written values are all different, judged as a whole without a search.
+//! Checks a register for linearizability without a search. All written values must be distinct.
 //!
-//! Gibbons and Korach ("Testing shared memories", 1997): a value's *cluster* is its write and its reads. If one of these
-//! returned before another was called, the value stood for certain from the first return to the last call: a forward zone.
-//! Otherwise it stood at one moment at least between the last call and the first return: a backward zone. There is an
-//! order that explains all answers exactly if no read returned before its write was called, no two forward zones
-//! overlap, and no backward zone lies within a forward one.
+//! The method is from Gibbons and Korach ("Testing shared memories", 1997). A value's *cluster* is its write and its reads. If
+//! one of those returned before another was called, the register held the value from the first return to the last call: a forward
+//! zone. Otherwise it held the value at some moment between the last call and the first return: a backward zone. The history is
+//! linearizable if and only if no read returned before its write was called, no two forward zones overlap, and no backward zone
+//! lies within a forward one.
 
 use std::collections::BTreeMap;
 
@@ -21,17 +21,17 @@ struct Cluster {
     written: Option<Event>,
     first_return: Option<Event>,
     last_call: Event,
-    /// Shows whether a read returned before the call of the write.
+    /// The earliest return of a read, to detect a read that returned before the write was called.
     first_read: Option<Event>,
-    /// A write that nobody read, and that may never take effect, has no zone.
+    /// False for a write with an unknown outcome that no read saw. Such a write has no zone.
     counts: bool,
 }
 
-/// A value, and from when to when.
+/// A zone: its start, its end and its value.
 type Zone<'a> = (Event, Event, Option<&'a str>);
 
 impl<'a> Register<'a> {
-    /// A write; without a return it takes effect at any time after its call, or never.
+    /// Adds a write. Without a return, it may take effect at any time after its call, or never.
     pub(super) fn write(&mut self, value: &'a str, call: Event, returned: Option<Event>) {
         let cluster = self.clusters.entry(Some(value)).or_default();
         cluster.written = Some(call);
@@ -40,7 +40,7 @@ impl<'a> Register<'a> {
         cluster.counts |= returned.is_some();
     }
 
-    /// A read; no value is what there is before the first write.
+    /// Adds a read. `None` is the register's initial value.
     pub(super) fn read(&mut self, value: Option<&'a str>, span: Span) {
         let cluster = self.clusters.entry(value).or_default();
         cluster.last_call = cluster.last_call.max(span.call);
@@ -52,7 +52,7 @@ impl<'a> Register<'a> {
         }
     }
 
-    /// What can't be explained, in words.
+    /// Describes each violation of linearizability.
     pub(super) fn conflicts(&self) -> Vec<String> {
         let mut wrong = Vec::new();
         let (mut forward, mut backward): (Vec<Zone<'_>>, Vec<Zone<'_>>) = (Vec::new(), Vec::new());

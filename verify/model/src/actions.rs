@@ -1,4 +1,4 @@
-//! What may happen next in a state, and what comes of it.
+//! The actions that are enabled in a state, and their successor states.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -7,16 +7,16 @@ use crate::ghost::Rule;
 use crate::node::KEY;
 use crate::world::{Message, NODES, World};
 
-/// One thing that happens. Nodes by number, messages by their place among those under way.
+/// A transition of the model. Arguments are node numbers, or indices into the messages in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// All clocks go on by half a lease.
+    /// All clocks advance by half a lease.
     Tick,
     /// A data node sends a heartbeat.
     Beat(usize),
-    /// A data node puts its newest assignments in force.
+    /// A data node installs its latest assignments.
     Install(usize),
-    /// A store carries out its oldest action.
+    /// A store executes its oldest queued action.
     Store(usize),
     /// The leader decides.
     Decide,
@@ -24,30 +24,32 @@ pub enum Action {
     Commit,
     /// A message arrives.
     Deliver(usize),
-    /// A message is lost, and its sender learns that there is no answer.
+    /// A message is lost, and its sender gets an error instead of a response.
     Lose(usize),
-    /// A message arrives, and will arrive again.
+    /// A message is delivered, and stays in flight to be delivered again.
     Repeat(usize),
     /// A client writes at a node.
     Write(usize),
     /// A client reads at a node.
     Read(usize),
-    /// A data node's process ends; what its store had to do is done, or not.
+    /// A data node crashes. The flag is whether its store's queued actions reach the disk.
     Crash(usize, bool),
     /// A data node's process starts and registers.
     Start(usize),
-    /// The store of a node that is off is replaced by an empty one.
+    /// The store of a stopped node is replaced by an empty one.
     Wipe(usize),
-    /// A data node and the control nodes no longer reach each other.
+    /// The disk of a stopped node is rolled back to its snapshot.
+    SetBack(usize),
+    /// A data node is partitioned from the control nodes.
     Cut(usize),
-    /// Another control node leads; its predecessor's proposal is committed, or never will be.
+    /// The leader changes. The flag is whether the old leader's pending proposal is committed.
     Lead(bool),
     /// An operator starts a migration to a node.
     Migrate(usize),
 }
 
 impl World {
-    /// What may happen next, in a fixed order.
+    /// Appends the enabled actions, in a fixed order.
     pub(crate) fn actions(&self, actions: &mut Vec<Action>) {
         if self.ghost.broken.is_some() {
             return;
@@ -103,6 +105,9 @@ impl World {
             if self.left.wipes > 0 && node.disk.is_some() {
                 actions.push(Action::Wipe(at));
             }
+            if self.left.set_backs > 0 && node.snapshot.is_some() && node.snapshot != node.disk {
+                actions.push(Action::SetBack(at));
+            }
             return;
         }
         if !node.queue.is_empty() {
@@ -135,7 +140,7 @@ impl World {
         }
     }
 
-    /// The state after `action`; none where nothing comes of it. A panic of the code under test is a property broken.
+    /// Returns the state after `action`, or `None` if it has no effect. A panic in the code under test counts as a violation.
     pub(crate) fn after(&self, action: Action) -> Option<Self> {
         let stepped = catch_unwind(AssertUnwindSafe(|| {
             let mut next = self.clone();
@@ -197,6 +202,11 @@ impl World {
                 let node = self.node(at);
                 node.disk = None;
                 node.store += 1;
+            }
+            Action::SetBack(at) => {
+                self.left.set_backs -= 1;
+                let node = self.node(at);
+                node.disk.clone_from(&node.snapshot);
             }
             Action::Cut(at) => {
                 self.left.cuts -= 1;

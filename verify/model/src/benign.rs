@@ -1,8 +1,11 @@
-//! A schedule without faults: everything arrives, clocks go on, nodes start again. From every state it must lead to a primary that
-//! acknowledges a write. It also makes the states in which explorations begin.
+//! A fault-free schedule: all messages arrive, clocks advance, and stopped nodes restart.
+//!
+//! The liveness check requires that this schedule leads from any state to a primary that acknowledges a write. The module also
+//! builds each scenario's initial state.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use ruvector_cluster_client::replica::event::ReportOutcome;
 use ruvector_cluster_client::replica::wire::Request;
 
 use crate::ghost::Rule;
@@ -10,14 +13,15 @@ use crate::node::SHARD;
 use crate::scenario::{AtOnce, Before, Scenario};
 use crate::world::{Message, NODES, World};
 
-/// Steps of the clock within which something good happens: the longest wait is for a taken name, of four leases.
+/// Clock ticks within which a write must be acknowledged. The longest wait, for a node id that another store holds, is four
+/// leases.
 const MAX_TICKS: usize = 40;
 
-/// A key that nothing is checked of.
+/// A key whose value is not checked.
 const OTHER_KEY: &str = "a";
 
 impl World {
-    /// Lets everything happen that needs no time, and no fault.
+    /// Heals all faults, and runs every step that does not need time to pass.
     pub(crate) fn calm(&mut self) {
         self.at_once = AtOnce::ALL;
         self.cut = [false; NODES];
@@ -30,13 +34,13 @@ impl World {
         self.settle();
     }
 
-    /// The node that leads, as it believes and as is committed.
+    /// Returns the node that is the committed primary and also believes that it is.
     pub(crate) fn leader_of_shard(&self) -> Option<usize> {
         let named = self.control.metadata.shard(SHARD)?.primary.as_ref()?;
         (0..NODES).find(|at| self.nodes[*at].name == *named && self.nodes[*at].leads())
     }
 
-    /// Whether a write is acknowledged in the end, when nothing goes wrong any more.
+    /// Checks liveness: whether a write is eventually acknowledged if there are no more faults.
     pub(crate) fn can_do_good(&self) -> bool {
         let mut world = self.clone();
         world.whole = true;
@@ -56,22 +60,24 @@ impl World {
         world.has_lost_all_stores()
     }
 
-    /// All stores of in-sync copies are gone: nothing can bring back what they had, and nobody has accepted that.
+    /// Whether the stores of all in-sync copies are lost. The shard then correctly stays unavailable, since no operator accepts
+    /// the loss.
     fn has_lost_all_stores(&self) -> bool {
         let metadata = &self.control.metadata;
         let is_gone = |at: usize| {
             let node = &self.nodes[at];
-            metadata.node(&node.name).is_some_and(|row| row.store_id != node.store_id())
+            self.is_set_back(at)
+                || metadata.node(&node.name).is_some_and(|row| row.store_id != node.store_id())
         };
         let Some(shard) = metadata.shard(SHARD) else { return false };
         let seats = |at: &usize| shard.in_sync.contains(&self.nodes[*at].name);
         (0..NODES).filter(seats).all(is_gone)
     }
 
-    /// The state in which the scenario's exploration begins: where its prefix ends, or where it breaks a rule.
+    /// Returns the scenario's initial state: the end of its prefix, or the point where the prefix violates a rule.
     ///
     /// # Errors
-    /// How far it came, when the prefix doesn't come about.
+    /// The last state reached, if the prefix can't be completed.
     pub(crate) fn begin_of(scenario: &Scenario) -> Result<Self, Box<Self>> {
         let mut world = Self::new(scenario);
         let came = catch_unwind(AssertUnwindSafe(|| world.come_to_begin(scenario)));
@@ -109,14 +115,14 @@ impl World {
         Some(())
     }
 
-    /// The first node of the in-sync set that does not lead.
+    /// Returns the first in-sync node that is not the primary.
     fn follower(&self) -> Option<usize> {
         let shard = self.control.metadata.shard(SHARD)?;
         let leader = self.leader_of_shard();
         (0..NODES).find(|at| shard.in_sync.contains(&self.nodes[*at].name) && Some(*at) != leader)
     }
 
-    /// The first message of a kind arrives.
+    /// Delivers the first message that matches.
     fn deliver_first(&mut self, is_meant: impl Fn(&Message) -> bool) -> Option<()> {
         let place = self.net.iter().position(|message| is_meant(message))?;
         let message = self.net.remove(place);
@@ -125,20 +131,37 @@ impl World {
         Some(())
     }
 
-    /// The primary restarts amid a write that its replicas have, and tells them to forget it.
+    /// Restarts the primary during a write that only its replicas have, so that it tells them to discard the write.
     fn begin_to_align(&mut self, leader: usize) -> Option<()> {
         self.at_once = AtOnce { answers: false, requests: false, ..AtOnce::ALL };
         self.write(leader, crate::node::KEY, "d".to_owned());
         self.settle();
         while self.deliver_first(|message| matches!(message, Message::Request { .. })).is_some() {}
         self.crash(leader, true);
-        self.at_once = AtOnce { requests: false, ..AtOnce::ALL };
+        self.at_once = AtOnce { requests: false, reports: false, ..AtOnce::ALL };
         self.settle();
         self.start(leader).then_some(())?;
         self.settle();
         let is_adopt = |message: &Message| matches!(message, Message::Request { request, .. } if matches!(request, Request::Adopt { .. }));
         while self.deliver_first(is_adopt).is_some() {}
+        // Reject the report, as an older control node that doesn't support yielding would.
+        let place = self.net.iter().position(|message| matches!(**message, Message::Report { .. }))?;
+        let Message::Report { from, run, id, .. } = *self.net.remove(place) else { return None };
+        self.reported(from, run, id, ReportOutcome::Refused("invalid".to_owned()));
+        self.settle();
         Some(())
+    }
+
+    fn write_after_snapshots(&mut self, leader: usize) -> Option<()> {
+        for at in 0..NODES {
+            let node = self.node(at);
+            node.snapshot.clone_from(&node.disk);
+        }
+        self.write(leader, crate::node::KEY, "d".to_owned());
+        self.settle();
+        let (now_ms, position) = (self.now_ms, self.ghost.seen.position);
+        self.control().raise_checkpoint(now_ms, position);
+        (self.control.metadata.checkpoint(SHARD) == position).then_some(())
     }
 
     fn move_to_spare(&mut self) -> Option<()> {
@@ -192,13 +215,14 @@ impl World {
                 self.at_once = AtOnce { answers: false, requests: false, ..AtOnce::ALL };
                 self.write(leader, crate::node::KEY, "d".to_owned());
                 self.settle();
-                // The first request only arrives: one copy has the write, another has not.
+                // Deliver only the first request, so that one replica has the write and the other does not.
                 self.deliver_first(|_| true)?;
                 self.crash(leader, true);
                 self.settle();
                 Some(())
             }
             Before::AlignUnderWay => self.begin_to_align(leader),
+            Before::Snapshots => self.write_after_snapshots(leader),
             Before::ReplicaDropped => {
                 let follower = self.follower()?;
                 self.at_once = AtOnce::ALL;

@@ -1,4 +1,4 @@
-//! The world as stateright explores it, and the properties.
+//! The stateright model and its properties.
 
 use stateright::{Model, Property};
 
@@ -7,24 +7,24 @@ use crate::ghost::Rule;
 use crate::scenario::Scenario;
 use crate::world::World;
 
-/// The property that looks ahead.
+/// The name of the liveness property.
 pub(crate) const GOOD: &str = "something good can still happen";
 
-/// One scenario's space.
+/// The state space of one scenario.
 pub struct Space {
     scenario: Scenario,
     begin: Vec<World>,
 }
 
 impl Space {
-    /// The space of a scenario; none when its beginning does not come about, which is a defect of its own.
+    /// Builds a scenario's state space. Returns `None` if its initial state can't be reached, which is itself a bug.
     #[must_use]
     pub fn new(scenario: &Scenario) -> Option<Self> {
         let begin = World::begin_of(scenario).ok();
         Some(Self { scenario: *scenario, begin: vec![begin?] })
     }
 
-    /// Whether this state is one of those that are asked whether something good can still happen.
+    /// Whether this state is sampled for the liveness check.
     fn is_asked(&self, world: &World) -> bool {
         world.fingerprint().is_multiple_of(self.scenario.good_every.max(1))
     }

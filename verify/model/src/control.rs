@@ -1,44 +1,46 @@
-//! The control cluster as data nodes meet it: the committed state, the present leader's soft state, and what it has proposed.
+//! The control cluster as data nodes see it: the committed state, and the current leader's soft state and pending proposals.
 //!
-//! Raft is taken at its word: entries are applied in one order, a proposal is fenced by its leadership, and a heartbeat is
-//! answered only by a leadership that was confirmed after it arrived. So a deposed leader has no effect but by messages that it
-//! sent before, and only the present leader is kept.
+//! The model assumes that Raft is correct: entries are applied in one order, proposals are fenced by term, and a leader responds
+//! to a heartbeat only after confirming its leadership. So a deposed leader can act only through messages that it sent earlier,
+//! and the model tracks only the current leader.
 
 use std::collections::VecDeque;
 
 use ruvector_cluster::coordinator::{Decision, Scope, decide};
 use ruvector_cluster::metadata::check::check;
 use ruvector_cluster::metadata::{
-    COMMAND_VERSION, Change, Command, Envelope, Metadata, Outcome, Settings, apply,
+    COMMAND_VERSION, Change, Command, Entry, Envelope, Extension, Metadata, Outcome, RaiseCheckpoints,
+    Settings, apply, apply_entry,
 };
 use ruvector_cluster::soft::{Now, Soft};
-use ruvector_cluster_client::wire::RebalancePolicy;
+use ruvector_cluster_client::ids::Position;
+use ruvector_cluster_client::wire::{PEER_AHEAD, RebalancePolicy};
 
 use crate::ghost::{Ghost, Rule};
 use crate::node::SHARD;
 
-/// Length of a lease, as nodes count it.
+/// Duration of a lease, as data nodes count it.
 pub(crate) const LEASE_MS: u64 = 2_000;
 
-/// What the control cluster has.
+/// The state of the control cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Control {
     pub(crate) metadata: Metadata,
-    /// Of the last entry.
+    /// The index of the last log entry.
     index: u64,
-    /// The present leader's.
+    /// The current leader's soft state.
     pub(crate) soft: Soft,
     /// What the leader decided and has not committed yet, in order.
     pub(crate) proposals: VecDeque<Command>,
 }
 
-/// The leader's clocks: of the rate that the lease rules just allow against the data nodes'.
+/// Returns the leader's clock readings. Its clock runs 5 % faster than the data nodes', the most that the lease rules allow.
 pub(crate) fn leader_now(now_ms: u64) -> Now {
     Now { boot_ms: now_ms.saturating_mul(105) / 100, wall_ms: now_ms }
 }
 
 impl Control {
-    /// A cluster of one shard that has just been founded, with its first leader.
+    /// Creates a newly bootstrapped cluster with one shard and its first leader.
     pub(crate) fn founded(copies: u32, now_ms: u64) -> Self {
         let mut control =
             Self { metadata: Metadata::new(), index: 0, soft: Soft::default(), proposals: VecDeque::new() };
@@ -62,11 +64,11 @@ impl Control {
         control
     }
 
-    /// Applies the command, as every control node does; then again, which must change nothing.
+    /// Applies the command, and checks that applying it a second time would change nothing.
     pub(crate) fn commit(&mut self, now_ms: u64, command: Command, ghost: &mut Ghost) -> Outcome {
         let envelope = Envelope { version: COMMAND_VERSION, actor: "model".to_owned(), key: None, command };
         let is_repeatable = match envelope.command {
-            // Another run each time.
+            // Each registration starts a new incarnation.
             Command::Register(_) => false,
             _ => true,
         };
@@ -83,7 +85,10 @@ impl Control {
                 );
             }
         }
-        check_promotion(&before, &self.metadata, ghost);
+        // The copy that a primary yields to enters the in-sync set with its promotion, and is checked as a member from then on.
+        if !is_yield(&envelope.command) {
+            check_promotion(&before, &self.metadata, ghost);
+        }
         check_failover(&before, &self.metadata, &envelope.command, ghost);
         if let Some(violation) = check(&self.metadata).first() {
             ghost.broke(Rule::StateHolds, violation.to_string());
@@ -91,7 +96,17 @@ impl Control {
         outcome
     }
 
-    /// Another control node leads: it has applied what is committed, and takes every lease as granted now.
+    /// Commits a checkpoint of the shard.
+    pub(crate) fn raise_checkpoint(&mut self, now_ms: u64, position: Position) {
+        let mut raise = RaiseCheckpoints::default();
+        raise.shards.push((SHARD, position.epoch, position.n));
+        self.index += 1;
+        let entry = Entry::new("model", None, Extension::RaiseCheckpoints(raise));
+        apply_entry(&mut self.metadata, self.index, now_ms, &entry);
+    }
+
+    /// Starts a new leadership. The new leader has applied all committed entries, and assumes that every lease was granted just
+    /// now.
     pub(crate) fn begin_leading(&mut self, now_ms: u64) {
         self.proposals.clear();
         let mut soft = Soft::default();
@@ -103,7 +118,7 @@ impl Control {
         self.soft = soft;
     }
 
-    /// What the leader would decide now, and its soft state then; none where nothing comes of it.
+    /// Returns the leader's next decision and its resulting soft state, or `None` if deciding would have no effect.
     pub(crate) fn decision(&self, now_ms: u64, scope: Scope) -> Option<(Soft, Decision)> {
         if !self.proposals.is_empty() {
             return None;
@@ -118,7 +133,12 @@ impl Control {
     }
 }
 
-/// Checks that a new primary of an opened shard was in sync. No operator forces one here.
+fn is_yield(command: &Command) -> bool {
+    let Command::Reports { reports, .. } = command else { return false };
+    reports.iter().any(|report| report.error.as_deref() == Some(PEER_AHEAD))
+}
+
+/// Checks that a new primary of an initialized shard was in sync. The model has no `force-primary`.
 fn check_promotion(before: &Metadata, after: &Metadata, ghost: &mut Ghost) {
     let (Some(was), Some(now)) = (before.shard(SHARD), after.shard(SHARD)) else { return };
     let is_named = now.primary != was.primary && was.primary.is_some() && !was.founding;
@@ -127,7 +147,7 @@ fn check_promotion(before: &Metadata, after: &Metadata, ghost: &mut Ghost) {
     }
 }
 
-/// A failover takes a primaryship only from a node that is down by then.
+/// Checks that a failover replaces only a primary whose node is down.
 fn check_failover(before: &Metadata, after: &Metadata, command: &Command, ghost: &mut Ghost) {
     let Command::Coordinate { changes } = command else { return };
     let fails_over = changes.iter().any(|change| matches!(change, Change::Failover { .. }));
@@ -138,7 +158,7 @@ fn check_failover(before: &Metadata, after: &Metadata, command: &Command, ghost:
     }
 }
 
-/// Whether two states have the same rows, but for events.
+/// Whether two states have the same rows, ignoring events.
 fn is_same(one: &Metadata, other: &Metadata) -> bool {
     one.nodes().eq(other.nodes())
         && one.shards().eq(other.shards())

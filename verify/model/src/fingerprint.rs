@@ -1,7 +1,7 @@
-//! When two states count as the same one.
+//! Defines when two states count as equal.
 //!
-//! What can't make a difference is left out: the log's index (revisions only have an order), events, the order of the messages
-//! under way.
+//! The fingerprint omits what can't affect behavior: the log index (only the order of revisions matters), events, and the order
+//! of the messages in flight.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 

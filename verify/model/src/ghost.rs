@@ -1,9 +1,9 @@
-//! What an observer who sees everything has seen, and what must hold of it.
+//! Ghost state: what an omniscient observer has recorded, and the safety properties over it.
 
 use ruvector_cluster_client::ids::{Epoch, Position};
 use ruvector_cluster_client::replica::Value;
 
-/// A property that does not hold.
+/// A safety property.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Rule {
     OnePrimary,
@@ -18,7 +18,7 @@ pub(crate) enum Rule {
     RepeatsChangeNothing,
 }
 
-/// A property that does not hold, and how.
+/// A violated property, with a description of the violation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Broken {
     pub(crate) rule: Rule,
@@ -32,18 +32,18 @@ pub(crate) struct Seen {
     pub(crate) value: Option<Value>,
 }
 
-/// All that was seen.
+/// The observer's records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Ghost {
-    /// What was acknowledged or read, at its latest.
+    /// The newest value that was acknowledged or read.
     pub(crate) seen: Seen,
-    /// The newest epoch under which something was answered, and by which node.
+    /// The highest epoch under which a request was served, and the node that served it.
     pub(crate) answered: Option<(Epoch, usize)>,
-    /// Writes acknowledged.
+    /// Number of acknowledged writes.
     pub(crate) acknowledged: u32,
-    /// The shard was opened once.
+    /// Whether the shard has ever been initialized.
     pub(crate) opened: bool,
-    /// The first thing that went wrong.
+    /// The first violation.
     pub(crate) broken: Option<Broken>,
 }
 
@@ -52,7 +52,8 @@ impl Ghost {
         self.broken.get_or_insert_with(|| Broken { rule, how: how.into() });
     }
 
-    /// A primary answered under `epoch`: no other one does, and none under an earlier epoch after that.
+    /// Records that a primary served a request under `epoch`. No other node may serve under that epoch, and none under a lower
+    /// one afterward.
     pub(crate) fn answered_under(&mut self, epoch: Epoch, at: usize) {
         match self.answered {
             Some((newest, _)) if epoch < newest => {
@@ -68,7 +69,7 @@ impl Ghost {
         }
     }
 
-    /// A write was acknowledged, that was asked for when `began` had been seen.
+    /// Records an acknowledged write. `began` is the newest position that had been observed when it was called.
     pub(crate) fn wrote(&mut self, began: Position, seen: Seen) {
         if seen.position <= began {
             let how = format!("a write at {:?} comes before what was seen at {began:?}", seen.position);
@@ -77,7 +78,7 @@ impl Ghost {
         self.sees(seen);
     }
 
-    /// A value was read, asked for when `began` had been seen.
+    /// Records a read. `began` is the newest position that had been observed when it was called.
     pub(crate) fn read(&mut self, began: Position, seen: Seen) {
         if seen.position < began {
             let how = format!("a read finds {:?}, although {began:?} had been seen", seen.position);

@@ -1,14 +1,14 @@
-//! The protocol explored exhaustively: a model checker over the functions that serve.
+//! A model checker that exhaustively explores the replication protocol, using the production code.
 //!
-//! One shard, three data nodes, the coordinator's leader and its successor. Everything that decides is the shipped code: the
-//! replicated state's `apply`, the leader's `decide` with its leases, the data node's `Replica` and `Lease`. The model has only
-//! what lies between them: the network, time, disks, crashes, and the order in which things happen (`world`, `actions`).
-//! docs/reliability.md ("Model checker") lists the bounds and the abstractions.
+//! The model has one shard, three data nodes, and the coordinator's leader and its successor. Production code makes every
+//! decision: the state machine's `apply`, the leader's `decide` with its leases, and the data node's `Replica` and `Lease`. The
+//! model supplies only their environment: the network, time, disks, crashes, and the order of events (`world`, `actions`).
+//! docs/internals/reliability.md ("Model checker") lists the bounds and the abstractions.
 //!
-//! Invariants: nothing here decides what the protocol decides; a step is a function of the state and the action, so that a trace
-//! can be replayed; a bound of a [`scenario::Scenario`] is spent by an action and never given back, so that each space is finite.
+//! Invariants: the model makes no protocol decision itself. A step is a function of the state and the action, so a trace can be
+//! replayed. Actions consume the bounds of a [`scenario::Scenario`] and never restore them, so each state space is finite.
 //!
-//! Caveat: a state is its fingerprint. Log indices, and the order of messages in flight, are left out of it.
+//! Caveat: states are compared by fingerprint, which omits log indices and the order of the messages in flight.
 
 mod actions;
 mod benign;

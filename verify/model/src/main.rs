@@ -1,4 +1,4 @@
-//! `ruvector-cluster-model`: explores the protocol and prints what was found.
+//! `ruvector-cluster-model`: runs the model checker and prints the results.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -48,7 +48,7 @@ fn extent(options: &Options, scenario: &Scenario) -> Extent {
     Extent { states: (states > 0).then_some(states), depth: options.depth, threads: options.threads.max(1) }
 }
 
-/// Explores, and measures how long that takes.
+/// Explores a scenario, and measures how long that takes.
 fn timed(options: &Options, scenario: &Scenario) -> anyhow::Result<(Explored, Duration)> {
     let began_ms = SystemClock.boot_ms();
     let good_every = options.good_every.unwrap_or(scenario.good_every);
@@ -81,7 +81,7 @@ fn print_head() {
     );
 }
 
-/// Explores the scenarios until a property is violated; which one was.
+/// Explores the scenarios until one violates a property. Returns that scenario's name and result.
 fn run(options: &Options, is_quiet: bool) -> anyhow::Result<Option<(&'static str, Explored)>> {
     for scenario in chosen(options)? {
         let (explored, time) = timed(options, scenario)?;

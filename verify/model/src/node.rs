@@ -1,4 +1,4 @@
-//! A data node: its disk, the shipped replica of its copy, its lease, and the requests that wait for its answers.
+//! A model data node: its disk, the production `Replica` of its copy, its lease, and its pending requests.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,13 +11,13 @@ use ruvector_cluster_client::wire::{Assignment, HeldShard, Role};
 
 use crate::ghost::Seen;
 
-/// The shard.
+/// The model's only shard.
 pub(crate) const SHARD: ShardId = ShardId(0);
 
 /// The key that is written and read.
 pub(crate) const KEY: &str = "k";
 
-/// A request that waits for a node's answer, by its sender.
+/// The sender of a request that is waiting for the node's response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Waiter {
     Node {
@@ -25,7 +25,7 @@ pub(crate) enum Waiter {
         run: Incarnation,
         call: CallId,
     },
-    /// A client, with the key, what it writes, and what had been seen when it asked.
+    /// A client, with its key, the value to write, and the newest position observed when it called.
     Client {
         key: &'static str,
         value: Option<Value>,
@@ -37,17 +37,19 @@ pub(crate) enum Waiter {
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Node {
     pub(crate) name: NodeId,
-    /// 0 while it is off.
+    /// The incarnation, or 0 while the node is stopped.
     pub(crate) run: Incarnation,
     pub(crate) replica: Option<Replica>,
     /// What is on disk.
     pub(crate) disk: Option<MemoryCopy>,
-    /// Which store it is.
+    /// The state that the disk may be rolled back to.
+    pub(crate) snapshot: Option<MemoryCopy>,
+    /// Identifies the store. A wipe increments it.
     pub(crate) store: u32,
-    /// Actions that the store has not carried out yet.
+    /// Actions that the store has not executed yet.
     pub(crate) queue: VecDeque<(OpId, StoreAction)>,
     pub(crate) lease: Lease,
-    /// The end of the lease, as the replica was last informed.
+    /// The lease expiry that was last reported to the replica.
     pub(crate) informed_until_ms: u64,
     pub(crate) installed: Revision,
     /// The revision that is being installed, and is not on disk yet.
@@ -55,12 +57,12 @@ pub(crate) struct Node {
     pub(crate) assignment: Option<Assignment>,
     pub(crate) waiters: BTreeMap<Ticket, Waiter>,
     last_ticket: u64,
-    /// When, and with which assignments, it last sent a heartbeat.
+    /// The time and the installed revision of the last heartbeat.
     pub(crate) beat: (u64, Revision),
 }
 
 impl Node {
-    /// A node that has never run.
+    /// Creates a node that has never run.
     pub(crate) fn off(at: usize, name: Option<NodeId>) -> Self {
         let name = name.unwrap_or_else(|| unreachable!("n{at} is a legal name"));
         Self {
@@ -68,6 +70,7 @@ impl Node {
             run: Incarnation(0),
             replica: None,
             disk: None,
+            snapshot: None,
             store: 0,
             queue: VecDeque::new(),
             lease: Lease::default(),
@@ -90,12 +93,12 @@ impl Node {
         self.is_on() && self.assignment.as_ref().is_some_and(|assignment| assignment.role == Role::Primary)
     }
 
-    /// Its store's id, as it registers.
+    /// Returns the store id that the node registers with.
     pub(crate) fn store_id(&self) -> String {
         format!("{}-{}", self.name, self.store)
     }
 
-    /// What it lists in heartbeats.
+    /// Returns the copies that the node lists in its heartbeats.
     pub(crate) fn held(&self) -> Vec<HeldShard> {
         let status = self.replica.as_ref().map(Replica::status).filter(|status| status.held);
         let held = |status: ruvector_cluster_client::replica::Status| HeldShard {
@@ -111,7 +114,7 @@ impl Node {
 
     pub(crate) fn wait(&mut self, waiter: Waiter) -> Ticket {
         if self.waiters.is_empty() {
-            // Numbers begin anew, so that equal states are equal.
+            // Restart the numbering, so that equivalent states get the same fingerprint.
             self.last_ticket = 0;
         }
         self.last_ticket += 1;
@@ -120,7 +123,7 @@ impl Node {
         ticket
     }
 
-    /// The last write of the key on disk. Nothing is ever deleted here.
+    /// Returns the key's last write on disk. The model never deletes keys.
     pub(crate) fn found(&self, key: &str) -> Seen {
         let Some(copy) = &self.disk else { return Seen::default() };
         copy.writes

@@ -7,36 +7,36 @@ use stateright::{Checker, HasDiscoveries, Model};
 use crate::checker::{GOOD, Space};
 use crate::scenario::Scenario;
 
-/// How far a run goes.
+/// The limits of an exploration.
 #[derive(Clone, Copy, Debug)]
 pub struct Extent {
-    /// States generated, at most; none for as many as there are.
+    /// Maximum number of states to generate. `None` means unlimited.
     pub states: Option<usize>,
-    /// Steps from the beginning, at most; none for as many as there are.
+    /// Maximum number of steps from the initial state. `None` means unlimited.
     pub depth: Option<usize>,
-    /// Threads.
+    /// Number of threads.
     pub threads: usize,
 }
 
-/// What came of a run.
+/// The result of an exploration.
 #[derive(Clone, Debug)]
 pub struct Explored {
-    /// States generated, repeated ones among them.
+    /// Number of generated states, including duplicates.
     pub generated: usize,
-    /// States that differ.
+    /// Number of distinct states.
     pub unique: usize,
-    /// The longest way from the beginning.
+    /// The greatest depth that was reached.
     pub depth: usize,
-    /// All states within the scenario's bounds were seen.
+    /// Whether all states within the scenario's bounds were visited.
     pub is_exhausted: bool,
-    /// The property that does not hold, and a way to it.
+    /// The violated property and a counterexample trace.
     pub violation: Option<(String, String)>,
 }
 
 /// Explores a scenario, breadth first.
 ///
 /// # Errors
-/// When the scenario's beginning does not come about.
+/// If the scenario's initial state can't be reached.
 pub fn explore(scenario: &Scenario, extent: Extent) -> Result<Explored, String> {
     let space = Space::new(scenario).ok_or_else(|| format!("{} can't begin", scenario.name))?;
     let mut builder = space.checker().threads(extent.threads).finish_when(HasDiscoveries::AnyFailures);
@@ -50,7 +50,7 @@ pub fn explore(scenario: &Scenario, extent: Extent) -> Result<Explored, String> 
     let generated = checker.state_count();
     let is_cut = extent.states.is_some_and(|states| generated >= states)
         || extent.depth.is_some_and(|depth| checker.max_depth() >= depth);
-    // A rule that is broken on the way to something good is reported as such, where both were found.
+    // If both were found, report the safety violation rather than the liveness violation.
     let shortest = checker.discoveries().into_iter().map(|(property, path)| (property, path.into_vec()));
     let shortest = shortest.min_by_key(|(property, path)| (*property == GOOD, path.len(), *property));
     let violation = shortest.map(|(property, path)| {
@@ -72,7 +72,7 @@ pub fn explore(scenario: &Scenario, extent: Extent) -> Result<Explored, String> 
     })
 }
 
-/// Seconds, with one decimal.
+/// Formats a duration as seconds with one decimal place.
 #[must_use]
 pub fn seconds(time: Duration) -> String {
     format!("{}.{}", time.as_secs(), time.subsec_millis() / 100)

@@ -1,9 +1,9 @@
-//! What is explored: each scenario stresses one part of the protocol, within its bounds.
+//! The scenarios. Each stresses one part of the protocol, within its own bounds.
 
-/// How many of each fault and request a run may have.
+/// The maximum number of each kind of fault and request in one execution.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Bounds {
-    /// Steps of the clock, of half a lease each.
+    /// Clock ticks, of half a lease each.
     pub ticks: u8,
     /// Clients' writes.
     pub writes: u8,
@@ -11,36 +11,38 @@ pub struct Bounds {
     pub reads: u8,
     /// Crashes of data nodes.
     pub crashes: u8,
-    /// Stores that are lost while their node is off.
+    /// Stores that are lost while their node is stopped.
     pub wipes: u8,
+    /// Disks that are rolled back to their snapshot while their node is stopped.
+    pub set_backs: u8,
     /// Changes of the leader.
     pub leaders: u8,
     /// Migrations that an operator starts.
     pub migrations: u8,
     /// Data nodes cut off from the control nodes.
     pub cuts: u8,
-    /// Messages lost.
+    /// Lost messages.
     pub losses: u8,
-    /// Messages delivered, and kept to be delivered again.
+    /// Duplicated messages.
     pub repeats: u8,
 }
 
-/// What happens at once, as part of the step that causes it; all else is in any order.
+/// The kinds of step that run atomically with the step that causes them. All other steps are interleaved in every order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AtOnce {
     /// Requests between data nodes.
     pub requests: bool,
-    /// Answers between data nodes.
+    /// Responses between data nodes.
     pub answers: bool,
     /// Reports to the leader.
     pub reports: bool,
-    /// What came of reports.
+    /// The results of reports.
     pub outcomes: bool,
-    /// Heartbeats, with each step of the clock.
+    /// Heartbeats, on each clock tick.
     pub beats: bool,
-    /// Answers to heartbeats.
+    /// Heartbeat responses.
     pub grants: bool,
-    /// Putting assignments in force.
+    /// The installation of assignments.
     pub installs: bool,
     /// The leader's decisions, and their proposals.
     pub decisions: bool,
@@ -51,7 +53,7 @@ pub struct AtOnce {
 }
 
 impl AtOnce {
-    /// Everything.
+    /// Every step is atomic with its cause.
     pub const ALL: Self = Self {
         requests: true,
         answers: true,
@@ -66,48 +68,50 @@ impl AtOnce {
     };
 }
 
-/// A named part of the space.
+/// A named part of the state space.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
-    /// On the command line.
+    /// The name on the command line.
     pub name: &'static str,
-    /// What it is about.
+    /// A short description.
     pub about: &'static str,
-    /// Copies of the shard.
+    /// The replication factor.
     pub copies: u32,
-    /// What may happen.
+    /// The budget of faults and requests.
     pub bounds: Bounds,
-    /// What is not interleaved.
+    /// The steps that are not interleaved.
     pub at_once: AtOnce,
-    /// The leader looks at everything, so that it repairs and retires too.
+    /// Whether the leader makes all decisions, including repair and retirement, rather than only the urgent ones.
     pub whole: bool,
-    /// What happened before the exploration begins, after the shard was opened and written to.
+    /// The steps that run before the exploration, after the shard has been initialized and written to.
     pub prefix: &'static [Before],
-    /// Of so many states one is asked whether something good can still happen; chosen by fingerprint.
+    /// One in this many states, chosen by fingerprint, is checked for liveness.
     pub good_every: u64,
-    /// States within which a run of `all` keeps.
+    /// The default limit on generated states, as in a run of `all`.
     pub states: usize,
 }
 
-/// A step of a scenario's prefix; data nodes are named by their part.
+/// A step of a scenario's prefix. It refers to data nodes by their role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Before {
-    /// A migration to the node without a copy, just started.
+    /// A migration to the node without a copy has just started.
     MoveToSpare,
-    /// A migration to the node without a copy, whose first request for a chunk is under way.
+    /// A migration to the node without a copy has its first chunk request in flight.
     MoveToSpareCopying,
-    /// A write that only the replicas have, whose primary restarted and is about to tell them to forget it.
+    /// Only the replicas have a write. The primary has restarted, may not yield, and is about to tell them to discard the write.
     AlignUnderWay,
     /// The primary has sent no heartbeat for half a lease; all others have.
     SilentPrimary,
-    /// The primary fetches no assignments, and neither reaches the other data nodes nor they it; the control nodes do.
+    /// The primary fetches no assignments, and is partitioned from the other data nodes but not from the control nodes.
     DeafPrimary,
-    /// A primaryship that is being handed to a replica, not known to the primary.
+    /// A hand-over to a replica has started, and the primary does not know yet.
     HandOver,
-    /// A write that only the replicas have, and its primary's crash before their answers.
+    /// A write has reached one replica, and the primary crashes before the response.
     WriteThenCrash,
-    /// The replica is off, long enough to be dropped from the in-sync set.
+    /// The replica has been stopped for long enough to be dropped from the in-sync set.
     ReplicaDropped,
+    /// Each disk is snapshotted. Then a write and its checkpoint are committed.
+    Snapshots,
 }
 
 const NONE: Bounds = Bounds {
@@ -116,6 +120,7 @@ const NONE: Bounds = Bounds {
     reads: 0,
     crashes: 0,
     wipes: 0,
+    set_backs: 0,
     leaders: 0,
     migrations: 0,
     cuts: 0,
@@ -269,6 +274,17 @@ pub const ALL: &[Scenario] = &[
         states: 15_000,
     },
     Scenario {
+        name: "set-back",
+        about: "disks set back to before a write, and nodes that stop and start in any order",
+        copies: 2,
+        bounds: Bounds { ticks: 4, writes: 1, reads: 1, crashes: 3, set_backs: 2, ..NONE },
+        at_once: AtOnce { reports: false, ..AtOnce::ALL },
+        whole: true,
+        prefix: &[Before::Snapshots],
+        good_every: 64,
+        states: 15_000,
+    },
+    Scenario {
         name: "late-requests",
         about: "three copies, requests of an earlier primary that arrive under a later one",
         copies: 3,
@@ -281,7 +297,7 @@ pub const ALL: &[Scenario] = &[
     },
 ];
 
-/// The scenario of that name.
+/// Looks up a scenario by name.
 #[must_use]
 pub fn named(name: &str) -> Option<&'static Scenario> {
     ALL.iter().find(|scenario| scenario.name == name)

@@ -1,4 +1,4 @@
-//! Small explorations of each scenario, and that each begins in the state that it is meant to.
+//! Checks each scenario's initial state, and runs a small exploration of each.
 
 #![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
 
@@ -7,7 +7,7 @@ use crate::scenario::ALL;
 use crate::world::World;
 
 #[test]
-fn every_scenario_begins_in_a_state_from_which_something_good_can_happen() {
+fn every_initial_state_is_safe_and_live() {
     for scenario in ALL {
         let world = World::begin_of(scenario)
             .unwrap_or_else(|world| panic!("{} begins:\n{}", scenario.name, world.describe()));
@@ -17,7 +17,7 @@ fn every_scenario_begins_in_a_state_from_which_something_good_can_happen() {
 }
 
 #[test]
-fn no_property_is_violated_within_some_hundred_states_of_each_scenario() {
+fn short_explorations_find_no_violation() {
     for scenario in ALL {
         let extent = Extent { states: Some(600), depth: Some(5), threads: 1 };
         let explored = explore(scenario, extent).unwrap();
@@ -27,7 +27,7 @@ fn no_property_is_violated_within_some_hundred_states_of_each_scenario() {
 }
 
 #[test]
-fn the_same_exploration_twice_counts_the_same() {
+fn exploration_is_deterministic() {
     let extent = Extent { states: Some(600), depth: Some(5), threads: 1 };
     let counted = || {
         let explored = explore(&ALL[0], extent).unwrap();

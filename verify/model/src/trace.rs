@@ -1,4 +1,4 @@
-//! A counterexample in words.
+//! Formats a counterexample for people.
 
 use crate::actions::Action;
 use crate::control::Control;
@@ -35,7 +35,7 @@ fn describe_control(control: &Control) -> String {
 }
 
 impl World {
-    /// The state in some lines.
+    /// Describes the state in a few lines.
     pub(crate) fn describe(&self) -> String {
         let mut text = format!("    at {} ms: {}\n", self.now_ms, describe_control(&self.control));
         for at in 0..NODES {
@@ -73,7 +73,7 @@ impl World {
         text
     }
 
-    /// An action, with what it delivers.
+    /// Describes an action, including the message or proposal that it refers to.
     pub(crate) fn describe_action(&self, action: Action) -> String {
         match action {
             Action::Deliver(place) | Action::Lose(place) | Action::Repeat(place) => {
@@ -90,6 +90,7 @@ impl World {
             | Action::Crash(..)
             | Action::Start(_)
             | Action::Wipe(_)
+            | Action::SetBack(_)
             | Action::Cut(_)
             | Action::Lead(_)
             | Action::Migrate(_) => format!("{action:?}"),

@@ -1,4 +1,4 @@
-//! The state that is explored: control, data nodes, messages in flight, what is left of the bounds, and what was seen.
+//! The model's state: the control cluster, the data nodes, the messages in flight, the remaining bounds, and the ghost state.
 
 mod control_steps;
 mod node_steps;
@@ -16,19 +16,19 @@ use crate::ghost::Ghost;
 use crate::node::Node;
 use crate::scenario::{AtOnce, Bounds, Scenario};
 
-/// Data nodes.
+/// Number of data nodes.
 pub(crate) const NODES: usize = 3;
 
-/// A step of the clock: half a lease.
+/// One clock tick: half a lease.
 pub(crate) const TICK_MS: u64 = 1_000;
 
-/// Steps that happen at once, at most.
+/// Maximum number of atomic follow-up steps after one action.
 const MAX_AT_ONCE: usize = 2_000;
 
-/// Something under way. Nodes are named by their number, runs of nodes by their incarnation.
+/// A message in flight. It identifies a node by its number, and a run of a node by its incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Message {
-    /// The answer to a heartbeat, that grants a lease.
+    /// A heartbeat response that grants a lease.
     Granted {
         to: usize,
         run: Incarnation,
@@ -63,17 +63,17 @@ pub(crate) enum Message {
     },
 }
 
-/// The state.
+/// A state of the model.
 #[derive(Clone)]
 pub struct World {
-    /// Of data nodes' clocks, which are the slowest that the lease rules allow: the leader's runs 5 % faster.
+    /// The data nodes' time. The leader's clock runs 5 % faster, the most that the lease rules allow.
     pub(crate) now_ms: u64,
     pub(crate) control: Arc<Control>,
     pub(crate) nodes: [Arc<Node>; NODES],
     pub(crate) net: Vec<Arc<Message>>,
     /// Nodes cut off from the control nodes.
     pub(crate) cut: [bool; NODES],
-    /// The node that the other data nodes do not reach, nor it them.
+    /// The node that is partitioned from the other data nodes.
     pub(crate) apart: Option<usize>,
     /// The node that fetches no assignments.
     pub(crate) deaf: Option<usize>,
@@ -85,7 +85,7 @@ pub struct World {
 }
 
 impl World {
-    /// A founded cluster of nodes that have never run.
+    /// Creates a bootstrapped cluster whose data nodes have never run.
     pub(crate) fn new(scenario: &Scenario) -> Self {
         let limits = Limits {
             chunk_bytes: 4,
@@ -126,12 +126,12 @@ impl World {
         self.net.push(Arc::new(message));
     }
 
-    /// The number of the node of that name.
+    /// Returns the number of the node with this name.
     pub(crate) fn number_of(&self, name: &NodeId) -> Option<usize> {
         self.nodes.iter().position(|node| node.name == *name)
     }
 
-    /// Does what happens at once, until nothing does.
+    /// Runs the atomic follow-up steps until none is left.
     pub(crate) fn settle(&mut self) {
         for _ in 0..MAX_AT_ONCE {
             if self.ghost.broken.is_some() || !self.settle_one() {
@@ -188,7 +188,7 @@ impl World {
         }
     }
 
-    /// Loses a message. Its sender gets an error instead of an answer.
+    /// Drops a message. Its sender gets an error instead of a response.
     pub(crate) fn lose(&mut self, message: &Message) {
         match message {
             Message::Granted { .. } => {}
@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    /// Time passes everywhere.
+    /// Advances all clocks by one tick.
     pub(crate) fn tick(&mut self) {
         self.now_ms += TICK_MS;
         for at in 0..NODES {

@@ -1,8 +1,8 @@
-//! Deliberate breakages of the code that serves, to show that the simulation and the model checker notice them.
+//! Deliberate bugs in the production code, to show that the simulation and the model checker detect them.
 //!
-//! A *mutant* is one safety rule left out. The rule's place in the code asks [`is_on`]; that is the constant `false`
-//! unless the feature `armed` is on, so the compiler removes the branch. With the feature, a process switches on one
-//! mutant at most, at its start. A build without debug assertions (a release build) with the feature does not compile.
+//! A *mutant* disables one safety rule. The code that enforces the rule calls [`is_on`]. Without the feature `armed`, that is the
+//! constant `false`, so the compiler removes the branch. With the feature, a process enables at most one mutant, at startup. The
+//! feature does not compile without debug assertions, so a release build can't include it.
 
 #[cfg(all(feature = "armed", not(debug_assertions)))]
 compile_error!("a release build must not contain mutants: leave the feature `armed` off");
@@ -12,17 +12,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 macro_rules! mutants {
     ($($(#[doc = $doc:literal])* $name:ident = $text:literal,)*) => {
-        /// One rule left out.
+        /// A safety rule that can be disabled.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Mutant {
             $($(#[doc = $doc])* $name,)*
         }
 
         impl Mutant {
-            /// All of them.
+            /// All mutants.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// Its name on the command line.
+            /// Returns the mutant's name on the command line.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -36,7 +36,7 @@ macro_rules! mutants {
 mutants! {
     /// The log reports an append as durable before it is synced.
     AckBeforeFsync = "ack-before-fsync",
-    /// The vote is answered without being synced.
+    /// A node responds to a vote request without syncing its vote.
     VoteNotSynced = "vote-not-synced",
     /// The stored rows may run ahead of what the log has synced.
     RowsAheadOfLog = "rows-ahead-of-log",
@@ -44,25 +44,25 @@ mutants! {
     PurgePastSnapshot = "purge-past-snapshot",
     /// A restarted leader resumes its term without an election.
     LeaderRestore = "leader-restore",
-    /// A linearizable read is answered from whatever is published.
+    /// A linearizable read is served from the local state without a read index.
     StaleReadAsLinearizable = "stale-read-as-linearizable",
     /// A read joins a read-index round that began before it arrived.
     ReadJoinsOlderRound = "read-joins-older-round",
-    /// What the coordinator proposes is not fenced by its leadership.
+    /// The coordinator's proposals are not fenced by its term.
     UnfencedProposals = "unfenced-proposals",
-    /// A heartbeat is answered without a read-index round.
+    /// The leader responds to a heartbeat without a read-index round.
     LeaseWithoutRound = "lease-without-round",
     /// A new leader does not wait for leases that its predecessor may have granted.
     LeaseForgottenByNewLeader = "lease-forgotten-by-new-leader",
-    /// A node is declared down although its lease may still run.
+    /// A node is declared down although its lease may still be valid.
     LeaseNotWaitedFor = "lease-not-waited-for",
-    /// A data node counts a grant before the assignments that it names are installed.
+    /// A data node uses a lease grant before it has installed the assignments that the grant requires.
     GrantBeforeInstalled = "grant-before-installed",
-    /// An in-sync set is accepted whatever version it was proposed on.
+    /// An in-sync set is accepted regardless of the version that it was based on.
     InSyncWithoutVersion = "in-sync-without-version",
-    /// An in-sync set is accepted whatever incarnations its members had.
+    /// An in-sync set is accepted regardless of its members' incarnations.
     InSyncWithoutIncarnation = "in-sync-without-incarnation",
-    /// Another store under the same name keeps its seats in the in-sync sets.
+    /// A new store under an existing node id inherits the old store's in-sync membership.
     WipedStoreKeepsSeat = "wiped-store-keeps-seat",
     /// A promotion is applied without a check that the new primary is in sync.
     PromoteUnchecked = "promote-unchecked",
@@ -70,39 +70,41 @@ mutants! {
     FailoverOfLivePrimary = "failover-of-live-primary",
     /// The last in-sync copy may be dropped.
     LastCopyDropped = "last-copy-dropped",
-    /// The planner counts racks one too generously.
+    /// The planner's rack limit is off by one.
     RackOffByOne = "rack-off-by-one",
-    /// A phase of a migration that is reported again takes effect again.
+    /// A repeated report for a migration phase takes effect again.
     PhaseRepeated = "phase-repeated",
-    /// A snapshot leaves out which requests already took effect.
+    /// A snapshot omits the record of which requests have already taken effect.
     SnapshotWithoutRequests = "snapshot-without-requests",
-    /// A watch that is behind leaves out changes.
+    /// A lagging watch skips changes.
     WatchSkips = "watch-skips",
-    /// A copy acts on requests of lower epochs.
+    /// A copy accepts requests from lower epochs.
     EpochUnchecked = "epoch-unchecked",
-    /// A copy answers under an epoch before it is on disk.
+    /// A copy responds under an epoch before it has persisted that epoch.
     EpochNotStored = "epoch-not-stored",
-    /// A primary answers although its lease is over.
+    /// A primary serves requests although its lease has expired.
     AnswerWithoutLease = "answer-without-lease",
-    /// A primary acknowledges a write when it is on its own disk.
+    /// A primary acknowledges a write as soon as it is on its own disk.
     AckBeforeReplicas = "ack-before-replicas",
     /// A primary makes a write readable before every copy has it.
     ReadableBeforeReplicas = "readable-before-replicas",
-    /// A new primary answers before the copies have become equal to it.
+    /// A new primary serves requests before it has reconciled the other copies.
     NoReconciliation = "no-reconciliation",
-    /// A copy that is being filled takes chunks over newer forwarded writes.
+    /// A copy that is being filled lets chunks overwrite newer forwarded writes.
     ChunkOverForward = "chunk-over-forward",
+    /// A copy that is behind its shard's checkpoint serves as primary.
+    CheckpointIgnored = "checkpoint-ignored",
 }
 
 impl Mutant {
-    /// The mutant of that name.
+    /// Looks up a mutant by name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|mutant| mutant.name() == name)
     }
 }
 
-/// Whether the rule is left out. Constantly false unless mutants are armed.
+/// Whether the mutant is enabled. Always false without the feature `armed`.
 #[cfg(not(feature = "armed"))]
 #[inline(always)]
 #[must_use]
@@ -113,14 +115,14 @@ pub const fn is_on(_: Mutant) -> bool {
 #[cfg(feature = "armed")]
 static ON: AtomicUsize = AtomicUsize::new(usize::MAX);
 
-/// Whether the rule is left out in this process.
+/// Whether the mutant is enabled in this process.
 #[cfg(feature = "armed")]
 #[must_use]
 pub fn is_on(mutant: Mutant) -> bool {
     ON.load(Ordering::Relaxed) == mutant as usize
 }
 
-/// Leaves one rule out from now on, in the whole process.
+/// Enables one mutant for the whole process.
 #[cfg(feature = "armed")]
 pub fn switch_on(mutant: Mutant) {
     ON.store(mutant as usize, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! One request to one control node, without retries: what its sender may conclude.
+//! Sends one request to one control node, without retries, and tells the sender whether it may have been delivered.
 
 use std::future::Future;
 use std::time::Duration;
@@ -9,15 +9,15 @@ use futures::stream::BoxStream;
 use http::{HeaderMap, Method};
 use serde_json::Value;
 
-/// How long an answer is waited for.
+/// The request timeout.
 const PATIENCE: Duration = Duration::from_millis(3_000);
 
-/// An answer's body, as it comes.
+/// A streamed response body.
 pub type Body = BoxStream<'static, Result<Bytes, NoReply>>;
 
-/// Carries requests to control nodes. Bounds in time are its caller's.
+/// The transport to the control nodes. The caller sets the timeouts.
 pub trait Way: Clone + Send + Sync + 'static {
-    /// Sends a request, whose URI is absolute; returns with the answer's headers.
+    /// Sends a request with an absolute URI. Returns once the response headers have arrived.
     ///
     /// # Errors
     /// [`NoReply`].
@@ -30,9 +30,9 @@ pub trait Way: Clone + Send + Sync + 'static {
 /// A request.
 #[derive(Clone, Debug)]
 pub struct Ask {
-    /// GET, PATCH and so on.
+    /// The HTTP method.
     pub method: Method,
-    /// With its query.
+    /// The path, including the query string.
     pub path: String,
     /// A JSON body, or none.
     pub body: Option<Value>,
@@ -43,12 +43,12 @@ pub struct Ask {
 }
 
 impl Ask {
-    /// Reads `path`.
+    /// Creates a GET request for `path`.
     pub fn get(path: impl Into<String>) -> Self {
         Self { method: Method::GET, path: path.into(), body: None, key: None, if_match: None }
     }
 
-    /// Changes something.
+    /// Creates a write request.
     pub fn write(method: Method, path: impl Into<String>, body: Option<Value>) -> Self {
         Self { method, path: path.into(), body, key: None, if_match: None }
     }
@@ -67,18 +67,18 @@ impl Ask {
     }
 }
 
-/// An answer.
+/// A response.
 #[derive(Clone, Debug)]
 pub struct Reply {
-    /// HTTP's.
+    /// The HTTP status.
     pub status: u16,
     /// `X-Cluster-Revision`.
     pub revision: u64,
-    /// The row's revision, where there is a tag.
+    /// The row's revision, if the response has an `ETag`.
     pub etag: Option<u64>,
-    /// JSON, or null.
+    /// The parsed body, or null if it is not JSON.
     pub body: Value,
-    /// The body as it came.
+    /// The raw body.
     pub bytes: Bytes,
 }
 
@@ -94,35 +94,35 @@ impl Reply {
         }
     }
 
-    /// A problem's code.
+    /// Returns the code of an error response.
     #[must_use]
     pub fn code(&self) -> &str {
         self.body["code"].as_str().unwrap_or_default()
     }
 }
 
-/// Why there is no answer.
+/// Why there is no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoReply {
-    /// It was certainly not delivered.
+    /// The request was certainly not delivered.
     Refused,
-    /// It may have been, and may yet take effect.
+    /// The request may have been delivered, and may still take effect.
     Silence,
 }
 
-/// A client's way to the control nodes.
+/// A client for single requests to control nodes.
 #[derive(Clone)]
 pub struct Api<W> {
     way: W,
 }
 
 impl<W: Way> Api<W> {
-    /// By `way`.
+    /// Creates a client that uses the transport `way`.
     pub fn new(way: W) -> Self {
         Self { way }
     }
 
-    /// Asks the control node at `addr` once.
+    /// Sends the request once to the control node at `addr`.
     ///
     /// # Errors
     /// [`NoReply`].
@@ -135,7 +135,7 @@ impl<W: Way> Api<W> {
         let (parts, mut pieces) = self.way.send(request).await?.into_parts();
         let mut body = BytesMut::new();
         while let Some(piece) = pieces.next().await {
-            // Its head was read, and so it was delivered.
+            // The response headers arrived, so the request was delivered.
             body.extend_from_slice(&piece.map_err(|_| NoReply::Silence)?);
         }
         Ok(Reply::new(parts.status.as_u16(), &parts.headers, body.freeze()))

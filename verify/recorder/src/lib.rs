@@ -1,11 +1,11 @@
-//! Clients and watchers of a control cluster that record the answers, for the checkers of `verify/checkers/`.
+//! Clients and watchers of a control cluster that record a history for the checkers in `verify/checkers/`.
 //!
-//! They are the same over a simulated network on virtual time and over sockets: the [`Way`] to the control nodes is passed in, and
-//! so is the [`TakesDown`] that keeps the history. What a client does is drawn from its [`Chance`]; each does one thing at a time.
-//! Time is tokio's.
+//! The same code runs over real sockets and over a simulated network in virtual time. The caller passes in the transport
+//! ([`Way`]) and the history recorder ([`TakesDown`]). Each client runs one operation at a time, chosen by its random number
+//! generator ([`Chance`]). All timing uses tokio's clock.
 //!
-//! Invariant: a request is taken down as not done only where that is certain (`verify/checkers/src/history.rs` says what else has
-//! to hold). How anything is decided is unknown here, and nothing here judges what was seen.
+//! Invariant: a request is recorded as not done only if that is certain (`verify/checkers/src/history.rs` has the other rules).
+//! This crate knows nothing of the cluster's internals, and leaves checking the history to the checkers.
 
 pub mod api;
 pub mod chance;
@@ -22,17 +22,17 @@ pub use chance::Chance;
 pub use registers::{Client, Habits, Registers};
 pub use watcher::Watcher;
 
-/// Where what was seen is taken down. Clones write into the same history.
+/// Records a history. Clones write to the same one.
 pub trait TakesDown: Clone + Send + Sync + 'static {
-    /// The number of an event that happens now.
+    /// Returns the next event number.
     fn event(&self) -> Event;
-    /// An operation on a register ended.
+    /// Records a completed operation on a register.
     fn metadata(&self, op: MetadataOp);
-    /// Something is wrong already.
+    /// Records a violation that was detected without a checker.
     fn violation(&self, rule: &'static str, detail: String);
 }
 
-/// XXH64 of `parts`, one after the other.
+/// Returns the XXH64 of the concatenated `parts`.
 #[must_use]
 pub fn hash_of(parts: &[&[u8]]) -> u64 {
     let mut hash = XxHash64::with_seed(0);

@@ -1,7 +1,7 @@
-//! Clients of the control cluster: they set and read registers, and record the answers.
+//! Clients of the control cluster that write and read registers, and record the responses.
 //!
-//! A register is a row that holds one value: a label of a data node, or a field of the policy, which, having no soft fields,
-//! any control node answers by a read index of its own.
+//! A register is a row that holds one value: a label of a data node, or a field of the policy. The policy has no soft fields, so
+//! any control node serves it itself, after obtaining a read index.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,48 +20,48 @@ use crate::TakesDown;
 use crate::api::{Api, Ask, NoReply, Reply, Way};
 use crate::chance::Chance;
 
-/// The policy's register.
+/// The name of the policy's register.
 const POLICY: &str = "policy";
-/// Where the policy is.
+/// The API path of the policy.
 pub const POLICY_PATH: &str = "/v1/rebalance/policy";
-/// What clients write; whatever the policy held before is lower.
+/// Clients write only values from this one up. The policy's initial value is lower.
 const LOWEST_VALUE: u64 = 1_000_000;
-/// Requests that are kept to be repeated later.
+/// Number of completed requests that a client retains to replay later.
 const KEPT: usize = 16;
-/// Reads at once of one control node, and how often each is repeated.
+/// The number of concurrent readers in a burst, and the number of reads of each.
 const BURST: (u32, u32) = (4, 6);
 
-/// What clients do how often.
+/// The clients' operation mix.
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {
     /// The longest pause between two operations.
     pub pause_ms: u64,
-    /// The longest pause before a request is sent again.
+    /// The longest pause before a retry.
     pub retry_ms: u64,
-    /// Of a hundred operations: writes, repetitions of writes, bursts, linearizable reads. The rest are stale reads.
+    /// The percentages of writes, replayed writes, bursts and linearizable reads. The rest are stale reads.
     pub percent: [u64; 4],
-    /// Of a thousand writes, how many depend on a row's revision.
+    /// How many of 1,000 writes are conditional on the row's revision.
     pub conditional_per_mille: u32,
-    /// Of a thousand of those, how many on one that was just read. Of what was seen some time ago few hold.
+    /// How many of 1,000 conditional writes read the revision first. A condition on an older revision rarely holds.
     pub fresh_per_mille: u32,
 }
 
-/// What the clients share.
+/// The state that the clients share.
 #[derive(Clone)]
 pub struct Registers<R> {
-    /// What they do how often.
+    /// The operation mix.
     pub habits: Habits,
-    /// Client addresses of control nodes; those that are gone refuse.
+    /// The client addresses of the control nodes. Those that are gone refuse connections.
     pub addrs: Arc<Mutex<Vec<String>>>,
-    /// Those of them that learn late what is committed.
+    /// The addresses of the control nodes that learn of commits late.
     pub late: Arc<Mutex<Vec<String>>>,
-    /// Registers that are labels of these data nodes.
+    /// The data nodes whose labels serve as registers.
     pub nodes: Vec<String>,
-    /// What the policy holds beside the register.
+    /// The policy's other fields.
     pub policy: Value,
-    /// Where it is taken down.
+    /// The history recorder.
     pub recorder: R,
-    /// Set when clients are to finish what they have under way, and end.
+    /// Tells the clients to finish their current operation and stop.
     pub stop: Arc<AtomicBool>,
 }
 
@@ -72,9 +72,9 @@ pub struct Client<W, R> {
     chance: Chance,
     process: u32,
     written: u64,
-    /// Row revisions that it saw, for conditions.
+    /// The last row revision seen for each register, for conditional writes.
     seen: BTreeMap<String, u64>,
-    /// Writes that were answered, to be asked again.
+    /// Completed writes, to be replayed.
     kept: Vec<Kept>,
 }
 
@@ -86,7 +86,7 @@ struct Kept {
 }
 
 impl<W: Way, R: TakesDown> Client<W, R> {
-    /// The client with this number, which no other client of the run has.
+    /// Creates a client. `process` must be unique within the run.
     pub fn new(shared: Registers<R>, way: W, chance: Chance, process: u32) -> Self {
         let api = Api::new(way);
         Self { shared, api, chance, process, written: 0, seen: BTreeMap::new(), kept: Vec::new() }
@@ -113,7 +113,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
         }
     }
 
-    /// One write and one read of each register at the control node `addr`; whether all were answered.
+    /// Writes and reads each register once at the control node `addr`. Returns whether all operations succeeded.
     pub async fn round(&mut self, addr: &str) -> bool {
         let mut fine = true;
         for register in self.registers() {
@@ -125,7 +125,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
         fine
     }
 
-    /// A client that does something while this one does something else.
+    /// Creates a sub-client with its own process number, for an operation that runs concurrently.
     fn lane(&self, n: u32) -> Self {
         Self {
             shared: self.shared.clone(),
@@ -193,7 +193,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
         }
     }
 
-    /// Asks again what was answered, under its key: the answer is the same, and nothing happens.
+    /// Replays a completed write with its idempotency key. It must get the same response and have no effect.
     async fn repeat(&mut self) {
         let last = self.kept.len().saturating_sub(1) as u64;
         let at = usize::try_from(self.chance.between(0, last)).unwrap_or(0);
@@ -208,9 +208,9 @@ impl<W: Way, R: TakesDown> Client<W, R> {
         }
     }
 
-    /// Concurrent reads of one control node while the register is written. The writer then reads there, too.
-    /// The register is the policy, since followers pass reads of data nodes on to the leader. A round lasts longer if the leader
-    /// learns late what is committed.
+    /// Runs concurrent reads at one control node while the register is written. The writer then reads there too. The register is
+    /// the policy, since followers forward reads of data nodes to the leader. A node that learns of commits late is preferred,
+    /// since its read rounds last longer.
     async fn burst(&mut self) {
         let (register, addr) = (POLICY.to_owned(), self.late_addr().unwrap_or_else(|| self.any_addr()));
         let (value, ask) = self.new_write(&register, None);
@@ -232,7 +232,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
         join(join_all(reads), writes).await;
     }
 
-    /// Sends until there is an outcome, or, without a key, once.
+    /// Sends a write and records its outcome. Retries a few times if the write has an idempotency key.
     async fn send(&mut self, register: &str, value: &str, ask: &Ask, at: Option<&str>) -> WriteOutcome {
         let call = self.shared.recorder.event();
         let tries = if ask.key.is_some() { self.chance.between(1, 6) } else { 1 };
@@ -241,7 +241,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
             let addr = at.map_or_else(|| self.any_addr(), str::to_owned);
             let answer = self.api.ask(&addr, ask).await;
             match judge(&answer) {
-                // An earlier try may have been delivered, and of one under a key the network may have made two.
+                // An earlier attempt may have been delivered, and the network may have duplicated a request that has a key.
                 WriteOutcome::NotDone if ask.key.is_some() && answer.is_ok() => {
                     outcome = WriteOutcome::Unknown
                 }
@@ -299,7 +299,7 @@ fn path_of(register: &str) -> String {
     }
 }
 
-/// The content of an answer to a read: a row, or that there is none. `None` for other answers.
+/// Parses the response to a read: either a row, or its absence. Returns `None` for any other response.
 fn read_of(register: &str, reply: &Reply) -> Option<MetadataRead> {
     let cluster_revision = Revision(reply.revision);
     match (reply.status, reply.code()) {
@@ -314,7 +314,7 @@ fn read_of(register: &str, reply: &Reply) -> Option<MetadataRead> {
     }
 }
 
-/// What an answer to a write says of its effect (docs/errors.md).
+/// Derives a write's outcome from its response (docs/reference/errors.md).
 fn judge(answer: &Result<Reply, NoReply>) -> WriteOutcome {
     match answer {
         Err(NoReply::Refused) => WriteOutcome::NotDone,

@@ -1,4 +1,4 @@
-//! Follows `GET /v1/watch` at one control node after the other, and records its events.
+//! Follows `GET /v1/watch`, switching between control nodes, and records the events.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::api::{Body, Way};
 use crate::chance::Chance;
 use crate::hash_of;
 
-/// A connection that says nothing for so long is left.
+/// The watcher drops a connection that has been idle for this long.
 const SILENCE: Duration = Duration::from_secs(4);
 
 /// One watcher.
@@ -22,27 +22,27 @@ pub struct Watcher<W> {
     addrs: Arc<Mutex<Vec<String>>>,
     way: W,
     chance: Chance,
-    /// The events so far, to be read while it watches.
+    /// The events so far. They can be read while the watcher runs.
     pub record: Arc<Mutex<WatchRecord>>,
     revision: Option<u64>,
 }
 
 impl<W: Way> Watcher<W> {
-    /// The watcher with this number.
+    /// Creates a watcher with the number `stream`.
     #[must_use]
     pub fn new(addrs: Arc<Mutex<Vec<String>>>, way: W, chance: Chance, stream: u32) -> Self {
         let record = WatchRecord { stream, generation: 0, items: Vec::new() };
         Self { addrs, way, chance, record: Arc::new(Mutex::new(record)), revision: None }
     }
 
-    /// Watches without end.
+    /// Watches forever.
     pub async fn run(mut self) {
         loop {
             let addr = {
                 let addrs = self.addrs.lock().unwrap_or_else(PoisonError::into_inner);
                 self.chance.pick(&addrs).cloned().unwrap_or_default()
             };
-            // Also leaves connections that work, so that many are resumed.
+            // Drop healthy connections too, to exercise resumption.
             let stay = Duration::from_millis(self.chance.between(500, 10_000));
             drop(tokio::time::timeout(stay, self.follow(&addr)).await);
             self.chance.wait_ms(1, 200).await;

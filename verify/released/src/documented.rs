@@ -1,4 +1,4 @@
-//! The public paths that the library documentation and docs/data-nodes.md name.
+//! The public paths that the library documentation and docs/operating/data-nodes.md name.
 
 use std::path::{Path, PathBuf};
 

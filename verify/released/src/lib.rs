@@ -1,10 +1,12 @@
-//! Programs written against the first release (commit 1089ecb), as they stood there: what users have must keep compiling.
+//! Programs written against the releases, which must keep compiling. `api` uses every public item of 443464f; the other modules are
+//! the examples of 1089ecb, unchanged.
 //!
-//! Where one no longer compiles, mend the library, for instance by a re-export, and not the program.
+//! If one no longer compiles, fix the library and not the program.
 
 #![allow(dead_code, unused_imports, reason = "nothing here runs")]
 #![allow(clippy::let_underscore_must_use, clippy::unwrap_used, reason = "the copies stay as they are")]
 
+mod api;
 /// examples/data-node/src/main.rs
 mod data_node;
 mod documented;

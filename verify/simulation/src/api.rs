@@ -1,4 +1,4 @@
-//! The way of clients and watchers over the simulated network.
+//! The transport of clients and watchers over the simulated network.
 
 use std::sync::Arc;
 
@@ -10,14 +10,14 @@ use ruvector_cluster_witness::{Body, NoReply, Way};
 use crate::host::Host;
 use crate::net::{Net, NetExchange};
 
-/// A process of its own, from which control nodes are asked.
+/// A simulated process that sends requests to control nodes.
 #[derive(Clone)]
 pub struct NetWay {
     exchange: Arc<NetExchange>,
 }
 
 impl NetWay {
-    /// Of a new process with this name.
+    /// Creates the transport of a new process with this name.
     #[must_use]
     pub fn new(net: &Net, name: &str) -> Self {
         Self { exchange: net.exchange(&Host::new(name)) }

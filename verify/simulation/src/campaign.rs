@@ -1,4 +1,4 @@
-//! Many runs: on several threads, until enough seeds or minutes are through, and what they came to together.
+//! A campaign: runs many seeds on several threads, up to a count or a time limit, and aggregates the results.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -9,51 +9,51 @@ use crate::fault_kind::FaultKind;
 use crate::run::{Report, run};
 use crate::stats::Stats;
 
-/// So many violations of a run are printed.
+/// Maximum number of violations printed per run.
 const SHOWN: usize = 5;
-/// Letters of a violation that are printed.
+/// Maximum number of characters printed per violation.
 const SHOWN_LETTERS: usize = 1_500;
-/// Runs below this number are too few to say that a kind of fault did not come.
+/// The number of runs from which every kind of fault is required to have occurred.
 const MANY: u64 = 20;
 
-/// What to run.
+/// The configuration of a campaign.
 #[derive(Clone, Debug)]
 pub struct Campaign {
-    /// Not these.
+    /// Seeds to skip.
     pub without: Vec<u64>,
-    /// These first.
+    /// Regression seeds, which run first.
     pub regressions: Vec<u64>,
-    /// Then from this one on.
+    /// The first of the consecutive seeds that run next.
     pub from: u64,
-    /// So many of those.
+    /// The number of consecutive seeds.
     pub seeds: u64,
     /// No new run begins after this time.
     pub minutes: Option<u64>,
-    /// Threads.
+    /// Number of threads.
     pub jobs: usize,
-    /// The first run with a violation ends it.
+    /// Whether to stop at the first run with a violation.
     pub stops_at_first: bool,
-    /// A line for each run.
+    /// Whether to print a line for each run.
     pub prints: bool,
 }
 
-/// What came of it.
+/// The result of a campaign.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Runs.
+    /// Number of runs.
     pub runs: u64,
-    /// Seeds with a violation, and its rule.
+    /// The failed seeds, each with the first rule that it violated.
     pub failed: Vec<(u64, String)>,
-    /// Summed up.
+    /// The statistics, summed over all runs.
     pub stats: Stats,
-    /// Real time.
+    /// Elapsed real time.
     pub took_ms: u64,
 }
 
-/// Runs all of it.
+/// Runs the campaign.
 ///
 /// # Panics
-/// When a thread of it does: a bug in the simulation.
+/// If a worker thread panics, which is a bug in the simulation.
 #[must_use]
 pub fn campaign(plan: &Campaign) -> Outcome {
     let began_ms = SystemClock.boot_ms();
@@ -125,7 +125,7 @@ fn take(outcome: &mut Outcome, report: &Report, prints: bool) {
 }
 
 impl Outcome {
-    /// What has to have happened, and did not: in its absence the runs show nothing.
+    /// Lists the coverage minimums that were not met. Runs in which too little happened prove nothing.
     #[must_use]
     pub fn missing(&self) -> Vec<String> {
         let mut missing = Vec::new();
@@ -157,7 +157,7 @@ impl Outcome {
         missing
     }
 
-    /// Prints what the runs came to.
+    /// Prints a summary of the runs.
     pub fn print(&self) {
         let stats = &self.stats;
         let hours = stats.simulated.as_secs_f64() / 3_600.0;

@@ -1,4 +1,4 @@
-//! All machines of a run.
+//! All simulated machines of a run.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,31 +17,31 @@ use crate::data::store::DataDisk;
 use crate::plan::Plan;
 use ruvector_cluster_witness::{Api, Ask, Reply, TakesDown};
 
-/// Control nodes that may be replaced in a run.
+/// Maximum number of control nodes that may be replaced in a run.
 const REPLACEMENTS: usize = 4;
 
-/// The machines, and an operator's way to them.
+/// The machines, and an operator's client for them.
 pub struct Cluster {
-    /// What all parts share.
+    /// The state that all components share.
     pub world: World,
     /// `host:port` of the control nodes' client APIs.
     pub addrs: Arc<Mutex<Vec<String>>>,
-    /// Those of them that learn late what is committed.
+    /// The addresses of the control nodes that learn of commits late.
     pub late: Arc<Mutex<Vec<String>>>,
-    /// Where data nodes' panics and bad ends are written down.
+    /// Records the panics and unexpected exits of data nodes.
     pub failures: Failures,
     control: Mutex<Vec<Arc<ControlNode>>>,
     data: Mutex<Vec<DataNode>>,
     operator: Api<NetWay>,
     numbers: Mutex<usize>,
-    /// Control nodes whose disks fail, and until when after that: that they stop is right.
+    /// The control nodes that may stop because of an injected disk error, with the time when that excuse expires.
     failing: Mutex<BTreeMap<String, Option<Instant>>>,
 }
 
-/// So long after a disk's failures were lifted they may still stop a node.
+/// A node may still stop for this long after its disk errors were cleared.
 const FAILURES_LAST: Duration = Duration::from_secs(5);
 
-/// The addresses of the control nodes and of their possible replacements, since data nodes get their list once.
+/// Returns the addresses of the control nodes and of their possible replacements, since data nodes get their list only once.
 #[must_use]
 pub fn control_addresses(plan: &Plan) -> Vec<String> {
     (1..=plan.control_nodes + REPLACEMENTS).map(|number| address(number).to_string()).collect()
@@ -52,14 +52,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Cluster {
-    /// The machines of the plan, none of them started.
+    /// Creates the plan's machines without starting them.
     #[must_use]
     pub fn new(world: World) -> Arc<Self> {
         let plan = world.plan.clone();
         let seeds: Vec<String> = (1..=plan.control_nodes).map(|n| address(n).to_string()).collect();
         let node = |n| {
             let mut seeds = seeds.clone();
-            // All have the first one as a seed. Otherwise they might rightly found two clusters.
+            // Every node keeps the first one as a seed. Otherwise they could legitimately bootstrap two clusters.
             if plan.rough_founding && plan.expects.is_none() && world.chance.per_mille(500) {
                 seeds.remove(world.chance.between(1, seeds.len() as u64 - 1) as usize);
             }
@@ -80,7 +80,7 @@ impl Cluster {
         })
     }
 
-    /// Starts everything, in an order by chance.
+    /// Starts the control nodes in random order, then the data nodes.
     pub fn start(&self) {
         if self.world.plan.rough_founding {
             self.add_control();
@@ -112,38 +112,38 @@ impl Cluster {
         }
     }
 
-    /// The control nodes at present.
+    /// Returns the current control nodes.
     #[must_use]
     pub fn control(&self) -> Vec<Arc<ControlNode>> {
         lock(&self.control).clone()
     }
 
-    /// The names of all machines.
+    /// Returns the names of all machines.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         let control = self.control().into_iter().map(|node| node.name.clone());
         control.chain(self.data_names()).collect()
     }
 
-    /// The names of the data nodes.
+    /// Returns the names of the data nodes.
     #[must_use]
     pub fn data_names(&self) -> Vec<String> {
         lock(&self.data).iter().map(|node| node.machine().node.to_string()).collect()
     }
 
-    /// How many data nodes there are.
+    /// Returns the number of data nodes.
     #[must_use]
     pub fn data_nodes(&self) -> usize {
         lock(&self.data).len()
     }
 
-    /// Which of them has this name.
+    /// Returns the index of the data node with this name.
     #[must_use]
     pub fn data_at(&self, node: &NodeId) -> Option<usize> {
         lock(&self.data).iter().position(|data| data.machine().node == *node)
     }
 
-    /// The leader of the highest term that is not paused.
+    /// Returns the leader with the highest term, ignoring paused nodes.
     #[must_use]
     pub fn leader(&self) -> Option<Arc<ControlNode>> {
         let term = |node: &Arc<ControlNode>| Some(node.live()?.node.leadership().borrow().mine?.term);
@@ -152,7 +152,7 @@ impl Cluster {
         leading.max_by_key(|(term, _)| *term).map(|(_, node)| node)
     }
 
-    /// Does something with a data node.
+    /// Calls `act` with the data node at this index.
     pub fn with_data<T>(&self, at: usize, act: impl FnOnce(&mut DataNode) -> T) -> Option<T> {
         lock(&self.data).get_mut(at).map(act)
     }
@@ -163,13 +163,13 @@ impl Cluster {
         *lock(&self.numbers) < self.world.plan.control_nodes + REPLACEMENTS
     }
 
-    /// A control node that takes the place of `old`, on an empty disk, under a new name.
+    /// Replaces `old` by a control node with an empty disk and a new name.
     pub fn replace_control(&self, old: &ControlNode) -> Arc<ControlNode> {
         self.forget_control(old);
         self.add_control()
     }
 
-    /// A control node beside the others, on an empty disk, not started; it looks for them.
+    /// Adds a control node with an empty disk and the existing nodes as its seeds. Does not start it.
     pub fn add_control(&self) -> Arc<ControlNode> {
         let number = {
             let mut numbers = lock(&self.numbers);
@@ -183,22 +183,22 @@ impl Cluster {
         node
     }
 
-    /// A control node is gone for good.
+    /// Removes a control node permanently.
     pub fn forget_control(&self, old: &ControlNode) {
         lock(&self.control).retain(|known| known.name != old.name);
         lock(&self.addrs).retain(|known| *known != old.addr());
     }
 
-    /// All control nodes are gone with their disks: new ones stand where the first ones stood, not started.
+    /// Destroys all control nodes and their disks, and creates new ones at the original addresses. Does not start them.
     pub fn renew_control(&self) -> Vec<Arc<ControlNode>> {
         let first = address(1).to_string();
-        // The first one has a cluster, or founds one of its own; the others join it.
+        // The first node already has a cluster or bootstraps one alone. The others join it.
         let seeds = |n| if n == 1 { Vec::new() } else { vec![first.clone()] };
         self.replace_all_control(&self.world, seeds)
     }
 
-    /// As [`Cluster::renew_control`], but the new ones found a cluster together, as the first ones did. What they do is taken down in
-    /// `world`.
+    /// Like [`Cluster::renew_control`], but the new nodes bootstrap a cluster together, as the original ones did. Their activity
+    /// is recorded in `world`.
     pub fn renew_founders(&self, world: &World) -> Vec<Arc<ControlNode>> {
         let all: Vec<String> = (1..=world.plan.control_nodes).map(|n| address(n).to_string()).collect();
         self.replace_all_control(world, |_| all.clone())
@@ -219,21 +219,21 @@ impl Cluster {
         control.clone()
     }
 
-    /// The newest state that any live control node has published.
+    /// Returns the newest state that any running control node has published.
     #[must_use]
     pub fn newest_state(&self) -> Option<Arc<Metadata>> {
         let live = self.control().into_iter().filter_map(|node| node.live());
         live.map(|live| live.state.borrow().clone()).max_by_key(|state| state.revision())
     }
 
-    /// Asks one control node by chance.
+    /// Sends a request to a random control node.
     pub async fn operate(&self, ask: &Ask) -> Option<Reply> {
         let addrs = lock(&self.addrs).clone();
         let addr = self.world.chance.pick(&addrs).cloned()?;
         self.operator.ask(&addr, ask).await.ok()
     }
 
-    /// As [`Cluster::insist`], for at most `bound`.
+    /// Like [`Cluster::insist`], but with the timeout `bound` instead of a number of attempts.
     pub async fn insist_for(
         &self,
         ask: &Ask,
@@ -243,7 +243,7 @@ impl Cluster {
         tokio::time::timeout(bound, self.insist(ask, u32::MAX, fine)).await.ok().flatten()
     }
 
-    /// Asks until the answer is fine, or `tries` are used up.
+    /// Retries a request up to `tries` times, until the response satisfies `fine`.
     pub async fn insist(&self, ask: &Ask, tries: u32, fine: impl Fn(&Reply) -> bool) -> Option<Reply> {
         for _ in 0..tries {
             if let Some(reply) = self.operate(ask).await.filter(|reply| fine(reply)) {
@@ -254,17 +254,17 @@ impl Cluster {
         None
     }
 
-    /// The disk of a control node begins to fail, or no longer does.
+    /// Records that a control node's disk has started or stopped failing.
     pub fn set_failing(&self, name: &str, fails: bool) {
         let until = (!fails).then(|| Instant::now() + FAILURES_LAST);
         lock(&self.failing).insert(name.to_owned(), until);
     }
 
-    /// Starts again what ended by itself. A control node may end by itself only when its disk failed.
+    /// Restarts the control nodes that exited on their own. Such an exit is a violation unless the node's disk failed.
     pub fn revive(&self) {
         for node in self.control() {
             if let Some(why) = node.stopped() {
-                // The operator's request had no answer, and the node is still to be replaced.
+                // The removal took effect although the operator got no response. The node still has to be replaced.
                 if node.was_removed() {
                     continue;
                 }
@@ -277,7 +277,7 @@ impl Cluster {
         }
     }
 
-    /// The run is over: what it took is freed.
+    /// Stops all nodes and frees the run's resources.
     pub fn end(&self) {
         for node in lock(&self.control).drain(..) {
             node.kill(End::Kill);
@@ -286,7 +286,8 @@ impl Cluster {
         self.world.net.end();
     }
 
-    /// Everything runs again, on disks and links without faults. Whose last copy is gone is let in without it.
+    /// Heals all disks and links, and resumes or restarts all nodes. A data node that lost a last copy registers with
+    /// `accept_data_loss`.
     pub fn heal(&self) {
         self.world.net.heal();
         self.world.net.set_quality(crate::net::Quality::GOOD);

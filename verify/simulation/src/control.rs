@@ -1,4 +1,4 @@
-//! A control node: the server as it ships, over a simulated disk, network and clock.
+//! A simulated control node: the production server on a simulated disk, network and clock.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,33 +26,33 @@ use crate::trace::Trace;
 use ruvector_cluster_check::history::Seen;
 use ruvector_cluster_witness::{Chance, hash_of};
 
-/// Segments of the log: small, so that runs have many.
+/// The log segment size. It is small, so that a run has many segments.
 const SEGMENT_BYTES: u64 = 64 << 10;
-/// Records kept in memory: few, so that some are read from the disk.
+/// The log cache size. It is small, so that some records are read from disk.
 const CACHE_BYTES: u64 = 16 << 10;
 
-/// A process that ended by itself is started again after so long.
+/// The delay before a process that exited on its own is restarted.
 const SUPERVISOR: Duration = Duration::from_millis(500);
 
-/// What a control node's parts share with the rest of the run.
+/// The state that control nodes share with the rest of the run.
 #[derive(Clone)]
 pub struct World {
     /// The network.
     pub net: Net,
-    /// For everything that is drawn.
+    /// The random number generator.
     pub chance: Chance,
-    /// Where everything is taken down.
+    /// The history recorder.
     pub recorder: Recorder,
-    /// What happened.
+    /// The event trace.
     pub trace: Trace,
-    /// The run.
+    /// The run's configuration.
     pub plan: Arc<Plan>,
-    /// The state as it has to be.
+    /// The reference state machine.
     pub reference: Reference,
 }
 
 impl World {
-    /// Snapshots that a control node sent to another, so far.
+    /// Counts the snapshots that control nodes have sent to each other.
     #[must_use]
     pub fn installs(&self) -> u64 {
         self.net.counts().snapshots
@@ -62,13 +62,13 @@ impl World {
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// SIGKILL: what was written is there.
+    /// SIGKILL: all written data survives.
     Kill,
-    /// Power loss: what was not synced is there in parts, or not.
+    /// Power loss: unsynced data may be partly or wholly lost.
     PowerLoss,
 }
 
-/// One control node, alive or not.
+/// A control node, whether it is running or not.
 pub struct ControlNode {
     world: World,
     /// Its name.
@@ -85,14 +85,14 @@ struct State {
     host: Option<Host>,
     running: Option<Arc<Running>>,
     runs: u32,
-    /// Why it does not run, where it ended by itself, and since when.
+    /// Why and when the process exited, if it did so on its own.
     stopped: Option<(String, Instant)>,
 }
 
-/// A node's handles while it runs.
+/// The handles of a running node.
 #[derive(Clone)]
 pub struct Live {
-    /// Consensus.
+    /// The Raft node.
     pub node: Node,
     /// The replicated state as published.
     pub state: watch::Receiver<Arc<Metadata>>,
@@ -102,7 +102,7 @@ pub struct Live {
     pub run: u32,
 }
 
-/// Where the client API of the control node with this number is.
+/// Returns the client address of the control node with this number.
 #[must_use]
 pub fn address(number: usize) -> SocketAddr {
     let last = u8::try_from(number).unwrap_or(u8::MAX);
@@ -110,7 +110,7 @@ pub fn address(number: usize) -> SocketAddr {
 }
 
 impl ControlNode {
-    /// The node with this number, on an empty disk, not started; it looks for its cluster at `seeds`.
+    /// Creates the node with this number on an empty disk, without starting it. It discovers its cluster through `seeds`.
     #[must_use]
     pub fn new(world: World, number: usize, seeds: Vec<String>) -> Self {
         let clock =
@@ -137,31 +137,31 @@ impl ControlNode {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `host:port` of its client API.
+    /// Returns the `host:port` of the node's client API.
     #[must_use]
     pub fn addr(&self) -> String {
         self.listen.to_string()
     }
 
-    /// Where other control nodes reach it.
+    /// Returns the address of the node's peer listener.
     #[must_use]
     pub fn peer_addr(&self) -> SocketAddr {
         SocketAddr::new(self.listen.ip(), self.listen.port() + 1_000)
     }
 
-    /// Its clocks.
+    /// Returns the node's clocks.
     #[must_use]
     pub fn clock(&self) -> &SimClock {
         &self.clock
     }
 
-    /// Its disk, as the present process has it.
+    /// Returns the current process's handle to the disk.
     #[must_use]
     pub fn disk(&self) -> SimDisk {
         self.state().disk.clone()
     }
 
-    /// Its handles, while it runs.
+    /// Returns the node's handles, if it is running.
     #[must_use]
     pub fn live(&self) -> Option<Live> {
         let state = self.state();
@@ -174,32 +174,32 @@ impl ControlNode {
         })
     }
 
-    /// Whether it believes to have been taken in by its cluster at some time.
+    /// Whether the node believes that it is or was a member of its cluster.
     #[must_use]
     pub fn was_member(&self) -> bool {
         let running = |live: Live| *live.node.phase().borrow() == Phase::Running;
         self.live().is_some_and(running) || self.was_removed()
     }
 
-    /// Whether it ended because its cluster does not take it back.
+    /// Whether the node exited because it was removed from its cluster.
     #[must_use]
     pub fn was_removed(&self) -> bool {
         self.state().stopped.as_ref().is_some_and(|(why, _)| why.contains(REMOVED_BEFORE))
     }
 
-    /// Whether there is a process, be it paused or starting.
+    /// Whether the node has a process, even a paused or starting one.
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.state().host.is_some()
     }
 
-    /// Whether its process stands still.
+    /// Whether the node's process is paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.state().host.as_ref().is_some_and(Host::is_paused)
     }
 
-    /// Why it ended by itself, if it did, once a supervisor would start it again.
+    /// Returns why the node exited on its own, once a supervisor's restart delay has passed.
     #[must_use]
     pub fn stopped(&self) -> Option<String> {
         let state = self.state();
@@ -207,11 +207,11 @@ impl ControlNode {
         (since.elapsed() >= SUPERVISOR).then(|| why.clone())
     }
 
-    /// Makes its empty disk what a backup restores to.
+    /// Restores a backup onto the node's empty disk.
     ///
     /// # Errors
-    /// What was wrong with the backup or the disk.
-    pub async fn restore(&self, backup: Backup) -> Result<(), String> {
+    /// A description of the problem with the backup or the disk.
+    pub async fn restore(&self, backup: Backup, now_us: u64) -> Result<(), String> {
         let (disk, rows) = {
             let state = self.state();
             (state.disk.clone(), state.rows.clone())
@@ -219,13 +219,14 @@ impl ControlNode {
         let raft_id = (self.world.chance.bits() >> 11).max(1);
         let options = OpenOptions { raft_id: Some(raft_id), ..self.open_options() };
         let target = Target { disk: Arc::new(disk), rows: Arc::new(rows), options };
-        let cluster_id = format!("{:032x}", self.world.chance.bits());
+        let cluster_id =
+            backup.state.restored_id(now_us, self.world.chance.bits() as u32).ok_or("it is empty")?;
         if let Ok(Some(state)) = backup.state.restored_as(&cluster_id) {
             self.world.reference.restart(state);
         }
         let restored = restore_into(target, backup, &self.config(), cluster_id).await;
         restored.map(drop).map_err(|error| format!("{:#}", anyhow::Error::from(error)))?;
-        // The command that restored has ended; its locks and what it had not synced are gone.
+        // The restore command has exited, so its locks and its unsynced data are gone.
         let mut state = self.state();
         state.disk = state.disk.crash(self.world.chance.bits());
         state.rows = state.rows.crash(self.world.chance.bits());
@@ -258,7 +259,6 @@ impl ControlNode {
     fn parts(&self, host: &Host, state: &State) -> Parts {
         let chance = &self.world.chance;
         let (recorder, reference) = (self.world.recorder.clone(), self.world.reference.clone());
-        // Known once the directory is open; entries are applied only after that.
         let raft_id = (chance.bits() >> 11).max(1);
         let open = OpenOptions { raft_id: Some(raft_id), ..self.open_options() };
         let own = hash_of(&[self.name.as_bytes()]);
@@ -275,7 +275,7 @@ impl ControlNode {
             request_prefix: chance.bits(),
             observer: Some(Arc::new(move |index, time_ms, command| {
                 let digest = hash_of(&[&time_ms.to_le_bytes(), command]);
-                // Entries have no say in whose log they are in: the name will do for telling logs apart.
+                // Applied entries are compared across all nodes, so a hash of the name is enough to identify this one.
                 recorder.node(own, Seen::Applied { index, digest });
                 if let Some((revision, hash)) = reference.take(index, time_ms, command) {
                     recorder.node(0, Seen::State { index: revision, hash });
@@ -285,7 +285,7 @@ impl ControlNode {
         }
     }
 
-    /// Starts its process, unless there is one.
+    /// Starts the node's process unless it already has one.
     pub fn start(self: &Arc<Self>) {
         let (host, parts) = {
             let mut state = self.state();
@@ -324,7 +324,7 @@ impl ControlNode {
         Ok(server::start_with(&config, Extras::default(), security, self.listen, parts).await?)
     }
 
-    /// The process ended by itself.
+    /// Handles a process that exited on its own.
     fn ended(&self, host: &Host, why: String) {
         self.world.trace.note(&[&self.name, "stopped:", &why]);
         let mut state = self.state();
@@ -334,7 +334,7 @@ impl ControlNode {
         }
     }
 
-    /// Ends its process; false where there is none.
+    /// Ends the node's process. Returns false if there is none.
     pub fn kill(&self, how: End) -> bool {
         let mut state = self.state();
         let is_up = state.host.is_some();
@@ -347,8 +347,8 @@ impl ControlNode {
 
     fn end(&self, state: &mut State, how: End) {
         let Some(host) = state.host.take() else { return };
-        // The disk first: from here on nothing of the old process reaches it.
-        // What sled has not written itself dies with its process, too.
+        // Detach the disk first, so that no later write of the old process reaches it. Data that sled has not written yet is also
+        // lost with the process.
         (state.disk, state.rows) = match how {
             End::Kill => (state.disk.kill(), state.rows.crash(self.world.chance.bits())),
             End::PowerLoss => {
@@ -361,7 +361,7 @@ impl ControlNode {
         host.kill();
     }
 
-    /// Stops the process where it is, or lets it go on; false where there is none.
+    /// Pauses or resumes the process. Returns false if there is none.
     pub fn set_paused(&self, paused: bool) -> bool {
         let state = self.state();
         if let Some(host) = &state.host {
@@ -375,19 +375,19 @@ impl ControlNode {
         state.host.is_some()
     }
 
-    /// How its disk behaves from now on.
+    /// Calls `set` with the node's disk, to configure its behavior.
     pub fn with_disk(&self, set: impl FnOnce(&SimDisk)) {
         set(&self.state().disk);
     }
 
-    /// Leaves no room on its disk, for the log and for the stored rows.
+    /// Fills the disk, for both the log and the stored rows.
     pub fn fill_disk(&self) {
         let state = self.state();
         state.disk.set_capacity(Some(0));
         state.rows.set_full(true);
     }
 
-    /// Lifts every fault of its disk.
+    /// Clears all disk faults.
     pub fn heal_disk(&self) {
         self.state().rows.set_full(false);
         self.with_disk(|disk| {

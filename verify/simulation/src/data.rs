@@ -1,10 +1,10 @@
-//! Simulated data nodes and their clients: the shipped agent, replica and shell, over disks in memory that lose power.
+//! Simulated data nodes and their clients: the production agent, replica and runtime, on in-memory disks that can lose power.
 //!
-//! What is here takes the place of files ([`store`]) and sockets ([`message`], [`service`]) of examples/vector-node, and no
-//! more than that. Who decides anything, and in which order a copy takes things in, is the client library's code.
+//! This module replaces only the files ([`store`]) and sockets ([`message`], [`service`]) of examples/vector-node. The client
+//! library makes all decisions, and determines the order in which a copy handles events.
 //!
-//! Invariants: nothing here draws from the system or reads its time; maps are ordered, and `select!` is biased. A task that
-//! panics, or an agent that ends, is written down in [`failures`].
+//! Invariants: nothing here uses the system's randomness or clock. Maps are ordered, and `select!` is biased. A task that panics,
+//! or an agent that exits, is recorded in [`failures`].
 
 pub mod client;
 pub mod clock;

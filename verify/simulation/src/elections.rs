@@ -1,4 +1,4 @@
-//! Elections under partitions that no chance would draw.
+//! Tests elections under specific partitions that random faults are unlikely to produce.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::record::Recorder;
 use crate::reference::Reference;
 use crate::trace::Trace;
 
-/// Five control nodes on a good network, and nothing else.
+/// Creates five control nodes on a fault-free network, without data nodes.
 fn five(seed: u64) -> Arc<Cluster> {
     let plan =
         Plan { control_nodes: 5, data_nodes: 0, rough_founding: false, expects: None, ..Plan::of(seed) };
@@ -38,10 +38,10 @@ async fn next_leader(cluster: &Cluster, old: Option<&str>) -> String {
     tokio::time::timeout(Duration::from_secs(20), leads).await.expect("a majority elects a leader")
 }
 
-/// One is dead, and the leader reaches but one other: the three that reach each other need that one's vote, which the old leader's
-/// heartbeats kept from them for ever.
+/// One node is dead, and the leader reaches only one follower. The three connected nodes need that follower's vote, so the old
+/// leader's heartbeats must not keep it from voting.
 #[tokio::test(start_paused = true)]
-async fn a_majority_elects_though_the_old_leader_still_reaches_one_of_it() {
+async fn majority_elects_despite_partially_connected_old_leader() {
     for seed in 1..=5 {
         let cluster = five(seed);
         cluster.start();

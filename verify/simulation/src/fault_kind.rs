@@ -1,4 +1,4 @@
-//! The kinds of faults that a run may meet.
+//! The kinds of fault that a run may inject.
 
 macro_rules! kinds {
     ($($(#[doc = $doc:literal])* $name:ident,)*) => {
@@ -9,7 +9,7 @@ macro_rules! kinds {
         }
 
         impl FaultKind {
-            /// All of them.
+            /// All kinds.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
         }
     };
@@ -20,66 +20,69 @@ kinds! {
     ControlKill,
     /// A control node loses power.
     ControlPowerLoss,
-    /// A control node loses power in the midst of one of its next disk operations.
+    /// A control node loses power during one of its next disk operations.
     ControlCrashAtDiskOp,
     /// Every machine loses power at once.
     PowerLossOfAll,
-    /// A control node stands still.
+    /// A control node is paused.
     ControlPause,
-    /// The leader stands still, for longer than leases last.
+    /// The leader is paused for longer than a lease.
     LeaderPause,
-    /// A control node's syncs take long.
+    /// A control node's syncs are slow.
     ControlSlowDisk,
-    /// A control node's disk does not answer for a while.
+    /// A control node's disk hangs for a while.
     ControlStalledDisk,
     /// A control node's disk fails a sync, a write or a read.
     ControlDiskError,
     /// A control node's disk is full for a while.
     ControlDiskFull,
-    /// A machine's time of day jumps.
+    /// A machine's wall clock jumps.
     WallClockJump,
-    /// The leader hands over on an operator's wish.
+    /// An operator transfers leadership.
     LeaderTransfer,
-    /// A control node is removed for good, and another one takes its place.
+    /// A control node is removed permanently, and a new one joins.
     MemberReplaced,
-    /// A control node takes the seat of one that runs, by one change of the membership.
+    /// A new control node replaces a running one in a single membership change.
     MemberSwapped,
     /// A machine is cut off from all others.
     Isolation,
-    /// The machines fall into two parts.
+    /// The machines are partitioned into two groups.
     Partition,
-    /// A machine's messages do not arrive; others' reach it.
+    /// A machine's outgoing messages are dropped, but incoming ones arrive.
     OneWayCut,
-    /// Single links are cut.
+    /// Random individual links are cut.
     PartialCut,
-    /// The leader keeps some data nodes, and is cut off from everybody else, for longer than leases last.
+    /// The leader and some data nodes are partitioned from all other machines for longer than a lease.
     LeaderDeposed,
-    /// What other control nodes send to one takes long.
+    /// Messages from the other control nodes to one of them are delayed.
     SlowLinks,
-    /// The network is much worse for a while.
+    /// The network has much more delay, loss and duplication for a while.
     BadNetwork,
     /// A data node's process is killed.
     DataKill,
-    /// A data node stands still.
+    /// A data node is paused.
     DataPause,
     /// Two data nodes restart, each at the other's address.
     DataAddressesSwapped,
     /// A data node loses its disk.
     DataWipe,
-    /// A data node's copies fail.
+    /// A data node restarts with its disk, or some copies, rolled back to a snapshot. Sometimes it is the first to return after
+    /// an outage of all data nodes.
+    DataSetBack,
+    /// A storage error damages one of a data node's copies.
     DataStoreFails,
-    /// Whatever a data node writes or reads fails, for longer than leases last.
+    /// All of a data node's storage operations fail for longer than a lease.
     DataStoreBroken,
-    /// Some machines, or all, don't reach a data node, whose own requests are answered.
+    /// Some or all machines can't reach a data node, but its own requests still get responses.
     DataUnreached,
-    /// A data node's syncs take long.
+    /// A data node's syncs are slow.
     DataSlowDisk,
     /// A data node's disk is full for a while.
     DataDiskFull,
     /// An operator moves a shard.
     Migration,
-    /// An operator drains a data node, and changes his mind.
+    /// An operator drains a data node, then cancels the drain.
     Drain,
-    /// An operator asks for a rebalancing.
+    /// An operator requests a rebalance.
     Rebalance,
 }

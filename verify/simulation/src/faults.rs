@@ -1,4 +1,4 @@
-//! What goes wrong, for how long, and how it is put right.
+//! Fault injection. Each fault lasts for a random time, and then heals itself.
 
 mod data;
 mod network;
@@ -22,13 +22,13 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// None yet.
+    /// Creates an injector for `cluster`.
     #[must_use]
     pub fn new(cluster: Arc<Cluster>) -> Arc<Self> {
         Arc::new(Self { cluster, counts: Mutex::default() })
     }
 
-    /// How many there were of each kind.
+    /// Returns the number of faults that took effect, by kind.
     #[must_use]
     pub fn counts(&self) -> BTreeMap<FaultKind, u64> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -50,7 +50,7 @@ impl Faults {
         usize::try_from(self.between(0, self.cluster.data_nodes().saturating_sub(1) as u64)).unwrap_or(0)
     }
 
-    /// One fault, from its beginning to its end. Counted when it took effect.
+    /// Injects one fault and waits until it has healed. Counts it if it took effect.
     pub async fn inject(self: Arc<Self>, kind: FaultKind) {
         self.cluster.world.trace.note(&["fault", &format!("{kind:?}")]);
         let took_effect = match kind {
@@ -78,6 +78,7 @@ impl Faults {
             FaultKind::DataPause => self.data_pause().await,
             FaultKind::DataAddressesSwapped => self.swap_addresses().await,
             FaultKind::DataWipe => self.data_wipe(),
+            FaultKind::DataSetBack => self.data_set_back().await,
             FaultKind::DataStoreFails => self.store_fails().await,
             FaultKind::DataStoreBroken => self.store_broken().await,
             FaultKind::DataUnreached => self.unreach().await,
@@ -101,7 +102,7 @@ impl Faults {
     }
 
     async fn crash_at_disk_op(&self) -> bool {
-        // Without a process nobody would end the next one, which the disk would leave hanging for good.
+        // Skip a node without a process. The fault would hit its next process, which would hang forever since nothing kills it.
         let Some(node) = self.any_control().filter(|node| node.is_up()) else { return false };
         let disk = node.disk();
         disk.die_after(self.between(1, 60));

@@ -1,4 +1,4 @@
-//! A simulated process: what runs in it can be paused, as by SIGSTOP, and ends with it, as by SIGKILL.
+//! A simulated process: a group of tasks that can be paused, as by SIGSTOP, or killed, as by SIGKILL.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -7,7 +7,7 @@ use std::task::{Poll, Waker};
 
 use tokio::task::{AbortHandle, JoinHandle};
 
-/// One process; clones are handles to it.
+/// A handle to a simulated process. Clones refer to the same process.
 #[derive(Clone)]
 pub struct Host {
     name: Arc<str>,
@@ -23,13 +23,13 @@ struct State {
 }
 
 impl Host {
-    /// A process that runs. Several may have had the name, one after the other.
+    /// Creates a running process. A later process may reuse the name.
     #[must_use]
     pub fn new(name: &str) -> Self {
         Self { name: name.into(), state: Arc::default() }
     }
 
-    /// Its name, by which the network knows it.
+    /// Returns the name by which the network knows the process.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -76,7 +76,7 @@ impl Host {
         state.paused
     }
 
-    /// Stops everything where it is, or lets it go on.
+    /// Pauses or resumes all tasks of the process.
     pub fn set_paused(&self, paused: bool) {
         let held = {
             let mut state = self.state();
@@ -86,13 +86,13 @@ impl Host {
         held.into_iter().for_each(Waker::wake);
     }
 
-    /// Whether it stands still.
+    /// Whether the process is paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.state().paused
     }
 
-    /// Ends everything in it, for good.
+    /// Aborts all tasks of the process permanently.
     pub fn kill(&self) {
         let tasks = {
             let mut state = self.state();
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_paused_process_goes_on_where_it_was_and_a_killed_one_does_not() {
+    async fn paused_process_resumes_and_killed_one_does_not() {
         let (host, ticks) = (Host::new("a"), Arc::new(AtomicU32::new(0)));
         let counting = ticks.clone();
         host.spawn(async move {

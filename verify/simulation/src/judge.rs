@@ -1,4 +1,4 @@
-//! Puts a run's history before every checker.
+//! Runs every checker on a run's history.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use ruvector_cluster_check::history::{DataAct, DataOp, DataRead, DataWriteOutcom
 use ruvector_cluster_check::wgl::Bounds;
 use ruvector_cluster_check::{Violation, consensus, data, linearizable, watch, wgl};
 
-/// All that is wrong. Of `lost` shards the last in-sync copy was lost: what they held may be gone.
+/// Returns all violations. Data operations on `lost` shards are skipped, since those lost their last in-sync copy.
 #[must_use]
 pub fn judge(
     history: &History,
@@ -41,7 +41,7 @@ pub fn judge(
     found
 }
 
-/// Own keys are judged elsewhere: they are deleted, too.
+/// Converts a record for the checkers. Returns `None` for own keys, which are checked separately because they can be deleted.
 fn data_op(record: &Record) -> Option<DataOp> {
     if record.key.owner.is_some() {
         return None;

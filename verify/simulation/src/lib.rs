@@ -1,15 +1,15 @@
-//! Whole clusters of the code that serves, in one process on virtual time, under faults, from a seed.
+//! Deterministic simulation of whole clusters: production code in one process, in virtual time, under faults derived from a seed.
 //!
-//! A [`run`] starts control nodes (the server as it ships, over a simulated disk, network and clock) and data nodes (the
-//! shipped agent and replicas over a store that loses power), lets clients work while faults come, heals everything, and puts what
-//! was seen before the checkers of [`ruvector_cluster_check`]. All that is drawn follows from the seed, and one thread does
-//! everything on tokio's paused clock, so that a seed runs the same each time; [`trace`] shows it.
+//! A [`run`] starts control nodes (the production server on a simulated disk, network and clock) and data nodes (the production
+//! agent and replicas on a store that can lose power). It runs clients while it injects faults, heals everything, and passes the
+//! recorded history to the checkers of [`ruvector_cluster_check`]. All randomness derives from the seed, and one thread runs
+//! everything on tokio's paused clock, so a seed always produces the same run. [`trace`] verifies that.
 //!
-//! Invariants: nothing here decides what the cluster should do; it has no copy of any of its logic. `select!` is biased, and no
-//! map with an order of its own is iterated.
+//! Invariants: the simulation neither makes decisions for the cluster nor duplicates its logic. `select!` is biased, and no map
+//! with an unspecified order is iterated.
 //!
-//! Caveat: tokio's own chance (in `select!` and `watch` within libraries) follows from the seed only in builds with
-//! `--cfg tokio_unstable`; scripts/simulate.sh sees to that.
+//! Caveat: tokio's own randomness (in `select!` and `watch` inside libraries) derives from the seed only in builds with `--cfg
+//! tokio_unstable`. .cargo/config.toml sets that flag.
 
 pub mod api;
 pub mod campaign;

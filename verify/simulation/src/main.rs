@@ -1,4 +1,4 @@
-//! `ruvector-cluster-simulation`: runs seeds and says what came of them. scripts/simulate.sh builds it as it has to be built.
+//! `ruvector-cluster-simulation`: runs seeds and prints the results. scripts/simulate.sh builds it with the required flags.
 
 use std::process::ExitCode;
 
@@ -8,7 +8,7 @@ use ruvector_cluster_simulation::campaign::{Campaign, campaign};
 use ruvector_cluster_simulation::run::run;
 use ruvector_cluster_simulation::table::{self, Cell};
 
-/// Seeds that found something once, on the build of that time, or meet something rare.
+/// Seeds that exposed a bug in some earlier build, or that reach a rare situation.
 const REGRESSIONS: &[u64] = &[
     1,
     2,
@@ -79,7 +79,7 @@ fn main() -> ExitCode {
     let options = Options::parse();
     if cfg!(not(tokio_unstable)) {
         eprintln!(
-            "built without --cfg tokio_unstable, a seed would not run the same twice: use scripts/simulate.sh"
+            "built without --cfg tokio_unstable, a seed would not run the same twice: unset RUSTFLAGS, or add that"
         );
         return ExitCode::from(2);
     }
@@ -121,7 +121,7 @@ fn main() -> ExitCode {
     if missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(3) }
 }
 
-/// Runs the cells that are asked for, and prints those that end otherwise than they may.
+/// Runs the selected cells, and prints those with an unexpected result.
 fn table(options: &Options) -> ExitCode {
     let wanted = |cell: &Cell| options.only.as_ref().is_none_or(|part| cell.to_string().contains(part));
     let (seed, every) = (options.from.unwrap_or(0), options.every.max(1));
@@ -152,7 +152,7 @@ fn table(options: &Options) -> ExitCode {
     if wrong == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs a seed twice: it must do the same.
+/// Runs a seed twice, and checks that both runs have the same trace.
 fn one(seed: u64, print: bool) -> ExitCode {
     let first = run(seed, print);
     println!("seed {seed}: trace {:016x}, {:#?}", first.trace, first.stats);
@@ -180,10 +180,10 @@ mod mutated {
 
     use super::{Campaign, campaign};
 
-    /// Some make a leader decide the same thing for ever: what is simulated then goes on, and gets nowhere.
+    /// A real-time limit. Some mutants make the leader repeat a decision forever, so that the simulation never finishes.
     const PATIENCE: Duration = Duration::from_secs(600);
 
-    /// One mutant in this process, or each in a process of its own.
+    /// Runs one mutant in this process, or for `all`, each mutant in its own process.
     pub(super) fn run(name: &str, seeds: u64, from: u64, jobs: usize, without: Vec<u64>) -> ExitCode {
         if name == "all" {
             return table(&plan(seeds, from, jobs, without));
@@ -228,7 +228,7 @@ mod mutated {
 
     fn table(plan: &Campaign) -> ExitCode {
         let Ok(own) = std::env::current_exe() else { return ExitCode::from(2) };
-        // A seed that fails without a mutant says nothing of one.
+        // Exclude the seeds that fail without a mutant, since they say nothing about mutants.
         let baseline = campaign(plan);
         let without: Vec<String> = baseline.failed.iter().map(|(seed, _)| seed.to_string()).collect();
         println!("no mutant: {} of {} seeds fail [{}]", without.len(), baseline.runs, without.join(","));
@@ -242,7 +242,7 @@ mod mutated {
             }
             match command.status() {
                 Ok(status) if status.success() => {}
-                // A process that dies of a mutant has noticed it, too.
+                // A mutant that crashes the process also counts as detected.
                 Ok(status) if status.code().is_none() => {
                     println!("{:<30} killed    the process: {status}", mutant.name())
                 }

@@ -1,4 +1,4 @@
-//! Looks at the control nodes from outside of the run: what they believe, and what their states say.
+//! Inspects the nodes directly, bypassing the network, and checks their Raft status and replicated state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,39 +18,41 @@ use ruvector_cluster_check::history::{Seen, Standing};
 use ruvector_cluster_check::racks::{self, Site, Sites};
 use ruvector_cluster_witness::TakesDown;
 
-/// Between two looks.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Looks within which the numbers of one moment are reported.
+/// The number of polls by which a node's reported commit index may lag behind its applied index.
 const MOMENT_LOOKS: u32 = 3;
 
-/// What was decided on a state may be committed so much later.
+/// A decision may be committed up to this long after the state that it was based on.
 const DECIDED_WITHIN: Duration = Duration::from_secs(5);
 
-/// The reason of a migration that was asked for by name.
+/// The `reason` of a migration that an operator requested.
 const BY_OPERATOR: &str = "asked for by an operator";
 
-/// What the monitor keeps between two looks.
+/// The monitor's state between polls.
 pub struct Monitor {
     world: World,
     seen: BTreeMap<String, u64>,
-    /// In so many looks a node had applied more than it said to be committed.
+    /// By node: the number of consecutive polls in which its applied index was above its commit index.
     ahead: BTreeMap<u64, u32>,
     primaries: BTreeMap<(ShardId, Epoch), NodeId>,
     twice: Twice,
+    /// The ids of the restored clusters so far.
+    restores: BTreeSet<String>,
     newest: Option<Arc<Metadata>>,
-    /// States before it, and until when each was the newest.
+    /// Earlier states, each with the time when it was superseded.
     recent: VecDeque<(Instant, Arc<Metadata>)>,
-    /// Terms in which somebody led.
+    /// The terms that had a leader.
     pub terms: BTreeSet<u64>,
-    /// States that were checked.
+    /// Number of states that were checked.
     pub states: u64,
     /// Shards whose last in-sync copy was lost at some time.
     pub lost: BTreeSet<ShardId>,
 }
 
 impl Monitor {
-    /// Has seen nothing.
+    /// Creates a monitor with no observations.
     #[must_use]
     pub fn new(world: World) -> Self {
         Self {
@@ -59,6 +61,7 @@ impl Monitor {
             ahead: BTreeMap::new(),
             primaries: BTreeMap::new(),
             twice: Twice::default(),
+            restores: BTreeSet::new(),
             newest: None,
             recent: VecDeque::new(),
             terms: BTreeSet::new(),
@@ -67,30 +70,32 @@ impl Monitor {
         }
     }
 
-    /// Waits until the next look is due.
+    /// Waits until the next poll is due.
     pub async fn pause(&self) {
         tokio::time::sleep(LOOK_EVERY).await;
     }
 
-    /// Looks at every control node.
+    /// Inspects every control node.
     pub fn look(&mut self, nodes: &[Arc<ControlNode>]) {
         for node in nodes {
             let Some(live) = node.live() else { continue };
             let (raft_id, status) = (live.node.raft_id(), live.node.status());
             if status.state == "shutdown" {
-                // Its core has failed, and reports a term that it could not write.
+                // The node's Raft core has failed, and may report a term that it could not persist.
                 continue;
             }
             let recorder = &self.world.recorder;
             let state = live.state.borrow().clone();
             if status.state == "leader" {
-                // A restored cluster counts its terms anew.
-                let generation = state.founded().map_or(1, |founded| founded.generation);
-                let term = (generation << 32) + status.term;
+                // Each restored cluster restarts its terms. Count restores by cluster id, since two of them may have the same
+                // generation.
+                let restored = state.founded().filter(|_| state.restored().is_some());
+                self.restores.extend(restored.map(|founded| founded.cluster_id.clone()));
+                let term = ((1 + self.restores.len() as u64) << 32) + status.term;
                 self.terms.insert(term);
                 recorder.node(raft_id, Seen::Leads { term });
             }
-            // Of the vote counts what is on disk: nobody hears of it before.
+            // Use the persisted vote, since no other node sees a vote before it is on disk.
             let (term, vote) = live.node.saved_vote();
             let standing = Standing {
                 run: live.run,
@@ -99,10 +104,10 @@ impl Monitor {
                 committed: status.committed.unwrap_or(0),
                 applied: status.applied,
                 durable: status.durable.unwrap_or(0),
-                // A leader that has applied an entry of its own term knows all that was ever committed.
+                // A leader that has applied an entry of its own term knows every committed entry.
                 caught_up: live.node.leadership().borrow().mine.is_some(),
             };
-            // The core publishes its numbers a moment after it applied an entry, and not at all while it waits for a full disk.
+            // The core publishes its indices shortly after applying an entry, and not at all while it is blocked on a full disk.
             let ahead = self.ahead.entry(raft_id).or_default();
             *ahead = if standing.applied > standing.committed { *ahead + 1 } else { 0 };
             if *ahead == 0 || (*ahead > MOMENT_LOOKS && !status.disk_full) {
@@ -113,12 +118,12 @@ impl Monitor {
         }
     }
 
-    /// At most one node serves a shard, by its own clock and by what it knows.
+    /// Checks that at most one node serves each shard, according to each node's own clock and state.
     pub fn look_at_data(&mut self, cluster: &Cluster) {
         let mut serving = Vec::new();
         for at in 0..cluster.data_nodes() {
             cluster.with_data(at, |node| {
-                // One that stands still answers nothing, and looks at its lease before it does so again.
+                // A paused node serves nothing, and checks its lease before it serves again.
                 if node.host().is_paused() || !node.lease_runs() {
                     return;
                 }
@@ -132,7 +137,7 @@ impl Monitor {
         }
     }
 
-    /// What is stored of the state never runs ahead of the log on disk.
+    /// Checks that the stored rows are never ahead of the durable log.
     fn look_at_rows(&self, name: &str, live: &Live) {
         let (stored, durable) = (live.rows.batched(), live.node.status().durable);
         if stored > durable {
@@ -154,7 +159,7 @@ impl Monitor {
         }
         for shard in state.shards() {
             self.look_at_primary(shard);
-            // A restored state calls every copy lost until the data nodes have reported theirs.
+            // A restored state marks every copy as lost until the data nodes have reported theirs.
             if shard.lost && !state.is_suspended() {
                 self.lost.insert(shard.id);
             }
@@ -180,7 +185,7 @@ impl Monitor {
         }
     }
 
-    /// Everything is still: all nodes hold what was committed, remembered requests included.
+    /// Checks a quiescent cluster: the most advanced nodes must match the reference state, including the stored idempotency keys.
     pub fn look_at_rest(&self, nodes: &[Arc<ControlNode>]) {
         let expected = self.world.reference.rows();
         let applied = |node: &Arc<ControlNode>| node.live().map(|live| live.node.status().applied);
@@ -195,15 +200,15 @@ impl Monitor {
         }
     }
 
-    /// Planned changes are judged as they are decided: what fails before they are carried out is no plan's doing.
+    /// Checks planned changes when they are decided, since a failure before they complete is not the plan's fault.
     fn look_at_racks(&self, before: &Metadata, now: &Metadata) {
         if before.is_suspended() || now.is_suspended() {
-            // Copies of a restored cluster are where they were found.
+            // A restored cluster's copies stay wherever the data nodes reported them.
             return;
         }
         for shard in now.shards() {
             let Some((had, gets)) = planned(before, now, shard) else { continue };
-            // The plan may have been made on any of the last states: one of them has to justify it.
+            // The plan may be based on any recent state, so it is enough if one of them justifies it.
             let states = self.recent.iter().map(|(_, state)| state.as_ref()).chain([now]);
             let judged =
                 states.map(|state| racks::judge(&sites(state), now.replication_factor(), &had, &gets));
@@ -216,7 +221,7 @@ impl Monitor {
     }
 }
 
-/// The full copies of a shard for which something was decided since `before`, and those that it is to have.
+/// If a change to the shard was planned since `before`, returns its full copies before and after that change.
 fn planned(before: &Metadata, now: &Metadata, shard: &ShardRow) -> Option<(Vec<NodeId>, Vec<NodeId>)> {
     let full: Vec<NodeId> = shard.full_copies().cloned().collect();
     if before.shard(shard.id)?.primary.is_none() {
@@ -229,14 +234,14 @@ fn planned(before: &Metadata, now: &Metadata, shard: &ShardRow) -> Option<(Vec<N
     if migration.kind == MigrationKind::Promote {
         return None;
     }
-    // It may have gone on since: its target may lead already.
+    // The migration may have advanced since, so its target may already be the primary.
     let (from, to) = (migration.from.as_ref(), migration.to.as_ref());
     let had: Vec<NodeId> = full.into_iter().filter(|node| Some(node) != to).collect();
     let gets = had.iter().filter(|node| Some(*node) != from).chain(to).cloned().collect();
     Some((had, gets))
 }
 
-/// Whether each shard has its copies as far apart as racks allow.
+/// Whether every shard's copies are spread as widely as the racks allow.
 pub fn are_copies_apart(state: &Metadata) -> bool {
     let sites = sites(state);
     state.shards().all(|shard| {
@@ -255,7 +260,7 @@ fn sites(state: &Metadata) -> Sites {
     state.nodes().map(|row| (row.id.clone(), site(row))).collect()
 }
 
-/// A node in short.
+/// Describes a node briefly.
 fn summary(row: &NodeRow) -> String {
     format!("{}/{}/{:?}/{:?}", row.id, row.rack.as_deref().unwrap_or("-"), row.verdict, row.intent)
 }

@@ -1,8 +1,8 @@
-//! The network between simulated processes: what is sent arrives late, twice, out of order, or not at all.
+//! The network between simulated processes. It can delay, duplicate, reorder and drop messages.
 //!
-//! A message that is lost is never answered: bounds in time are the asker's. A request to an address where nobody listens is
-//! refused, as a machine that runs refuses it. What arrives is acted upon in the receiver's process, so that pausing and killing
-//! it has the effect it should. Links are directed, between names of processes.
+//! A lost message never gets a response, so the sender must set its own timeout. A request to an address without a listener is
+//! refused, as a running machine would refuse it. A message is handled in the receiver's process, so pausing or killing that
+//! process has the expected effect. Links are directed, and connect process names.
 
 mod exchange;
 mod gate;
@@ -32,16 +32,16 @@ pub use exchange::NetExchange;
 pub use gate::{KeptReports, Withheld};
 pub use transport::NetTransport;
 
-/// How well the network works.
+/// The network's delay and fault rates.
 #[derive(Clone, Copy, Debug)]
 pub struct Quality {
-    /// The shortest and the longest time that a message takes, in microseconds.
+    /// The minimum and maximum delay of a message, in microseconds.
     pub delay_us: (u64, u64),
-    /// So many of a thousand messages take up to fifty times as long, and are overtaken.
+    /// How many of 1,000 messages are delayed up to fifty times longer, and so are reordered.
     pub straggle_per_mille: u32,
-    /// So many of a thousand are lost.
+    /// How many of 1,000 messages are lost.
     pub loss_per_mille: u32,
-    /// So many of a thousand arrive twice.
+    /// How many of 1,000 messages are duplicated.
     pub repeat_per_mille: u32,
 }
 
@@ -51,31 +51,31 @@ impl Quality {
         Self { delay_us: (100, 500), straggle_per_mille: 0, loss_per_mille: 0, repeat_per_mille: 0 };
 }
 
-/// What was done to messages.
+/// Message counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NetCounts {
-    /// Sent.
+    /// Messages sent.
     pub sent: u64,
-    /// Lost by chance.
+    /// Messages lost at random.
     pub lost: u64,
-    /// Arrived twice.
+    /// Messages duplicated.
     pub repeated: u64,
-    /// Swallowed by a link that was cut.
+    /// Messages dropped by a cut link.
     pub cut: u64,
-    /// Took much longer than others.
+    /// Messages delayed much longer than usual.
     pub straggled: u64,
-    /// Snapshots that a control node took over from another.
+    /// Snapshots that a control node received from another.
     pub snapshots: u64,
 }
 
-/// Acts on messages between data nodes and of their clients.
+/// Handles the messages that a data node receives from nodes and clients.
 #[async_trait]
 pub trait DataService: Send + Sync + 'static {
-    /// Answers one message; both are JSON.
+    /// Handles one message and returns the reply. Both are JSON.
     async fn serve(&self, message: bytes::Bytes) -> bytes::Bytes;
 }
 
-/// What listens at an address.
+/// A listener at an address.
 #[derive(Clone)]
 pub(crate) enum Service {
     Peer(Arc<dyn PeerHandler>),
@@ -83,16 +83,16 @@ pub(crate) enum Service {
     Data(Arc<dyn DataService>),
 }
 
-/// Why a call has no answer.
+/// Why a call got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallError {
-    /// Nobody listens there: nothing was delivered.
+    /// There is no listener, so nothing was delivered.
     Refused,
-    /// The receiver ended before it answered.
+    /// The receiver ended before it responded.
     Broken,
 }
 
-/// The network; clones share it.
+/// The simulated network. Clones share it.
 #[derive(Clone)]
 pub struct Net {
     state: Arc<Mutex<State>>,
@@ -104,16 +104,16 @@ struct State {
     quality: Quality,
     services: BTreeMap<String, (Host, Service)>,
     cut: BTreeSet<(String, String)>,
-    /// Requests on these links are swallowed; answers pass.
+    /// Links that drop requests but pass responses.
     unreached: BTreeSet<(String, String)>,
-    /// By how much longer messages take than elsewhere, in microseconds.
+    /// The extra delay of each link, in microseconds.
     slow: BTreeMap<(String, String), u64>,
     gate: Gate,
     counts: NetCounts,
 }
 
 impl Net {
-    /// A good network.
+    /// Creates a fault-free network.
     #[must_use]
     pub fn new(chance: Chance, trace: Trace) -> Self {
         let state = State {
@@ -133,12 +133,12 @@ impl Net {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How well it works from now on.
+    /// Sets the delay and fault rates.
     pub fn set_quality(&self, quality: Quality) {
         self.state().quality = quality;
     }
 
-    /// Swallows what `from` sends to `to`, or no longer.
+    /// Cuts or restores the link from `from` to `to`.
     pub fn set_cut(&self, from: &str, to: &str, cut: bool) {
         let link = (from.to_owned(), to.to_owned());
         let mut state = self.state();
@@ -149,7 +149,8 @@ impl Net {
         }
     }
 
-    /// Swallows what `from` asks `to`, or no longer. What `to` asks is answered, as from behind a firewall.
+    /// Starts or stops dropping requests from `from` to `to`. Requests in the other direction still get responses, as with a
+    /// firewall.
     pub fn set_unreached(&self, from: &str, to: &str, unreached: bool) {
         let link = (from.to_owned(), to.to_owned());
         let mut state = self.state();
@@ -160,12 +161,12 @@ impl Net {
         }
     }
 
-    /// Lets what `from` sends to `to` take longer by so many microseconds.
+    /// Adds `us` microseconds of delay to the link from `from` to `to`.
     pub fn set_slow(&self, from: &str, to: &str, us: u64) {
         self.state().slow.insert((from.to_owned(), to.to_owned()), us);
     }
 
-    /// Joins every link, and makes it as fast as the others.
+    /// Restores all links and removes their extra delays.
     pub fn heal(&self) {
         let mut state = self.state();
         state.cut.clear();
@@ -173,18 +174,18 @@ impl Net {
         state.slow.clear();
     }
 
-    /// Withholds reports of data nodes from now on, or lets those that wait go on.
+    /// Holds back the data node reports that match `rule`. `None` releases them.
     pub fn withhold(&self, rule: Option<Withheld>) {
         self.state().gate.set(rule);
     }
 
-    /// The requests with reports that were withheld so far.
+    /// Returns the report requests that have been held back so far.
     #[must_use]
     pub fn kept_reports(&self) -> Vec<KeptReports> {
         self.state().gate.kept()
     }
 
-    /// Waits as long as reports of this request are withheld.
+    /// Waits while any report of this request is held back.
     async fn pass_gate(&self, path: &str, body: &bytes::Bytes) {
         let mut rules = self.state().gate.rules();
         loop {
@@ -199,34 +200,34 @@ impl Net {
         }
     }
 
-    /// What was done to messages so far.
+    /// Returns the message counters.
     #[must_use]
     pub fn counts(&self) -> NetCounts {
         self.state().counts
     }
 
-    /// Lets `service` answer at `addr`, in the process of `host`, as long as that lives.
+    /// Registers `service` at `addr`. It runs in the process `host`, for as long as that lives.
     pub(crate) fn listen(&self, addr: &str, host: &Host, service: Service) {
         self.state().services.insert(addr.to_owned(), (host.clone(), service));
     }
 
-    /// Lets a data node answer at `addr`.
+    /// Registers a data node at `addr`.
     pub fn listen_data(&self, addr: &str, host: &Host, service: Arc<dyn DataService>) {
         self.listen(addr, host, Service::Data(service));
     }
 
-    /// Lets a control node's client API answer at `addr`.
+    /// Registers a control node's client API at `addr`.
     pub fn listen_http(&self, addr: &str, host: &Host, router: Router) {
         self.listen(addr, host, Service::Http(router));
     }
 
-    /// A control node's way to the others.
+    /// Returns a control node's transport to its peers.
     #[must_use]
     pub fn transport(&self, host: &Host) -> Arc<NetTransport> {
         Arc::new(NetTransport::new(self.clone(), host.clone()))
     }
 
-    /// The way of `host` to the client APIs.
+    /// Returns the transport from `host` to the client APIs.
     #[must_use]
     pub fn exchange(&self, host: &Host) -> Arc<NetExchange> {
         Arc::new(NetExchange::new(self.clone(), host.clone()))
@@ -240,7 +241,7 @@ impl Net {
         self.state().services.remove(addr);
     }
 
-    /// Nobody answers any more, and what answered is freed: it holds the network that holds it.
+    /// Removes all listeners. They hold references to the network, so this breaks a reference cycle.
     pub fn end(&self) {
         self.state().services.clear();
     }
@@ -249,12 +250,12 @@ impl Net {
         self.state().services.get(addr).filter(|(host, _)| !host.is_killed()).cloned()
     }
 
-    /// Who is meant by an address, alive or not.
+    /// Returns the name of the process at an address, even if it is dead.
     fn name_at(&self, addr: &str) -> Option<String> {
         self.state().services.get(addr).map(|(host, _)| host.name().to_owned())
     }
 
-    /// Whether requests on a link are swallowed.
+    /// Whether the link drops requests.
     fn is_unreached(&self, from: &str, to: &str) -> bool {
         let mut state = self.state();
         let is_unreached = state.unreached.contains(&(from.to_owned(), to.to_owned()));
@@ -262,7 +263,7 @@ impl Net {
         is_unreached
     }
 
-    /// When a message that is sent now arrives; None: never.
+    /// Returns when a message sent now arrives, or `None` if it is lost.
     fn arrival(&self, from: &str, to: &str) -> Option<Instant> {
         let mut state = self.state();
         state.counts.sent += 1;
@@ -285,7 +286,7 @@ impl Net {
         Some(Instant::now() + Duration::from_micros(us))
     }
 
-    /// When a second copy of a message arrives, if one does.
+    /// Decides whether a message is duplicated, and returns when the duplicate arrives.
     fn repetition(&self) -> Option<Instant> {
         let mut state = self.state();
         let (per_mille, delay_us) = (state.quality.repeat_per_mille, state.quality.delay_us);
@@ -297,8 +298,8 @@ impl Net {
         Some(Instant::now() + Duration::from_micros(us))
     }
 
-    /// Sends a request to the process that listens at `addr`, where `act` answers it. Waits forever for what was lost. With
-    /// `repeatable` the request may arrive twice.
+    /// Sends a request to the process at `addr`, where `act` handles it. Never returns if the request or its response is lost.
+    /// `repeatable` says whether the request may be duplicated.
     pub(crate) async fn call<T, A, F>(
         &self,
         from: &Host,
@@ -323,13 +324,13 @@ impl Net {
         {
             let again = act(service, host.clone());
             let late = host;
-            // On its way it belongs to nobody; it is acted upon in the process that was meant, or not at all.
+            // The duplicate belongs to no process while in flight. It is handled by the original recipient or not at all.
             tokio::spawn(async move {
                 sleep_until(at).await;
                 drop(late.spawn(again));
             });
         }
-        // Once sent, the request does not depend on its sender: that may end or give up, and the request still arrives.
+        // Once sent, the request arrives even if its sender ends or times out.
         let (send, receive) = oneshot::channel();
         let (net, own, what_of) = (self.clone(), from.name().to_owned(), what.to_owned());
         let (target, addr_of) = (to.clone(), addr.to_owned());
@@ -343,7 +344,7 @@ impl Net {
             let acting = act(service, host.clone());
             drop(host.spawn(async move {
                 let answer = acting.await;
-                // The sender may have given up.
+                // The sender may have timed out.
                 drop(send.send(Ok(answer)));
             }));
         });
@@ -356,10 +357,10 @@ impl Net {
         answer
     }
 
-    /// Sends `message` to a data node's address and waits for its answer.
+    /// Sends `message` to a data node's address and waits for the reply.
     ///
     /// # Errors
-    /// [`CallError`]; what was lost is waited for without end.
+    /// [`CallError`]. The call never returns if a message is lost.
     pub async fn ask_data(
         &self,
         from: &Host,
@@ -380,12 +381,12 @@ impl Net {
     }
 }
 
-/// Whether a request may arrive twice.
+/// Whether a request may be duplicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repeatable {
-    /// The protocol says that it is harmless.
+    /// The protocol makes a duplicate harmless.
     Yes,
-    /// The connection sees to it that it does not.
+    /// The connection prevents duplicates.
     No,
 }
 
@@ -396,13 +397,13 @@ async fn wait_for(arrival: Option<Instant>) {
     }
 }
 
-/// `host:port` of a URL or an address.
+/// Returns the `host:port` of a URL or an address.
 pub(crate) fn address_of(url: &str) -> String {
     let rest = url.strip_prefix("http://").unwrap_or(url);
     rest.split('/').next().unwrap_or_default().to_owned()
 }
 
-/// The address of a listener.
+/// Formats a listener's address.
 pub(crate) fn text_of(addr: SocketAddr) -> String {
     addr.to_string()
 }

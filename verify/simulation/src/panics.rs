@@ -1,4 +1,4 @@
-//! A task that panics takes only itself down; a run in which one did is a failed run.
+//! Collects the panics of a run. A panic ends only its own task, but must fail the whole run.
 
 use std::cell::RefCell;
 use std::sync::Once;
@@ -9,7 +9,7 @@ thread_local! {
 
 static HOOK: Once = Once::new();
 
-/// From here on panics on this thread are collected.
+/// Starts collecting panics on this thread.
 pub fn begin() {
     HOOK.call_once(|| {
         let printing = std::panic::take_hook();
@@ -29,7 +29,7 @@ pub fn begin() {
     SEEN.set(Some(Vec::new()));
 }
 
-/// Those that were collected since [`begin`].
+/// Stops collecting, and returns the panics since [`begin`].
 #[must_use]
 pub fn end() -> Vec<String> {
     SEEN.take().unwrap_or_default()

@@ -1,6 +1,6 @@
-//! What a seed makes of a run: how large the cluster is, how long it runs, and which faults it meets how often.
+//! Derives a run's configuration from its seed: the cluster's size, the duration, and the kinds and frequency of faults.
 //!
-//! Each run leaves some kinds of faults out (Groce et al., "Swarm testing", 2012): those that are left get further.
+//! Each run omits some kinds of fault, so that the remaining ones reach deeper states (Groce et al., "Swarm testing", 2012).
 
 use std::time::Duration;
 
@@ -11,42 +11,42 @@ use crate::fault_kind::FaultKind;
 use crate::net::Quality;
 use ruvector_cluster_witness::{Chance, hash_of};
 
-/// A run, before it begins.
+/// The configuration of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// From which all else follows.
+    /// The seed that everything else derives from.
     pub seed: u64,
-    /// Control nodes that found the cluster: 3 or 5.
+    /// Number of control nodes that bootstrap the cluster: 3 or 5.
     pub control_nodes: usize,
-    /// One control node more than that is fresh when they found it; they have different seeds, the network is as bad as later,
-    /// and they lose their power meanwhile.
+    /// Whether the bootstrap runs under faults: one extra control node starts empty, the nodes have different seed lists, the
+    /// network is as bad as later in the run, and nodes lose power.
     pub rough_founding: bool,
-    /// The number of founders that control nodes are configured to expect. By default all of their seeds.
+    /// The number of bootstrapping nodes that control nodes are configured to expect. Defaults to all their seeds.
     pub expects: Option<usize>,
-    /// Data nodes, on three racks in turn.
+    /// Number of data nodes. They are spread round-robin over three racks.
     pub data_nodes: usize,
-    /// What the cluster is founded with.
+    /// The cluster's bootstrap settings.
     pub settings: Settings,
     /// How often snapshots are made.
     pub compaction: Compaction,
-    /// Clients of the control cluster, of the data nodes, and watchers.
+    /// The numbers of metadata clients, data clients and watchers.
     pub clients: (usize, usize, usize),
-    /// How long faults come.
+    /// How long faults are injected.
     pub unsafe_time: Duration,
-    /// The longest that healing may take.
+    /// The timeout for recovery.
     pub heal_time: Duration,
-    /// Between two faults, on average, in milliseconds.
+    /// The approximate interval between two faults, in milliseconds.
     pub fault_every_ms: u64,
-    /// Which faults come, each as often as it stands here.
+    /// The faults to choose from, uniformly.
     pub faults: Vec<FaultKind>,
-    /// How well the network works while faults come.
+    /// The network's quality while faults are injected.
     pub quality: Quality,
-    /// At the end the control nodes are lost with their disks, and a backup is restored.
+    /// Whether the run ends by destroying all control nodes and restoring a backup.
     pub restores: bool,
 }
 
 impl Plan {
-    /// The run of `seed`.
+    /// Derives the plan for `seed`.
     #[must_use]
     pub fn of(seed: u64) -> Self {
         let chance = Chance::new(seed ^ 0x9e37_79b9_7f4a_7c15);
@@ -93,14 +93,21 @@ impl Plan {
         comes(self.seed, "secure", 400)
     }
 
-    /// Whether the control nodes, where a backup of them is restored, first found another cluster on their empty disks.
+    /// Returns the number of restores in a run that has any: 1 to 3.
+    #[must_use]
+    pub fn restore_count(&self) -> u32 {
+        1 + u32::from(comes(self.seed, "restores-again", 700))
+            + u32::from(comes(self.seed, "restores-once-more", 600))
+    }
+
+    /// Whether the control nodes bootstrap a different cluster on their empty disks before the backup is restored.
     #[must_use]
     pub fn founds_another(&self) -> bool {
         self.restores && comes(self.seed, "founds-another", 500)
     }
 }
 
-/// Drawn by its name, so that a new one leaves the others of a seed as they are.
+/// Decides whether the seed enables the named option. Each option has its own generator, so adding one doesn't change the others.
 fn comes(seed: u64, name: &str, per_mille: u32) -> bool {
     Chance::new(hash_of(&[&seed.to_le_bytes(), name.as_bytes()])).per_mille(per_mille)
 }

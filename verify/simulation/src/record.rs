@@ -1,4 +1,4 @@
-//! Takes down what clients, watchers and the monitor saw, for the checkers.
+//! Records what clients, watchers and the monitor observe, for the checkers.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -6,23 +6,23 @@ use ruvector_cluster_check::Violation;
 use ruvector_cluster_check::history::{DataOp, Event, MetadataOp, NodeRecord, Seen, WatchRecord};
 use ruvector_cluster_witness::TakesDown;
 
-/// Everything that was seen in a run.
+/// Everything that was observed in a run.
 #[derive(Default)]
 pub struct History {
     /// Operations on metadata.
     pub metadata: Vec<MetadataOp>,
     /// Operations on data.
     pub data: Vec<DataOp>,
-    /// Watches that ended, or were open when the run did.
+    /// The watches, including those that were still open when the run ended.
     pub watches: Vec<WatchRecord>,
-    /// At control nodes.
+    /// Observations of control nodes.
     pub nodes: Vec<NodeRecord>,
-    /// What was wrong the moment it was seen.
+    /// Violations that were detected immediately, without a checker.
     pub violations: Vec<Violation>,
     events: Event,
 }
 
-/// Clones write into the same history.
+/// Records the history. Clones write to the same one.
 #[derive(Clone, Default)]
 pub struct Recorder(Arc<Mutex<History>>);
 
@@ -31,29 +31,29 @@ impl Recorder {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Something was seen at a control node.
+    /// Records an observation of a control node.
     pub fn node(&self, raft_id: u64, seen: Seen) {
         let at = self.event();
         self.history().nodes.push(NodeRecord { at, raft_id, seen });
     }
 
-    /// An operation on data ended.
+    /// Records a completed data operation.
     pub fn data(&self, op: DataOp) {
         self.history().data.push(op);
     }
 
-    /// A watch ended.
+    /// Records a finished watch.
     pub fn watch(&self, record: WatchRecord) {
         self.history().watches.push(record);
     }
 
-    /// Whether something was wrong the moment it was seen.
+    /// Whether a violation has already been recorded.
     #[must_use]
     pub fn is_broken(&self) -> bool {
         !self.history().violations.is_empty()
     }
 
-    /// The history so far, which begins anew.
+    /// Returns the history so far, and starts a new one.
     #[must_use]
     pub fn take(&self) -> History {
         let mut history = self.history();
@@ -73,7 +73,7 @@ impl TakesDown for Recorder {
         self.history().metadata.push(op);
     }
 
-    /// Of one rule the first few breaches are kept.
+    /// Retains only the first few violations of each rule.
     fn violation(&self, rule: &'static str, detail: String) {
         let mut history = self.history();
         if history.violations.iter().filter(|known| known.rule == rule).count() < 5 {

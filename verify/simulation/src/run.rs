@@ -1,4 +1,4 @@
-//! One run: a cluster starts, faults come while clients work, then everything heals, and all that was seen is judged.
+//! One run: starts a cluster, injects faults while clients work, heals everything, and checks the history.
 
 mod restore;
 
@@ -35,16 +35,16 @@ use ruvector_cluster_check::Violation;
 use ruvector_cluster_check::history::WatchRecord;
 use ruvector_cluster_witness::{Ask, Chance, Client, Habits, Registers, Reply, TakesDown, Watcher};
 
-/// Shared keys of each shard, and own keys of each client in it.
+/// Per shard: the number of shared keys, and the number of each client's own keys.
 const KEYS: (usize, usize) = (2, 1);
-/// The longest that faults go on after no new ones come.
+/// How long faults may take to finish after the last one has started.
 const FAULTS_END: Duration = Duration::from_secs(60);
-/// A control node that is no member after this time was removed, though the answer to that request was lost.
+/// A control node that is not a member after this time must have been removed by a request whose response was lost.
 const JOINS_WITHIN: Duration = Duration::from_secs(10);
-/// Clients that read at the end have this number and those above it.
+/// The first client number for the final reads.
 const LAST_CLIENT: u32 = 900;
 
-/// What clients of the control cluster do.
+/// The operation mix of the metadata clients.
 const HABITS: Habits = Habits {
     pause_ms: 120,
     retry_ms: 300,
@@ -53,22 +53,22 @@ const HABITS: Habits = Habits {
     fresh_per_mille: 0,
 };
 
-/// What came of a run.
+/// The result of a run.
 pub struct Report {
-    /// Its seed.
+    /// The run's seed.
     pub seed: u64,
-    /// Of all that was sent and done: equal for equal seeds.
+    /// A hash of all events. It is equal for equal seeds.
     pub trace: u64,
-    /// Everything that is wrong.
+    /// All violations.
     pub violations: Vec<Violation>,
-    /// How much happened.
+    /// The run's statistics.
     pub stats: Stats,
 }
 
-/// Runs a seed from beginning to end, on this thread. `printed` prints each event.
+/// Runs a seed to completion on this thread. With `printed`, prints each event.
 ///
 /// # Panics
-/// When the runtime cannot be built.
+/// If the runtime can't be built.
 #[must_use]
 pub fn run(seed: u64, printed: bool) -> Report {
     panics::begin();
@@ -104,6 +104,9 @@ async fn inside(plan: Plan, printed: bool) -> Report {
     let began = Instant::now();
     let (seed, chance) = (plan.seed, Chance::new(plan.seed));
     let (trace, recorder) = (Trace::new(printed), Recorder::default());
+    if plan.restores {
+        trace.note(&[&format!("planned restores: {}, secure: {}", plan.restore_count(), plan.is_secure())]);
+    }
     let net = Net::new(chance.fork(), trace.clone());
     let world = World {
         net,
@@ -145,7 +148,7 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Shorter waits than an operator would set, so that a run sees what comes after them.
+/// Returns a policy with unusually short delays, so that a run covers what happens after they expire.
 fn policy() -> Value {
     let policy = RebalancePolicy {
         down_grace_ms: 3_000,
@@ -204,7 +207,7 @@ impl Run {
         &self.cluster.world
     }
 
-    /// Looks at everything while `future` runs.
+    /// Runs the monitor until `future` completes.
     async fn watching<F: Future>(&mut self, future: F) -> F::Output {
         let mut future = std::pin::pin!(future);
         loop {
@@ -220,7 +223,7 @@ impl Run {
         }
     }
 
-    /// Waits until the cluster is founded, and every shard has its copies.
+    /// Waits until the cluster is bootstrapped and every shard has its copies.
     async fn found(&mut self) {
         if self.world().plan.rough_founding {
             self.disturb_founding().await;
@@ -231,7 +234,7 @@ impl Run {
             let ask = Ask::get("/v1/health");
             let fine = |reply: &Reply| reply.body["status"] == "healthy";
             while cluster.insist(&ask, 1, fine).await.is_none() {}
-            // Until all control nodes have reported their version, older rules hold, which guarantee less.
+            // Until all control nodes have reported their version, the cluster uses older rules with weaker guarantees.
             let version = || cluster.newest_state().map_or(0, |state| state.command_version());
             while version() < COMMAND_VERSION {
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -248,7 +251,7 @@ impl Run {
         }
     }
 
-    /// Control nodes lose their power while they look for each other and promise themselves.
+    /// Cuts the power of control nodes during the bootstrap, while they discover each other and exchange promises.
     async fn disturb_founding(&mut self) {
         let (world, chance) = (self.world().clone(), self.world().chance.clone());
         world.net.set_quality(world.plan.quality);
@@ -264,7 +267,7 @@ impl Run {
         world.net.set_quality(Quality::GOOD);
     }
 
-    /// Says what stands still, with what the cluster says of itself.
+    /// Records a liveness violation, with the cluster's own view of its state.
     async fn stuck(&mut self, what: &str) {
         let mut seen = Vec::new();
         for path in ["/v1/health", "/v1/migrations?active=true", "/v1/cluster?consistency=stale"] {
@@ -301,7 +304,7 @@ impl Run {
         }
     }
 
-    /// Faults come, one upon the other.
+    /// Injects faults, which may overlap.
     async fn meet_faults(&mut self) {
         let (world, faults) = (self.world().clone(), self.faults.clone());
         let until = Instant::now() + world.plan.unsafe_time;
@@ -314,14 +317,14 @@ impl Run {
             under_way.spawn(faults.clone().inject(kind));
             while under_way.try_join_next().is_some() {}
         }
-        // Each puts right what it did; none lasts for long.
+        // Each fault heals itself after a short time.
         let ending = timeout(FAULTS_END, async { while under_way.join_next().await.is_some() {} });
         if self.watching(ending).await.is_err() {
             self.stuck("a fault did not end").await;
         }
     }
 
-    /// Everything works again: so must the cluster, and nothing may be missing.
+    /// Heals everything, then checks that the cluster recovers and that no data is missing.
     async fn heal(&mut self) {
         self.world().trace.note(&["healing"]);
         self.cluster.heal();
@@ -382,7 +385,7 @@ impl Run {
     }
 }
 
-/// What an operator does once the machines run again, until the cluster says that it is well, and copies stand apart.
+/// Repairs the cluster as an operator would after an outage, until it is healthy and copies are spread over the racks.
 async fn mend(cluster: Arc<Cluster>) {
     for node in cluster.data_names() {
         let ask = Ask::write(Method::DELETE, format!("/v1/nodes/{node}/drain"), None);
@@ -408,7 +411,7 @@ async fn mend(cluster: Arc<Cluster>) {
     }
 }
 
-/// The control nodes that are no members, be it any more or not yet; `None` where nobody says.
+/// Returns the control nodes that are not members, either no longer or not yet. Returns `None` if the request fails.
 async fn no_members(cluster: &Cluster) -> Option<Vec<Arc<ControlNode>>> {
     let reply = cluster.operate(&Ask::get("/v1/cluster")).await?;
     let members = reply.body["members"].as_array()?;
@@ -417,7 +420,7 @@ async fn no_members(cluster: &Cluster) -> Option<Vec<Arc<ControlNode>>> {
     Some(control.filter(|node| !names.contains(node.name.as_str())).collect())
 }
 
-/// Control nodes that are no members any more make way for others that join.
+/// Replaces the control nodes that were removed from the cluster by new ones.
 fn replace_removed(cluster: &Cluster, outside: &[Arc<ControlNode>]) {
     for node in outside.iter().filter(|node| node.was_member()) {
         node.kill(End::PowerLoss);
@@ -425,7 +428,7 @@ fn replace_removed(cluster: &Cluster, outside: &[Arc<ControlNode>]) {
     }
 }
 
-/// A shard whose last in-sync copy was lost waits for somebody to give it up.
+/// Calls `force-primary` for each shard that lost its last in-sync copy, since such a shard waits for an operator.
 async fn force_lost(cluster: &Cluster) {
     let Some(state) = cluster.newest_state() else { return };
     let lost: BTreeSet<ShardId> = state.shards().filter(|row| row.lost).map(|row| row.id).collect();

@@ -1,18 +1,19 @@
-//! Which nodes serve a shard at once, which must be one at most.
+//! Checks that at most one node serves a shard at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster::client::ids::{Epoch, NodeId, ShardId};
 
-/// A copy learns within so many looks that it serves no longer: a replica looks at its lease at each tick.
+/// The number of polls within which a copy must stop serving. A replica checks its lease only on each tick.
 const TICK_LOOKS: u32 = 4;
 
-/// In so many looks, one after the other, a shard was served under this epoch by this node and by another one.
+/// Counts the consecutive polls in which a node served a shard under an epoch while another node served it too.
 #[derive(Debug, Default)]
 pub struct Twice(BTreeMap<(ShardId, Epoch, NodeId), u32>);
 
 impl Twice {
-    /// Takes in which node serves which shard now, and under which epoch. Returns each shard once that two nodes serve for too long.
+    /// Records which nodes currently serve which shards, under which epochs. Reports a shard once if two nodes serve it for too
+    /// long.
     pub fn look(&mut self, serving: &[(ShardId, Epoch, NodeId)]) -> Vec<String> {
         let mut by_shard: BTreeMap<ShardId, BTreeSet<(Epoch, &NodeId)>> = BTreeMap::new();
         for (shard, epoch, node) in serving {
@@ -21,7 +22,7 @@ impl Twice {
         let mut looks = BTreeMap::new();
         let mut found = Vec::new();
         for (shard, nodes) in by_shard.iter().filter(|(_, nodes)| nodes.len() > 1) {
-            // The newest epoch is right; the node that serves under an older one has to stop.
+            // The highest epoch is valid, so the node with the lower one must stop.
             let Some(((epoch, node), _)) = nodes.iter().zip(nodes.iter().skip(1)).next() else { continue };
             let key = (*shard, *epoch, (*node).clone());
             let count = self.0.get(&key).copied().unwrap_or(0) + 1;
@@ -49,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn two_that_serve_for_long_are_reported_once_whatever_their_epochs() {
+    fn lasting_overlap_is_reported_once() {
         for other in [serves("d2", 4), serves("d2", 3)] {
             let both = [serves("d1", 3), other];
             assert_eq!(found(&[&both, &both, &both]), 0, "a tick may be due");

@@ -1,4 +1,4 @@
-//! How much happened: a run, or a thousand, in which little happened shows nothing.
+//! Statistics of what happened in a run. Runs in which little happened prove nothing.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -18,32 +18,32 @@ pub struct Stats {
     pub simulated: Duration,
     /// Messages and other events in the trace.
     pub events: u64,
-    /// Writes of metadata that were acknowledged, and those of which nobody knows.
+    /// Metadata writes that were acknowledged, and those with an unknown outcome.
     pub writes: (u64, u64),
-    /// Reads of metadata that were answered.
+    /// Successful metadata reads.
     pub reads: u64,
-    /// Writes of data that were acknowledged, and those of which nobody knows.
+    /// Data writes that were acknowledged, and those with an unknown outcome.
     pub data_writes: (u64, u64),
-    /// Reads of data that were answered.
+    /// Successful data reads.
     pub data_reads: u64,
-    /// Operations on data that were judged: not those on shards whose last copy was lost.
+    /// Data operations that were checked. Excludes those on shards that lost their last copy.
     pub judged: u64,
-    /// Terms in which somebody led.
+    /// Terms that had a leader.
     pub elections: u64,
-    /// Snapshots that a control node took over from another.
+    /// Snapshots that a control node received from another.
     pub snapshots_installed: u64,
     /// Clusters that were restored from a backup.
     pub restores: u64,
     /// States in which every invariant was checked.
     pub states: u64,
-    /// By kind.
+    /// Faults that took effect, by kind.
     pub faults: BTreeMap<FaultKind, u64>,
-    /// Lost, repeated, swallowed and late messages.
+    /// Message counters.
     pub net: NetCounts,
 }
 
 impl Stats {
-    /// Of one run.
+    /// Computes the statistics of one run.
     #[must_use]
     pub fn of(
         history: &History,
@@ -78,7 +78,7 @@ impl Stats {
         stats
     }
 
-    /// Operations that were answered.
+    /// Counts the successful operations.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.writes.0 + self.reads + self.data_writes.0 + self.data_reads

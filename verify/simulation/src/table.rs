@@ -1,14 +1,14 @@
-//! The migration machine under every fault in every phase: a table, each cell of which is a run of its own.
+//! The migration fault table: tests every fault in every migration phase, with one run per cell.
 //!
-//! A [`Cell`] says what is migrated, in which phase, and what goes wrong there. The `rig` brings a small cluster with clients into
-//! that phase and holds it there, by withholding the reports that would end it; then the fault is injected, and
-//! everything goes on until it is at rest. A witness looks at each committed state meanwhile. [`expected`] says
-//! which ends are right; [`print`](mod@print) runs all cells and prints the table as Markdown.
+//! A [`Cell`] names a kind of migration, a phase and a fault. The `rig` drives a small cluster with clients into that phase, and
+//! keeps it there by holding back the reports that would end the phase. It then injects the fault, and lets the cluster settle.
+//! Meanwhile the `witness` checks each committed state. [`expected`] defines the valid results. [`print`](mod@print) runs all
+//! cells and prints the table as Markdown.
 //!
-//! Invariant: what a cell does follows from its name and a number, the seed, alone.
+//! Invariant: a cell's run depends only on its name and the seed.
 //!
-//! Caveats: one fault a cell; combinations are for the seeds of [`crate::plan`]. A fault comes when its phase was committed and a
-//! report that would end it was sent, not at every point in between.
+//! Caveats: each cell has one fault; the random runs of [`crate::plan`] cover combinations. The fault is injected at one point
+//! per phase: after the phase was committed and a report that would end it was sent.
 
 pub mod expected;
 mod inject;
@@ -26,25 +26,25 @@ use ruvector_cluster_check::Violation;
 
 pub use rig::run;
 
-/// What is migrated.
+/// The kind of migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// The primary's copy, with its primaryship, to a node without one.
+    /// Moves the primary's copy and role to a node without a copy.
     MovePrimary,
-    /// A replica's copy to a node without one.
+    /// Moves a replica's copy to a node without a copy.
     MoveReplica,
-    /// Primaryship, to a replica.
+    /// Transfers the primary role to a replica.
     Promote,
-    /// A fourth copy.
+    /// Adds a fourth copy.
     Add,
-    /// A replica's copy, to nowhere.
+    /// Removes a replica's copy.
     Remove,
 }
 
-/// Where a migration is when the fault comes.
+/// The stage of the migration at which the fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// It waits for a slot, which another migration has.
+    /// Waiting for a slot that another migration holds.
     Queued,
     /// `preparing`.
     Preparing,
@@ -54,13 +54,13 @@ pub enum Stage {
     Admitting,
     /// `handing_over`.
     HandingOver,
-    /// Done; the giver's copy is to be deleted.
+    /// Done, but the source's copy is not deleted yet.
     CleaningDone,
-    /// Cancelled while it copied; the target's copy is to be deleted.
+    /// Cancelled during copying, but the target's copy is not deleted yet.
     CleaningAborted,
 }
 
-/// Declares an enumeration whose values have names for people.
+/// Declares an enum whose variants have human-readable names.
 macro_rules! named {
     ($(#[doc = $about:literal])* $of:ident { $($(#[doc = $doc:literal])* $name:ident = $text:literal,)* }) => {
         $(#[doc = $about])*
@@ -70,10 +70,10 @@ macro_rules! named {
         }
 
         impl $of {
-            /// All of them.
+            /// All variants.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// In words.
+            /// Returns the human-readable name.
             #[must_use]
             pub const fn text(self) -> &'static str {
                 match self {
@@ -85,61 +85,61 @@ macro_rules! named {
 }
 
 named! {
-    /// What goes wrong.
+    /// The fault to inject.
     Fault {
-        /// Nothing: the table's own proof that a migration ends well.
+        /// No fault: the baseline, which shows that the migration succeeds.
         Nothing = "nothing",
-        /// The primary's process is killed and started again within its lease.
+        /// The primary is killed, and restarted within its lease.
         PrimaryRestarts = "primary killed, restarted",
-        /// The primary's machine is gone.
+        /// The primary is killed permanently.
         PrimaryGone = "primary killed for good",
-        /// The primary stands still beyond its lease, and goes on.
+        /// The primary is paused for longer than its lease, then resumed.
         PrimaryPaused = "primary paused beyond its lease",
-        /// As with the primary.
+        /// The target is killed, and restarted within its lease.
         TargetRestarts = "target killed, restarted",
-        /// As with the primary.
+        /// The target is killed permanently.
         TargetGone = "target killed for good",
-        /// As with the primary.
+        /// The target is paused for longer than its lease, then resumed.
         TargetPaused = "target paused beyond its lease",
-        /// As with the primary.
+        /// The primary and the target are killed, and restarted within their leases.
         BothRestart = "primary and target killed, restarted",
-        /// As with the primary.
+        /// The primary and the target are killed permanently.
         BothGone = "primary and target killed for good",
-        /// As with the primary.
+        /// The primary and the target are paused for longer than their leases, then resumed.
         BothPaused = "primary and target paused beyond their leases",
-        /// The replica that gives.
+        /// The source replica is killed, and restarted within its lease.
         GiverRestarts = "giving replica killed, restarted",
-        /// The replica that gives.
+        /// The source replica is killed permanently.
         GiverGone = "giving replica killed for good",
-        /// The replica that gives.
+        /// The source replica is paused for longer than its lease, then resumed.
         GiverPaused = "giving replica paused beyond its lease",
-        /// The leader of the control nodes loses its power, and comes back once another one leads.
+        /// The Raft leader loses power, and restarts after another leader is elected.
         LeaderKilled = "leader killed, restarted",
-        /// Two of three control nodes.
+        /// Two of the three control nodes lose power, and restart.
         MajorityKilled = "a majority of the control nodes killed, restarted",
-        /// All control nodes, for longer than leases last.
+        /// All control nodes lose power for longer than a lease.
         AllControlKilled = "all control nodes killed, restarted",
-        /// The leader is cut off from everybody.
+        /// The leader is partitioned from all other machines.
         LeaderCutOff = "leader cut off from the rest",
         /// The target comes back with an empty disk.
         TargetWiped = "target's store lost, a new one in its place",
         /// The target's copy fails.
         TargetDamaged = "target's copy damaged",
-        /// A report that ends the phase comes three times.
+        /// The report that ends the phase arrives three times.
         ReportTwice = "the phase's report repeated at once",
-        /// A report that ended the phase comes again after the migration's end.
+        /// The report that ended the phase is replayed after the migration has ended.
         ReportLate = "the phase's report repeated after the end",
-        /// A report of the reporter's run before the last.
+        /// The phase's report arrives after its sender has restarted with a new incarnation.
         ReportOfOldRun = "the phase's report after its sender's restart",
-        /// An operator cancels it.
+        /// An operator cancels the migration.
         Cancelled = "cancelled by an operator",
         /// An operator drains the target.
         TargetDrained = "target drained",
-        /// An operator drains who gives.
+        /// An operator drains the source.
         GiverDrained = "giver drained",
-        /// An operator announces the target's maintenance.
+        /// An operator puts the target into maintenance.
         TargetInMaintenance = "target in maintenance",
-        /// An operator pauses what moves by itself.
+        /// An operator pauses automatic migrations.
         MovesPaused = "automatic migrations paused",
         /// The target's disk is full for a while.
         TargetDiskFull = "target's disk full for a while",
@@ -149,49 +149,49 @@ named! {
 /// How a migration ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
-    /// It did what it was to do.
+    /// It completed.
     Done,
     /// It had no effect.
     Aborted,
 }
 
-/// One place of the table.
+/// One cell of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cell {
-    /// What is migrated.
+    /// The kind of migration.
     pub kind: Kind,
-    /// In which phase.
+    /// The stage at which the fault is injected.
     pub stage: Stage,
-    /// What goes wrong there.
+    /// The fault.
     pub fault: Fault,
 }
 
-/// What came of a cell.
+/// The result of a cell.
 #[derive(Clone, Debug)]
 pub struct CellReport {
     /// The cell.
     pub cell: Cell,
-    /// How its migration ended; none: it never did, or was never begun.
+    /// How the migration ended, or `None` if it never ended or never started.
     pub end: Option<End>,
-    /// Whether the target was declared down before that.
+    /// Whether the target was declared down before the migration ended.
     pub target_was_down: bool,
-    /// The row's `error`.
+    /// The migration's `error` field.
     pub error: Option<String>,
-    /// How often it was put back to `preparing`.
+    /// How often the migration was reset to `preparing`.
     pub attempts: u32,
-    /// Everything that is wrong.
+    /// All violations.
     pub violations: Vec<Violation>,
-    /// Of all that was sent and done.
+    /// A hash of all events.
     pub trace: u64,
     /// Milliseconds of virtual time.
     pub simulated_ms: u64,
 }
 
 impl Kind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: &[Self] = &[Self::MovePrimary, Self::MoveReplica, Self::Promote, Self::Add, Self::Remove];
 
-    /// In words.
+    /// Returns the human-readable name.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -203,7 +203,7 @@ impl Kind {
         }
     }
 
-    /// As it is asked for.
+    /// Returns the API's kind of migration to request.
     #[must_use]
     pub const fn asked(self) -> MigrationKind {
         match self {
@@ -214,7 +214,7 @@ impl Kind {
         }
     }
 
-    /// Where it may be when a fault comes.
+    /// Returns the stages at which a fault can be injected into this kind of migration.
     #[must_use]
     pub const fn stages(self) -> &'static [Stage] {
         use Stage::{Admitting, CleaningAborted, CleaningDone, Copying, HandingOver, Preparing, Queued};
@@ -231,7 +231,7 @@ impl Kind {
 }
 
 impl Stage {
-    /// In words.
+    /// Returns the human-readable name.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -245,7 +245,7 @@ impl Stage {
         }
     }
 
-    /// Whether the migration has ended before the fault comes.
+    /// Whether the migration has already ended when the fault is injected.
     #[must_use]
     pub const fn is_cleaning(self) -> bool {
         matches!(self, Self::CleaningDone | Self::CleaningAborted)
@@ -253,11 +253,11 @@ impl Stage {
 }
 
 impl Fault {
-    /// Whether it can befall such a migration there.
+    /// Whether the fault applies to this kind of migration at this stage.
     #[must_use]
     pub fn can_befall(self, kind: Kind, stage: Stage) -> bool {
         let has_target = kind != Kind::Remove;
-        // The target's copy is there from `preparing` on, and of a promotion all the time.
+        // The target has a copy from `preparing` on. In a promotion, it has one from the start.
         let target_has_copy = match stage {
             Stage::Queued => kind == Kind::Promote,
             Stage::CleaningAborted => false,
@@ -283,7 +283,7 @@ impl Fault {
                 matches!(kind, Kind::MoveReplica | Kind::Remove)
             }
             Self::GiverDrained => kind != Kind::Add,
-            // A queued migration waits for nobody's report.
+            // A queued migration is not waiting for a report.
             Self::ReportTwice | Self::ReportLate | Self::ReportOfOldRun => stage != Stage::Queued,
             Self::Nothing
             | Self::PrimaryRestarts
@@ -300,7 +300,7 @@ impl Fault {
 }
 
 impl Cell {
-    /// All cells, in the order in which they are printed.
+    /// Returns all cells, in the order in which they are printed.
     #[must_use]
     pub fn all() -> Vec<Self> {
         let mut cells = Vec::new();

@@ -1,4 +1,4 @@
-//! What happened in a run, folded into one number: two runs of a seed must have the same.
+//! Hashes all events of a run into one number. Two runs of a seed must produce the same hash.
 
 use std::hash::Hasher;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::time::Instant;
 use twox_hash::XxHash64;
 
-/// The running number; clones share it.
+/// The running hash. Clones share it.
 #[derive(Clone)]
 pub struct Trace {
     began: Instant,
@@ -16,19 +16,19 @@ pub struct Trace {
 struct State {
     hash: XxHash64,
     events: u64,
-    /// Printed as it goes, to find where two runs part.
+    /// Whether to print each event, to find where two runs diverge.
     printed: bool,
 }
 
 impl Trace {
-    /// Nothing has happened.
+    /// Creates an empty trace.
     #[must_use]
     pub fn new(printed: bool) -> Self {
         let state = State { hash: XxHash64::with_seed(0), events: 0, printed };
         Self { began: Instant::now(), state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Something happened now.
+    /// Adds an event at the current virtual time.
     pub fn note(&self, words: &[&str]) {
         let at_us = self.now_us();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -43,13 +43,13 @@ impl Trace {
         }
     }
 
-    /// Microseconds of virtual time since the run began.
+    /// Returns the microseconds of virtual time since the run began.
     #[must_use]
     pub fn now_us(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// The number so far, and how many events it is of.
+    /// Returns the hash so far and the number of events.
     #[must_use]
     pub fn hash(&self) -> (u64, u64) {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);

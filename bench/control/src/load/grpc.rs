@@ -1,6 +1,6 @@
-//! gRPC over HTTP/2, and the two messages of etcd that are measured.
+//! A minimal gRPC client over HTTP/2, for the two etcd requests that are measured.
 //!
-//! The crate etcd-client needs `protoc` wherever it is built, so everybody who builds the workspace would; two messages do not.
+//! The etcd-client crate would require `protoc` of everyone who builds the workspace. Encoding two messages directly does not.
 //! <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md> specifies the protocol, etcd's `rpc.proto` the messages.
 
 use std::future::poll_fn;

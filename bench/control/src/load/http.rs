@@ -1,4 +1,4 @@
-//! HTTP/1.1 over a connection that is kept.
+//! A minimal HTTP/1.1 client on a persistent connection.
 
 use anyhow::{Context, Result, anyhow};
 use ruvector_cluster_security::Stream;

@@ -1,4 +1,4 @@
-//! What is asked of a state of that size: the whole map, heartbeats, a change by thousands of watchers.
+//! Measures requests at each size: fetching the whole map, heartbeats, and delivering a change to thousands of watchers.
 
 use std::time::Duration;
 

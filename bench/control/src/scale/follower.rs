@@ -1,4 +1,4 @@
-//! A follower that comes back, and one that is new: to its first answer that is up to date, from its own state.
+//! Measures how long a restarted follower, and a new one, take to serve their first up-to-date read from their own state.
 
 use std::fs;
 use std::path::Path;

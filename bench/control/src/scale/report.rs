@@ -1,4 +1,4 @@
-//! The table of all sizes, and what becomes of a shard's cost as they grow.
+//! Prints the table of all sizes, and how the cost per shard changes with the size.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Writes while snapshots are made, and while none is: what a snapshot takes, and what it does to the time of a write.
+//! Measures the cost of a snapshot, and compares write latency during snapshots with that between them.
 //!
-//! A snapshot is being made while its temporary file is there. All three control nodes make theirs at the same entry of the log, so
-//! that on one machine they share the processors. A write counts as one beside a snapshot when any of the three was being made
-//! between its request and its answer.
+//! A snapshot counts as in progress while its temporary file exists. All three control nodes take theirs at the same log index,
+//! so on one machine they compete for CPU. A write counts as overlapping if any of the three snapshots was in progress between
+//! its request and its response.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -23,6 +23,7 @@ from .changes import (
 from .client import Client
 from .errors import (
     BadAnswer,
+    BatchProgress,
     ClientClosed,
     ClusterError,
     Compacted,
@@ -48,6 +49,7 @@ from .errors import (
 )
 from .held import Freshness
 from .model import (
+    AwaitedReport,
     Balance,
     BlockedCopy,
     Cluster,
@@ -103,7 +105,9 @@ __all__ = [
     "AsyncClient",
     "AsyncVectors",
     "AsyncWatch",
+    "AwaitedReport",
     "BadAnswer",
+    "BatchProgress",
     "Balance",
     "BlockedCopy",
     "Bookmark",

@@ -31,6 +31,7 @@ from .origin import Origin
 from .paths import encoded
 from .probe import is_data_node
 from .revisions import Revisions
+from .scalars import as_printed, plain, to_json
 
 T = TypeVar("T")
 
@@ -71,9 +72,9 @@ class Call:
         if self.body is not None:
             headers["Content-Type"] = "application/json"
             try:
-                body = json.dumps(self.body, separators=(",", ":"), allow_nan=False).encode()
-            except (TypeError, ValueError) as error:
-                raise ConfigError(f"an argument has no JSON form: {error}") from error
+                body = to_json("arguments", {name: as_printed(value) for name, value in self.body.items()})
+            except ValueError as error:
+                raise ConfigError(str(error)) from error
         return Request(self.method, self.target(), headers, body)
 
     def target(self) -> str:
@@ -325,11 +326,13 @@ def copy_of(event: threading.Event) -> threading.Event:
 
 
 def _text(value: Union[str, int, bool, None]) -> str:
+    value = plain(value)
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def bound(name: str, seconds: float) -> float:
     """Checks a bound in seconds. Raises ConfigError."""
+    seconds = plain(seconds)
     is_number = isinstance(seconds, (int, float)) and not isinstance(seconds, bool)
     if not is_number or not math.isfinite(seconds) or seconds <= 0:
         raise ConfigError(f"{name} is {seconds!r}: give seconds, more than 0")

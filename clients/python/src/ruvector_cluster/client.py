@@ -119,7 +119,7 @@ class Client(Reads, Writes):
         makes it raise Compacted; without it there comes a new Snapshot, from which on everything counts anew.
         """
         if from_revision is not None:
-            number("from_revision", from_revision)
+            from_revision = number("from_revision", from_revision)
         notice_fork()
         with self._lock:
             if self._caller.closing.is_set():

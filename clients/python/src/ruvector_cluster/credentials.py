@@ -49,7 +49,9 @@ class Credentials:
     def wrap(self, sock: socket.socket, kind: NodeKind) -> ssl.SSLSocket:
         """Takes `sock` over. The handshake is left to the caller. Raises OSError."""
         with sock:
-            return _context(self.ca_pem).wrap_socket(sock, server_hostname=f"{kind}.{self.trust}", do_handshake_on_connect=False)
+            context = _context()
+            context.load_verify_locations(cadata=self.ca_pem)
+            return context.wrap_socket(sock, server_hostname=f"{kind}.{self.trust}", do_handshake_on_connect=False)
 
     def rejection(self, origin: Origin, kind: NodeKind, error: ssl.SSLError) -> PeerRejected:
         """Words a failed handshake for operators."""
@@ -76,6 +78,7 @@ class Credentials:
 
 def read_credentials(path: Path) -> Credentials:
     """Reads an access file, and the token of TOKEN_VARIABLE. Raises ConfigError."""
+    _check_tls_1_3()
     file = _read_object(path)
     urls, trust, ca_pem, token = (file.get(name) for name in ("urls", "trust", "ca_pem", "token"))
     if not isinstance(urls, list) or not urls:
@@ -97,6 +100,14 @@ def read_credentials(path: Path) -> Credentials:
     return Credentials(path, tuple(filter(None, origins)), trust, ca_pem, token.strip() if token else None)
 
 
+def _check_tls_1_3() -> None:
+    if not ssl.HAS_TLSv1_3:
+        raise ConfigError(
+            f"a secure cluster needs TLS 1.3, and the `ssl` module of this Python lacks it ({ssl.OPENSSL_VERSION}): use a Python "
+            "that is built with OpenSSL 1.1.1 or newer, such as that of python.org or Homebrew"
+        )
+
+
 def _read_object(path: Path) -> dict[str, Any]:
     try:
         with open(path, "rb") as file:
@@ -114,19 +125,20 @@ def _read_object(path: Path) -> dict[str, Any]:
     raise _fault(path, why)
 
 
-def _context(ca_pem: str) -> ssl.SSLContext:
+def _context() -> ssl.SSLContext:
     """One for each connection: it is cheap with a single CA, and threads and forks share none of its locks."""
     # Not `create_default_context`, whose rules depend on the version of Python.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_flags |= ssl.VERIFY_X509_STRICT
-    context.load_verify_locations(cadata=ca_pem)
     return context
 
 
 def _has_ca_of(ca_pem: str, trust: str) -> bool:
+    context = _context()
     with suppress(ssl.SSLError, TypeError, ValueError):
-        return any(f"ruvector-cluster {trust} CA " in str(ca["subject"]) for ca in _context(ca_pem).get_ca_certs())
+        context.load_verify_locations(cadata=ca_pem)
+        return any(f"ruvector-cluster {trust} CA " in str(ca["subject"]) for ca in context.get_ca_certs())
     return False
 
 

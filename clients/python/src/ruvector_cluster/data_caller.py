@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
-from typing import Iterator, Optional, Union
+from typing import Callable, Iterator, Optional, Union
 
 from . import cancellation
 from .caller import Backoff, Caller, Success, success_of
@@ -54,8 +54,10 @@ class DataCaller:
     def after_fork(self) -> None:
         self._pool.after_fork()
 
-    def call(self, call: DataCall) -> Success:
+    def call(self, call: DataCall, on_unknown: Callable[[], None] = lambda: None) -> Success:
         """Sends `call` until a data node gives a final answer. A missing vector is a Success with status 404.
+
+        `on_unknown` is called after each failed attempt that may have taken effect.
 
         Raises Refused, DataUnavailable, DataUntrusted, DataOutcomeUnknown, and as `Router.routes`.
         """
@@ -80,7 +82,9 @@ class DataCaller:
                 self._router.doubt()
                 failures.append(met)
                 attempts[f"{node.id} at {node.addr}"] = met.why
-                may_be_done |= call.is_write and met.may_be_done
+                if call.is_write and met.may_be_done:
+                    may_be_done = True
+                    on_unknown()
                 if time.monotonic() >= attempt_until:
                     # The request may be large, or wait for a failover.
                     within_s *= 2

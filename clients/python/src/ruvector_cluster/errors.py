@@ -2,15 +2,47 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from typing import Iterable, Mapping, Optional
+
+
+@dataclass(frozen=True)
+class BatchProgress:
+    """How far `put_many` or `delete_many` came before its error. Positions count the items of the input from 0."""
+
+    #: How many items were written or deleted.
+    done: int
+    #: All items before this position are done, and some later ones may be. Repeating the call from here is safe.
+    resume_at: int
+    #: The ids that were read and had no effect. Items that were not read yet had none either.
+    not_done: tuple[str, ...] = field(repr=False)
+    #: The ids whose request may have taken effect, wholly or in part.
+    unknown: tuple[str, ...] = field(repr=False)
+    #: The position and the id of the item that was refused, if the error is about one.
+    bad_index: Optional[int]
+    bad_id: Optional[str]
+    #: For people; the error's text ends with it.
+    summary: str = field(repr=False)
 
 
 class ClusterError(Exception):
     """The base of all of them."""
 
+    #: Set if `put_many` or `delete_many` raised it.
+    batch: Optional[BatchProgress] = None
+
+    def __str__(self) -> str:
+        return self._describe() if self.batch is None else f"{self._describe()}; {self.batch.summary}"
+
+    def _describe(self) -> str:
+        return super().__str__()
+
 
 class ConfigError(ClusterError, ValueError):
-    """An argument that can't work, such as a bad seed: the text names it and says what to give instead. Nothing was sent."""
+    """An argument that can't work, such as a bad seed: the text names it and says what to give instead.
+
+    Nothing was sent, except for the items that `batch` counts.
+    """
 
 
 class NotControlNode(ConfigError):
@@ -124,7 +156,7 @@ class Unavailable(ClusterError):
 class Untrusted(Unavailable):
     """Every control node fails TLS verification, so the deadline was not waited for. `attempts` has each rule and remedy."""
 
-    def __str__(self) -> str:
+    def _describe(self) -> str:
         return f"no control node passes verification: {'; '.join(self.attempts.values())}"
 
 
@@ -147,7 +179,7 @@ class OutcomeUnknown(ClusterError):
 class DataUnavailable(Unavailable):
     """No data node served the request within the deadline. `attempts` has each node by its id and address."""
 
-    def __str__(self) -> str:
+    def _describe(self) -> str:
         why = f"last attempts: {_told(self.attempts)}" if self.attempts else "the map has none that is alive, or came too late"
         return f"no data node served the request within {self.waited_s:.1f} s; {why}"
 
@@ -155,7 +187,7 @@ class DataUnavailable(Unavailable):
 class DataUntrusted(DataUnavailable, Untrusted):
     """Every data node that was tried fails TLS verification."""
 
-    def __str__(self) -> str:
+    def _describe(self) -> str:
         return f"no data node passes verification: {'; '.join(self.attempts.values())}"
 
 

@@ -1,6 +1,6 @@
 """From a key to its shard: XXH64 with seed 0 over the key's UTF-8 bytes, then jump consistent hash.
 
-docs/hashing.md of the repository is the specification. Everyone must compute the same shard for the same key, so nothing here
+docs/reference/hashing.md of the repository is the specification. Everyone must compute the same shard for the same key, so nothing here
 may ever change. Pure functions, without state.
 """
 

@@ -13,6 +13,7 @@ from typing import Iterable, Optional
 from .changes import Bookmark, Changes, NodeChanged, NodeRemoved, ShardChanged, Snapshot, WatchEvent
 from .errors import BadAnswer, UnknownHash
 from .hashing import KEY_HASH, SHARD_HASH, hash_of_key, jump_hash
+from .identity import is_later_restore
 from .model import MapNode, MapShard, NodeAddr, Route, ShardMap
 
 
@@ -92,8 +93,9 @@ class HeldMap:
         version = (whole.generation, whole.revision)
         with self._lock:
             is_of_another = self._version is not None and whole.cluster_id != self._cluster_id
-            # A restored cluster has an id of its own, and a higher generation.
-            if is_of_another and self._version is not None and whole.generation <= self._version[0]:
+            # A restored cluster has an id of its own, and a higher generation. A second restore may have the same generation.
+            is_newer = self._version is not None and whole.generation > self._version[0]
+            if is_of_another and not is_newer and not is_later_restore(whole.cluster_id, self._cluster_id):
                 raise BadAnswer(said_by, f"the map of cluster {whole.cluster_id}, where {self._cluster_id} was held")
             if self._version is not None and version < self._version:
                 return

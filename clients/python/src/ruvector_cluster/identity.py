@@ -8,6 +8,7 @@ over to it.
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import Any, Mapping, Optional
 
@@ -17,6 +18,18 @@ from .judge import Elsewhere, code_of
 HEADER = "X-Cluster-Id"
 #: In answers of a restored cluster: the one that its backup is of.
 RESTORED_FROM = "X-Cluster-Restored-From"
+
+
+def _lineage(cluster_id: str) -> tuple[str, int]:
+    """A restored cluster has the id `ORIGIN-rSTART-RANDOM`. Returns the origin and the start, which is 0 for any other id."""
+    parts = re.fullmatch(r"(.*)-r([0-9]{1,20})-[0-9a-f]+", cluster_id)
+    return (parts[1], int(parts[2])) if parts else (cluster_id, 0)
+
+
+def is_later_restore(cluster_id: str, than: Optional[str]) -> bool:
+    """Whether both descend from one cluster, and `cluster_id` was restored later."""
+    (origin, start), (other_origin, other_start) = _lineage(cluster_id), _lineage(than or "")
+    return origin == other_origin and start > other_start
 
 
 class Identity:

@@ -7,6 +7,7 @@ from typing import Literal, Optional, Union
 from urllib.parse import quote
 
 from .errors import ConfigError
+from .scalars import plain
 
 #: How fresh an answer must be: `linearizable` has every change that was acknowledged before the call; `stale` is what the
 #: control node that answers has, also without a quorum.
@@ -31,9 +32,10 @@ def migration_path(migration: int) -> str:
 
 def number(name: str, value: int) -> int:
     """A whole number from 0. Raises ConfigError."""
-    if not isinstance(value, int) or isinstance(value, bool) or value < 0:
+    whole = plain(value)
+    if not isinstance(whole, int) or isinstance(whole, bool) or whole < 0:
         raise ConfigError(f"{name} is {value!r}: give an integer from 0")
-    return value
+    return whole
 
 
 def time_text(name: str, value: Union[datetime, str, None]) -> Optional[str]:

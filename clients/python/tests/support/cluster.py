@@ -36,13 +36,13 @@ class _Process:
 
     def __init__(self, name: str, args: list[str], log: Path) -> None:
         self.name = name
-        self._args = args
+        self.args = args
         self._log = log
         self._child: Optional[subprocess.Popen[bytes]] = None
 
     def start(self) -> None:
         with open(self._log, "ab") as log:
-            self._child = subprocess.Popen(self._args, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self._child = subprocess.Popen(self.args, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def kill(self) -> None:
         """SIGKILL; one that is dead stays so."""
@@ -56,14 +56,18 @@ class _Process:
 
 
 class Cluster:
-    """`control` control nodes, n1 and on, and `data` data nodes, d1 and on."""
+    """`control` control nodes, n1 and on, and `data` data nodes, d1 and on.
 
-    def __init__(self, control: int = 3, data: int = 3, num_shards: int = 32) -> None:
+    Nodes on a busy machine miss the product's election timeout of 150 ms, so only a test about timing should ask for it.
+    """
+
+    def __init__(self, control: int = 3, data: int = 3, num_shards: int = 32, election_timeout: str = "1s") -> None:
         # A test run that is told to end does so with its processes; unittest lets nothing else than KeyboardInterrupt end it.
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         self._folder = tempfile.TemporaryDirectory(prefix="ruvector-python.")
         self._ports = [PortPair() for _ in range(control + data)]
         self.num_shards = num_shards
+        self._election_timeout = election_timeout
         self.seeds = [ports.addr for ports in self._ports[:control]]
         folder = Path(self._folder.name)
         self.control = {
@@ -79,7 +83,7 @@ class Cluster:
         folder = str(Path(self._folder.name) / name)
         args = [str(program("ruvector-cluster")), "server", "--node-id", name, "--listen", addr, "--data-dir", folder]
         args += ["--seeds", ",".join(self.seeds), "--num-shards", str(self.num_shards), "--replication-factor", "2"]
-        return [*args, "--failure-timeout", "2500ms", "--heartbeat-interval", "300ms"]
+        return [*args, "--failure-timeout", "2500ms", "--heartbeat-interval", "300ms", "--election-timeout", self._election_timeout]
 
     def _data_args(self, name: str, addr: str) -> list[str]:
         return [str(program("data-node")), name, addr, str(Path(self._folder.name) / name), ",".join(self.seeds)]

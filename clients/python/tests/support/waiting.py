@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+from time import monotonic, sleep
 from typing import Callable, TypeVar
 
 T = TypeVar("T")
@@ -13,14 +13,14 @@ DEADLINE_S = 30.0
 
 def wait_for(what: str, look: Callable[[], T]) -> T:
     """The first truthy answer of `look`; an exception counts as none. Fails after DEADLINE_S, saying what it waited for."""
-    until = time.monotonic() + DEADLINE_S
+    until = monotonic() + DEADLINE_S
     last: object = None
-    while time.monotonic() < until:
+    while monotonic() < until:
         try:
             last = look()
             if last:
                 return last  # type: ignore[return-value]
         except Exception as error:
             last = error
-        time.sleep(0.02)
+        sleep(0.02)
     raise AssertionError(f"waited in vain for {what}; last: {last!r}")

@@ -1,8 +1,12 @@
-//! Arguments that are not UTF-8, named.
+//! Parses option values, and identifies arguments that are not UTF-8.
+
+mod typed;
 
 use std::ffi::OsString;
 
-/// How the first argument that is not UTF-8 is called: its option, or the argument itself with `�` for what can't be read.
+pub use typed::{duration_ms, host_port, is_https, listen_address, ratio_thousandths, size_bytes, switch};
+
+/// Finds the first argument that is not UTF-8. Returns its option's name, or else the argument with `�` for the invalid bytes.
 /// Options in `paths` may have any value.
 pub fn not_utf8(args: &[OsString], paths: &[&str]) -> Option<String> {
     let mut option: Option<&str> = None;
@@ -29,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_option_with_the_value_that_cannot_be_read_is_named() {
+    fn names_option_with_non_utf8_value() {
         let named = |args: &[&[u8]]| {
             let args: Vec<OsString> = args.iter().map(|arg| OsString::from_vec(arg.to_vec())).collect();
             not_utf8(&args, &["--data-dir"])

@@ -1,4 +1,4 @@
-//! The process of a data node, with the usual choices made: its log, its signals, and the bounds of its listener.
+//! Default setup for a data node's process: logging, signal handling and listener limits.
 
 use std::io;
 
@@ -11,19 +11,20 @@ use tokio_util::sync::CancellationToken;
 
 use crate::log::{Format, Log};
 use crate::serving::{self, Bounds, Tls};
+pub use crate::starting::StartingListener;
 use crate::{filter, signals};
 
-/// Most connections, however many files may be open: as for control nodes.
+/// The maximum number of connections, however high the open-file limit is. Control nodes use the same value.
 const MAX_CONNECTIONS: usize = 40_000;
-/// Requests at once on one HTTP/2 connection: hyper's default.
+/// The maximum number of concurrent requests per HTTP/2 connection, which is hyper's default.
 const MAX_STREAMS: u32 = 200;
-/// The problem for a connection that gets no slot.
+/// The problem document (RFC 9457) for a connection that gets no slot.
 const OVERLOADED: &str = concat!(
     r#"{"type":"urn:ruvector-cluster:problem:overloaded","title":"overloaded","status":429,"code":"overloaded","#,
     r#""detail":"too many connections with requests in progress; nothing was done","retryable":true,"request_id":"none"}"#
 );
 
-/// The log and the signals of this process. Dropping it writes the rest of the log.
+/// The log and the signal handlers of this process. Dropping it flushes the log.
 #[derive(Debug)]
 pub struct Process {
     log: Log,
@@ -31,13 +32,13 @@ pub struct Process {
 }
 
 impl Process {
-    /// Logs to stderr as `RUST_LOG` says, and watches the signals.
+    /// Starts logging to stderr, filtered by `RUST_LOG`, and installs the signal handlers.
     ///
     /// # Errors
-    /// If `RUST_LOG` is no filter, or the system refuses a thread or a signal handler.
+    /// If `RUST_LOG` is invalid, or a thread or signal handler can't be created.
     ///
     /// # Panics
-    /// Outside of a runtime, and if the process has a log already.
+    /// If called outside a tokio runtime, or if the process already has a global subscriber.
     pub fn begin() -> io::Result<Self> {
         let filter = filter::from_environment("info,chitchat=warn").map_err(io::Error::other)?;
         let (log, shutdown) = (Log::on_stderr()?, CancellationToken::new());
@@ -46,7 +47,7 @@ impl Process {
         Ok(Self { log, shutdown })
     }
 
-    /// Cancelled by the first SIGTERM or SIGINT.
+    /// Returns a token that the first SIGTERM or SIGINT cancels.
     pub fn shutdown(&self) -> CancellationToken {
         self.shutdown.clone()
     }
@@ -58,11 +59,11 @@ impl Drop for Process {
     }
 }
 
-/// Serves until `closing`, then finishes the requests in progress. Connections take at most half of the files that the process may
-/// open, since the copies need files too.
+/// Serves until `closing` is cancelled, then finishes the requests in progress. Connections use at most half of the open-file
+/// limit, since the shard copies need files too.
 ///
 /// # Errors
-/// None so far. The result is the one that a node's task expects of its server.
+/// Currently never fails. The return type is the one that a node's task expects from its server.
 pub async fn serve(listener: TcpListener, router: Router, closing: CancellationToken) -> io::Result<()> {
     serve_secure(listener, router, None, closing).await
 }
@@ -70,13 +71,27 @@ pub async fn serve(listener: TcpListener, router: Router, closing: CancellationT
 /// As [`serve`], with TLS if the node has credentials.
 ///
 /// # Errors
-/// As there.
+/// As `serve`.
 pub async fn serve_secure(
     listener: TcpListener,
     router: Router,
     credentials: Option<Credentials>,
     closing: CancellationToken,
 ) -> io::Result<()> {
+    serve_started(StartingListener::new(listener), router, credentials, closing).await
+}
+
+/// As [`serve_secure`], on a listener that has answered probes while the node started. The connections that waited are served first.
+///
+/// # Errors
+/// As `serve`.
+pub async fn serve_started(
+    listener: StartingListener,
+    router: Router,
+    credentials: Option<Credentials>,
+    closing: CancellationToken,
+) -> io::Result<()> {
+    let (listener, waiting) = listener.into_parts();
     let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
     let connections = files.map_or(MAX_CONNECTIONS, |files| (files / 2).min(MAX_CONNECTIONS));
     let refusal = Bytes::from(format!(
@@ -85,6 +100,6 @@ pub async fn serve_secure(
         OVERLOADED.len()
     ));
     let bounds = Bounds { connections, streams: MAX_STREAMS, refusal };
-    serving::serve_with(listener, router, bounds, credentials.map(Tls::ForClients), closing).await;
+    serving::serve_after(waiting, listener, router, bounds, credentials.map(Tls::ForClients), closing).await;
     Ok(())
 }

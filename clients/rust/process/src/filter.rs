@@ -1,6 +1,6 @@
-//! What is logged: the filter of `--log` and `RUST_LOG`, with mistyped words refused.
+//! Parses the log filter from `--log` and `RUST_LOG`, and rejects typos.
 //!
-//! `tracing` takes a word alone for a part of the program to be logged in full. So `inof` would silence everything else.
+//! `tracing` treats a bare word as a target to log at all levels. So the typo `inof` would silence everything else.
 
 use std::str::FromStr;
 
@@ -11,7 +11,7 @@ use crate::typo::nearest;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
-/// Parts of the two programs that log, as a word alone may name them.
+/// The log targets of the two programs, which are valid as bare words.
 const PARTS: [&str; 21] = [
     "axum",
     "chitchat",
@@ -36,10 +36,10 @@ const PARTS: [&str; 21] = [
     "want",
 ];
 
-/// Reads a filter such as `info` or `ruvector_cluster=debug,warn`.
+/// Parses a filter such as `info` or `ruvector_cluster=debug,warn`.
 ///
 /// # Errors
-/// A sentence that names the part that is wrong, and what may have been meant.
+/// A sentence that names the invalid directive and suggests a correction.
 pub fn parse(text: &str) -> Result<EnvFilter, String> {
     let directives: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
     directives.iter().try_for_each(|directive| check(directive))?;
@@ -70,7 +70,7 @@ fn meant<'a>(typed: &str, names: impl IntoIterator<Item = &'a str>) -> String {
     nearest(typed, names).map(|name| format!(" (`{name}`?)")).unwrap_or_default()
 }
 
-/// The filter in `RUST_LOG`, or `default` if that is unset or empty.
+/// Parses the filter in `RUST_LOG`, or `default` if that is unset or empty.
 ///
 /// # Errors
 /// A sentence that names the variable and what is wrong with it.
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mistyped_level_is_refused_and_the_nearest_one_named() {
+    fn mistyped_level_is_rejected_with_suggestion() {
         for (text, named) in [
             ("inof", "`info`"),
             ("inof,openraft=error", "`info`"),
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_parts_and_any_target_with_a_level_are_taken() {
+    fn valid_filters_are_accepted() {
         for text in [
             "info",
             "INFO",

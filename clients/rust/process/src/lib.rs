@@ -1,8 +1,8 @@
-//! What the process of a control node or a data node needs: the log, its filter, signals, a bounded listener, and names for arguments
-//! that can't be read.
+//! Process setup shared by control nodes and data nodes: logging, the log filter, signals, a bounded listener, and argument
+//! parsing.
 //!
-//! Nothing here knows what the process serves. Nothing here prints with `eprintln!`, which waits for whoever reads a pipe, and
-//! panics once nobody does.
+//! This crate doesn't know what the process serves. It never uses `eprintln!`, which blocks on a full pipe and panics on a closed
+//! one.
 
 pub mod arguments;
 pub mod data_node;
@@ -10,6 +10,7 @@ pub mod filter;
 pub mod log;
 pub mod serving;
 pub mod signals;
+mod starting;
 pub mod supervisor;
 pub mod typo;
 

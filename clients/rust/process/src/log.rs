@@ -1,8 +1,8 @@
-//! The log of a process, on stderr, for which nothing waits.
+//! Non-blocking logging to stderr.
 //!
-//! A thread of its own writes the lines. While nobody reads them, they wait in a queue; what finds no room there is dropped and
-//! counted, as is what can't be written since the reader is gone. Once a line could be written again, the log says how many are
-//! missing. Only [`Log::drain`] waits, for a second at most.
+//! A dedicated thread writes the lines from a bounded queue. A line is dropped and counted if the queue is full or the reader has
+//! closed the pipe. After the next successful write, the log reports how many lines were dropped. Only [`Log::drain`] blocks, for
+//! at most a second.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::cell::Cell;
@@ -19,26 +19,26 @@ use std::time::Duration;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// What waits to be written, in bytes: some ten thousand lines.
+/// The queue's capacity in bytes, which holds about ten thousand lines.
 const MAX_QUEUED_BYTES: usize = 2 << 20;
-/// The lines that are kept for [`last_lines`], and the most bytes of each.
+/// The number of lines retained for [`last_lines`], and the maximum bytes of each.
 const KEPT_LINES: usize = 500;
 const KEPT_LINE_BYTES: usize = 2_000;
-/// How long a drain waits for whoever reads the log.
+/// How long a drain waits for the log's reader.
 const MAX_DRAIN: Duration = Duration::from_secs(1);
-/// Between two attempts at a pipe that somebody else has set not to block.
+/// The retry interval for a pipe that another process has made non-blocking.
 const WRITE_PAUSE: Duration = Duration::from_millis(10);
 
-/// How the lines look.
+/// The log format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Where lines are handed over to be written. Clones share it.
+/// A handle that queues lines for the writer thread. Clones share the queue.
 #[derive(Clone, Debug)]
 pub struct Log {
     queue: Sender<Message>,
@@ -48,7 +48,7 @@ pub struct Log {
 #[derive(Debug)]
 enum Message {
     Line(Vec<u8>),
-    /// Everything before was written, or dropped.
+    /// Acknowledged once all earlier lines are written or dropped.
     Drain(Sender<()>),
 }
 
@@ -59,20 +59,20 @@ struct Counts {
     last_lines: Mutex<VecDeque<String>>,
 }
 
-/// Those of the log on stderr.
+/// The counters of the stderr log.
 static STDERR: OnceLock<Arc<Counts>> = OnceLock::new();
 
 thread_local! {
-    /// Whether this thread writes the lines. It has room in the queue for what it says itself.
+    /// Whether this is the writer thread, whose own lines bypass the queue limit.
     static WRITES: Cell<bool> = const { Cell::new(false) };
 }
 
-/// How many lines of this process's log on stderr were dropped.
+/// Returns how many lines this process's stderr log has dropped.
 pub fn dropped_lines() -> u64 {
     STDERR.get().map_or(0, |counts| counts.dropped.load(Ordering::Relaxed))
 }
 
-/// The end of this process's log on stderr.
+/// Returns the last lines of this process's stderr log.
 pub fn last_lines() -> Vec<String> {
     let lines =
         STDERR.get().map(|counts| counts.last_lines.lock().unwrap_or_else(PoisonError::into_inner).clone());
@@ -91,15 +91,15 @@ impl Counts {
 }
 
 impl Log {
-    /// The log on stderr. Panics are written there too.
+    /// Creates a log on stderr, and installs a panic hook that writes to it.
     ///
     /// # Errors
-    /// When the system gives no thread or file.
+    /// If the writer thread or its file descriptor can't be created.
     pub fn on_stderr() -> io::Result<Self> {
-        // A handle of its own: the lock of `std::io::Stderr` would be held while a write waits.
+        // Duplicate the descriptor, because a blocked write would hold the lock of `std::io::Stderr`.
         let stderr = File::from(io::stderr().as_fd().try_clone_to_owned()?);
         let log = Self::to(stderr)?;
-        // A process has one; of a second one nobody would see the count.
+        // A process normally has one stderr log. The counters of a second one are not exposed.
         STDERR.set(Arc::clone(&log.counts)).ok();
         log.write_panics();
         Ok(log)
@@ -113,12 +113,12 @@ impl Log {
         Ok(Self { queue, counts })
     }
 
-    /// Makes this the log of everything in the process, as far as `filter` lets it through.
+    /// Installs this log as the global `tracing` subscriber, with `filter`.
     ///
     /// # Panics
-    /// When the process has one already.
+    /// If the process already has a global subscriber.
     pub fn install(&self, filter: EnvFilter, format: Format) {
-        // What `tracing` itself has to say about a failed write would be printed.
+        // Otherwise `tracing` would print its own errors about failed writes directly to stderr.
         let builder = tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false);
         let builder = builder.with_writer(self.clone());
         match format {
@@ -127,7 +127,7 @@ impl Log {
         }
     }
 
-    /// Writes one line as it is.
+    /// Writes one line without formatting.
     pub fn line(&self, text: &str) {
         self.push(format!("{text}\n").into_bytes());
     }
@@ -136,7 +136,7 @@ impl Log {
     pub fn drain(&self) {
         let (done, drained) = mpsc::channel();
         if self.queue.send(Message::Drain(done)).is_ok() {
-            // After that second nobody reads.
+            // A timeout means that the reader has stalled.
             drained.recv_timeout(MAX_DRAIN).ok();
         }
     }
@@ -151,7 +151,7 @@ impl Log {
         }
     }
 
-    /// The standard hook prints, and would wait.
+    /// Sends panics to this log. The default hook writes directly to stderr, and could block.
     fn write_panics(&self) {
         let log = self.clone();
         std::panic::set_hook(Box::new(move |panic| {
@@ -195,7 +195,7 @@ fn write_all(mut writer: impl Write, messages: &Receiver<Message>, counts: &Coun
         let line = match message {
             Message::Line(line) => line,
             Message::Drain(done) => {
-                // Whoever waited may have given up.
+                // The drain may have timed out.
                 done.send(()).ok();
                 continue;
             }
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_come_out_in_order_and_a_drain_waits_for_them() {
+    fn lines_keep_order_and_drain_waits_for_them() {
         let (log, reader) = piped();
         (0..100).for_each(|n| log.line(&n.to_string()));
         log.drain();
@@ -259,10 +259,10 @@ mod tests {
     }
 
     #[test]
-    fn nothing_waits_for_a_reader_that_stops_and_what_is_dropped_is_counted() {
+    fn stalled_reader_never_blocks_and_drops_are_counted() {
         let (log, reader) = piped();
         let line = "x".repeat(1_023);
-        // A pipe takes 64 KiB, the queue 2 MiB.
+        // A pipe holds 64 KiB, and the queue 2 MiB.
         (0..3_000).for_each(|_| log.line(&line));
         let lost = dropped(&log);
         assert!((800..1_000).contains(&lost), "{lost}");
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_is_gone_costs_lines_and_nothing_else() {
+    fn closed_reader_only_drops_lines() {
         let (log, reader) = piped();
         drop(reader);
         let subscriber = tracing_subscriber::fmt().log_internal_errors(false).with_writer(log.clone());

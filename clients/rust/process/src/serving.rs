@@ -1,17 +1,18 @@
 //! Serves a router on a bounded number of connections.
 //!
-//! axum's own `serve` accepts connections until the process has no file descriptor left; then nobody can connect any more, not
-//! even data nodes with their heartbeats. Here each connection takes a slot. When all are taken, a new connection gets the slot
-//! of one of those that have been idle for the longest: without any request, with half of one, or between two. When none is idle,
-//! it is refused. So idle and slow clients, however many, lock out nobody, and no timeout has to distinguish a slow client from a
-//! hostile one.
+//! axum's own `serve` accepts connections until the process runs out of file descriptors. Then even data nodes can't connect to
+//! send heartbeats. Here each connection takes a slot. When all slots are taken, a new connection evicts some of those that have
+//! been idle longest. A connection is idle before its first request, between requests, and while a request is still arriving. If
+//! none is idle, the new connection is refused. So no number of idle or slow clients can lock others out, and no timeout has to
+//! distinguish a slow client from a hostile one.
 //!
-//! Invariants: never more connections than slots; a connection with a request in progress is never closed for another. A request is in
-//! progress from when all of it has arrived, or its response begins, until the last of its response was handed to the socket: each chunk
-//! counts for as long as hyper holds it.
+//! Invariants:
+//! - There are never more connections than slots.
+//! - A connection with a request in progress is never evicted. A request is in progress from when it has fully arrived, or its
+//!   response starts, until the whole response is written to the socket. Each chunk counts for as long as hyper holds it.
 //!
-//! Caveat: how long a request may be in progress is for its handler to bound, except that the kernel gives up a peer that is gone
-//! or reads nothing of what is sent (`UNREAD_TIMEOUT`). Handlers must not act on a part of a body.
+//! Caveat: handlers must bound the duration of their requests. The kernel only drops a peer that is dead or has stopped reading
+//! (`UNREAD_TIMEOUT`). Handlers must not act on a partial body.
 
 mod bodies;
 
@@ -43,51 +44,52 @@ use tower::ServiceExt;
 
 use bodies::{RequestBody, ResponseBody};
 
-/// A request's head, with all of its headers. The longest legitimate ones carry a key of some KiB in the query.
+/// The size limit of a request line and its headers. The longest legitimate requests carry a key of a few KiB in the query.
 const HEAD_LIMIT_BYTES: u32 = 64 << 10;
-/// An idle connection is closed after this time in any case: longer than the pools of clients keep one (reqwest: 90 s), so that
-/// it is seldom closed under a request that is on its way.
+/// An idle connection is always closed after this time. It exceeds the idle timeout of client pools (reqwest: 90 s), so the close
+/// rarely races with a new request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Between two sweeps of idle connections.
+/// The interval between sweeps for idle connections.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
-/// A peer that acknowledges nothing of what was sent for this long is dead, or reads nothing.
+/// A peer that acknowledges no sent data for this long is dead or has stopped reading.
+#[cfg(target_os = "linux")]
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Between two TCP keepalive probes on a silent connection. A peer that lost its power or its network answers none, and is given up after
+/// The interval between TCP keepalive probes. A peer that lost power or its network answers none, and is dropped after
 /// `UNREAD_TIMEOUT`.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
-/// The fraction of all connections that is evicted at once, so that finding them costs little for each.
+/// One in this many connections is evicted at a time, which amortizes the search for them.
 const EVICTED_PART: usize = 16;
 /// How long a new connection waits for the slot of an evicted one.
 const EVICTION_TIMEOUT: Duration = Duration::from_millis(200);
-/// Refusals that are sent at once; further connections are closed without one.
+/// The maximum number of refusals in flight. Further connections are closed without a response.
 const MAX_REFUSALS: usize = 64;
 /// How long sending a refusal may take.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two sweeps while the server stops, for connections with half a request.
+/// The sweep interval during shutdown, which closes connections with a partial request.
 const STOPPING_SWEEP_EVERY: Duration = Duration::from_secs(1);
-/// The pause after an accept failed for want of a file descriptor or of memory.
+/// The pause after an accept fails for lack of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Between two log lines about that, since it may happen after each pause.
+/// The minimum interval between log lines about failed accepts, which can recur after every pause.
 const ACCEPT_LOG_EVERY: Duration = Duration::from_secs(60);
 
 /// The bounds of a listener.
 #[derive(Clone, Debug)]
 pub struct Bounds {
-    /// Connections at once.
+    /// The maximum number of concurrent connections.
     pub connections: usize,
-    /// Requests at once on one connection, where it speaks HTTP/2.
+    /// The maximum number of concurrent requests per HTTP/2 connection.
     pub streams: u32,
     /// The response for a connection that gets no slot.
     pub refusal: Bytes,
 }
 
-/// The TLS of a listener. Each request then has its [`Peer`] as an extension.
+/// The TLS mode of a listener. With TLS configured, each request has its [`Peer`] as an extension.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Tls {
-    /// Plain connections are taken too, and the router decides about each request.
+    /// Also accepts plaintext connections. The router authorizes each request.
     ForClients(Credentials),
-    /// Connections of others than control nodes are closed before any HTTP is read.
+    /// Closes connections that are not from control nodes, before reading any HTTP.
     ForControlNodes(Credentials),
 }
 
@@ -96,9 +98,9 @@ pub enum Tls {
 struct Activity {
     /// Requests in progress.
     requests: AtomicU32,
-    /// Since when there are none, in milliseconds from the listener's start.
+    /// When the connection became idle, in milliseconds since the listener started.
     idle_since_ms: AtomicU64,
-    /// Its slot is wanted for another connection.
+    /// Notified to evict the connection.
     evict: Notify,
 }
 
@@ -153,7 +155,7 @@ impl Connections {
         open.values().filter(is_old).for_each(|activity| activity.evict.notify_one());
     }
 
-    /// A slot for a new connection, that of an idle one where none is free.
+    /// Acquires a slot for a new connection. Evicts idle connections if no slot is free.
     async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
         if let Ok(slot) = self.slots.clone().try_acquire_owned() {
             return Some(slot);
@@ -189,7 +191,7 @@ impl Drop for Connection {
     }
 }
 
-/// Counts one request of a connection, from its head to the end of its response.
+/// Tracks one request of a connection, from its headers to the end of its response.
 struct RequestGuard {
     connections: Arc<Connections>,
     activity: Arc<Activity>,
@@ -207,7 +209,7 @@ impl RequestGuard {
         })
     }
 
-    /// From here on the request is in progress.
+    /// Marks the request as in progress.
     fn begin(&self) {
         if !self.in_progress.swap(true, Ordering::AcqRel) {
             self.activity.requests.fetch_add(1, Ordering::AcqRel);
@@ -230,7 +232,7 @@ pub async fn serve(listener: TcpListener, router: Router, bounds: Bounds, stop: 
     serve_with(listener, router, bounds, None, stop).await;
 }
 
-/// As [`serve`], with TLS if there is any. A handshake takes a slot, and counts as idle.
+/// As [`serve`], with optional TLS. A connection in its handshake takes a slot, and counts as idle.
 pub async fn serve_with(
     listener: TcpListener,
     router: Router,
@@ -238,6 +240,19 @@ pub async fn serve_with(
     tls: Option<Tls>,
     stop: CancellationToken,
 ) {
+    serve_after(Vec::new(), listener, router, bounds, tls, stop).await;
+}
+
+/// As [`serve_with`], beginning with connections that were accepted earlier.
+pub(crate) async fn serve_after(
+    waiting: Vec<TcpStream>,
+    listener: TcpListener,
+    router: Router,
+    bounds: Bounds,
+    tls: Option<Tls>,
+    stop: CancellationToken,
+) {
+    let mut waiting = waiting.into_iter();
     let connections = Connections::new(bounds.connections);
     let router: Router = router.with_state(());
     let refusals = Arc::new(Semaphore::new(MAX_REFUSALS));
@@ -248,8 +263,11 @@ pub async fn serve_with(
     let mut failures = AcceptFailures::default();
     for id in 0.. {
         let accepted = loop {
+            if let Some(stream) = waiting.next() {
+                break Ok(stream);
+            }
             tokio::select! {
-                accepted = listener.accept() => break accepted,
+                accepted = listener.accept() => break accepted.map(|(stream, _)| stream),
                 _ = sweeps.tick() => connections.sweep(IDLE_TIMEOUT),
                 () = stop.cancelled() => {
                     drop(listener);
@@ -258,7 +276,7 @@ pub async fn serve_with(
             }
         };
         let stream = match accepted {
-            Ok((stream, _)) => stream,
+            Ok(stream) => stream,
             Err(error) => {
                 accept_failed(&error, &connections, &mut failures).await;
                 continue;
@@ -288,15 +306,15 @@ fn builder(bounds: &Bounds) -> auto::Builder<TokioExecutor> {
     builder
 }
 
-/// Accepts that failed for want of a file descriptor or of memory.
+/// Accepts that failed for lack of file descriptors or memory.
 #[derive(Default)]
 struct AcceptFailures {
     last_logged: Option<Instant>,
-    /// How many there were since then.
+    /// The number of failures since the last log line.
     count: u64,
 }
 
-/// A client that hung up before it was accepted is no failure. Where the process is short of something, idle connections are evicted.
+/// Handles a failed accept. Ignores a client that disconnected first, and otherwise evicts idle connections to free resources.
 async fn accept_failed(error: &io::Error, connections: &Connections, failures: &mut AcceptFailures) {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     if matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset) {
@@ -316,10 +334,10 @@ fn configure(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_EVERY).with_interval(KEEPALIVE_EVERY);
     // Responses are small; waiting to fill a packet would cost more than it saves.
-    let configured = stream
-        .set_nodelay(true)
-        .and_then(|()| socket.set_tcp_user_timeout(Some(UNREAD_TIMEOUT)))
-        .and_then(|()| socket.set_tcp_keepalive(&keepalive));
+    let configured = stream.set_nodelay(true).and_then(|()| socket.set_tcp_keepalive(&keepalive));
+    // Other systems lack this option, and close a stalled connection after their own timeouts.
+    #[cfg(target_os = "linux")]
+    let configured = configured.and_then(|()| socket.set_tcp_user_timeout(Some(UNREAD_TIMEOUT)));
     if let Err(error) = configured {
         tracing::debug!(%error, "a connection keeps the system's settings");
     }
@@ -337,7 +355,7 @@ async fn run(
     let (stream, peer) = match &tls {
         None => (Stream::Left(stream), None),
         Some(Tls::ForClients(credentials) | Tls::ForControlNodes(credentials)) => tokio::select! {
-            // Boxed, since each connection would keep the room of a handshake.
+            // Boxed, or every connection's future would stay as large as the handshake state.
             accepted = Box::pin(accept(stream, credentials)) => match accepted {
                 Ok((stream, peer)) => (stream, Some(peer)),
                 Err(error) => return tracing::trace!(%error, "a connection ended before its first request"),
@@ -392,11 +410,11 @@ async fn run(
     }
 }
 
-/// Sends the refusal, and reads on until the client closes: closing over unread bytes would reset the connection before the client has
-/// read the refusal.
+/// Sends the refusal, then reads until the client closes. Closing with unread data would reset the connection before the client
+/// has read the refusal.
 async fn refuse(mut stream: TcpStream, tls: Option<Tls>, refusal: Bytes, _permit: OwnedSemaphorePermit) {
     let refusing = async {
-        // A handshake is more than an overloaded node should spend.
+        // An overloaded node should not spend CPU time on a TLS handshake.
         if tls.is_some() && begins_tls(&stream).await? {
             return Ok(());
         }
@@ -406,7 +424,7 @@ async fn refuse(mut stream: TcpStream, tls: Option<Tls>, refusal: Bytes, _permit
         while stream.read(&mut rest).await? > 0 {}
         io::Result::Ok(())
     };
-    // The client may have gone.
+    // The client may have disconnected.
     drop(tokio::time::timeout(REFUSAL_TIMEOUT, refusing).await);
 }
 
@@ -414,7 +432,7 @@ async fn refuse(mut stream: TcpStream, tls: Option<Tls>, refusal: Bytes, _permit
 async fn wait_closed(connections: &Connections) {
     let all = u32::try_from(connections.max).unwrap_or(u32::MAX);
     let mut closed = pin!(connections.slots.acquire_many(all));
-    // hyper would wait without end for the rest of a request that has begun to arrive. The semaphore is never closed.
+    // Keep sweeping, because hyper would wait forever for the rest of a partial request. The semaphore is never closed.
     while tokio::time::timeout(STOPPING_SWEEP_EVERY, &mut closed).await.is_err() {
         connections.sweep(STOPPING_SWEEP_EVERY);
     }

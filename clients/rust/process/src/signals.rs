@@ -1,15 +1,15 @@
-//! The signals that end a process, and those that don't.
+//! Signal handling.
 
 use std::io;
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// The first SIGTERM or SIGINT cancels `shutdown`, the second ends the process at once. SIGHUP does nothing: scripts send it to the
-/// services of all machines at the same time, and as a stop it would take the quorum away.
+/// Installs the signal handlers. The first SIGTERM or SIGINT cancels `shutdown`, and the second exits immediately. SIGHUP is
+/// ignored: scripts send it to all machines at once, so stopping on it would lose the quorum.
 ///
 /// # Errors
-/// When signals can't be waited for.
+/// If a handler can't be installed.
 pub fn watch(shutdown: CancellationToken) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -1,6 +1,6 @@
-//! What the process reports to systemd.
+//! Readiness notification for systemd.
 
-/// Reports that the process listens, for units of `Type=notify`. Does nothing without `NOTIFY_SOCKET`.
+/// Reports that the process is listening, for units of `Type=notify`. Does nothing without `NOTIFY_SOCKET`.
 pub fn notify_ready() {
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         tracing::warn!(%error, "the service manager at NOTIFY_SOCKET was not notified");

@@ -1,9 +1,9 @@
-//! The name that was meant by a mistyped one.
+//! Suggests corrections for mistyped names.
 
-/// How many letters may be wrong, missing, too many or swapped.
+/// The maximum edit distance: letters substituted, missing, added or transposed.
 const MAX_WRONG: usize = 2;
 
-/// The name nearest to `typed`, in any case, unless more than two letters or half of the name are wrong.
+/// Returns the name closest to `typed`, ignoring case. A match needs at most two edits, and fewer than half the name's length.
 pub fn nearest<'a>(typed: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let typed = typed.to_ascii_lowercase();
     let wrong = |name: &str| strsim::damerau_levenshtein(&typed, &name.to_ascii_lowercase());
@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn up_to_two_letters_may_be_wrong_and_never_half_of_them() {
+    fn suggestions_have_bounded_edit_distance() {
         let names = ["log", "info", "num_shards", "seeds"];
         for (typed, meant) in [
             ("inof", Some("info")),

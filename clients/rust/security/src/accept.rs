@@ -1,4 +1,4 @@
-//! The server's end of a connection: TLS or plain by its first byte, and what the client has proved.
+//! The server side of a connection. Detects TLS or plaintext from the first byte, and tracks how the client authenticated.
 
 use std::io;
 use std::net::IpAddr;
@@ -14,8 +14,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 use tokio_util::either::Either;
 
-use crate::certificate::{Certificate, PROVIDER, Validity, now_ms};
+use crate::certificate::{Certificate, Validity, now_ms};
 use crate::credentials::Credentials;
+use crate::provider::PROVIDER;
 use crate::roles::{Identity, Need};
 use crate::roster::Proof;
 use crate::token::Digest;
@@ -26,16 +27,16 @@ use crate::verify::KeyHolder;
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The content type `handshake` (RFC 8446, section 5.1). No HTTP request begins with it.
 const TLS_FIRST_BYTE: u8 = 22;
-/// How often the certificate of a control node's connection is checked for its end.
+/// The interval at which a control node's connection is checked for an expired certificate.
 const RECHECK_EVERY: Duration = Duration::from_secs(60);
 
-/// A connection, plain or with TLS.
+/// A plaintext or TLS connection.
 pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-/// Waits for the first byte of a connection, and leaves it there.
+/// Peeks at the first byte of a connection, and returns whether it starts a TLS handshake.
 ///
 /// # Errors
-/// If the connection ends before it.
+/// If the connection closes before sending a byte.
 pub async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     match stream.peek(&mut first).await? {
@@ -44,7 +45,7 @@ pub async fn begins_tls(stream: &TcpStream) -> io::Result<bool> {
     }
 }
 
-/// Makes the handshake, if the client begins one. Put the [`Peer`] into the extensions of each request of the connection.
+/// Runs the TLS handshake if the client starts one. The caller must add the [`Peer`] to the extensions of each request.
 ///
 /// # Errors
 /// If the handshake fails, or takes more than 10 s.
@@ -63,7 +64,7 @@ pub async fn accept(stream: TcpStream, credentials: &Credentials) -> io::Result<
     };
     let accepted: io::Result<_> = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await?;
     accepted.inspect_err(|error| {
-        // Other errors come from probes, and from clients that went away.
+        // Other errors come from probes and from clients that disconnected.
         if error.kind() == io::ErrorKind::InvalidData {
             let why = format!(
                 "{error}: the client needs TLS 1.3, a right clock, and this cluster's present access file"
@@ -80,14 +81,15 @@ fn server_config(credentials: &Credentials, name: Option<&str>) -> Result<Arc<Se
         .with_protocol_versions(&[&rustls::version::TLS13])?;
     let (builder, shown) = match is_named(NodeKind::Control) || is_named(NodeKind::Data) {
         true => (builder.with_client_cert_verifier(Arc::new(KeyHolder)), state.node.as_ref()),
-        // A browser would ask its user for a certificate.
+        // Request no client certificate here, or a browser would prompt its user for one.
         false => (builder.with_no_client_auth(), state.own.as_ref().or(state.node.as_ref())),
     };
     let (shown, _) =
         shown.ok_or_else(|| rustls::Error::General("this node has no certificate".to_owned()))?;
     let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(shown.clone())));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // Without resumption each connection proves its key. Connections stay open, so handshakes are rare.
+    // Without session resumption, every connection proves possession of its key. Connections are long-lived, so handshakes are
+    // rare.
     (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
     Ok(Arc::new(config))
 }
@@ -103,7 +105,7 @@ struct Inner {
     /// `None` without TLS.
     chain: Option<Vec<CertificateDer<'static>>>,
     key: Option<Digest>,
-    /// The holder of the chain, and the version of the credentials that have verified it.
+    /// The cached verification: the credentials version that verified the chain, the chain's holder, and its validity.
     verified: Mutex<Option<(u64, Identity, Validity)>>,
 }
 
@@ -119,7 +121,7 @@ impl Peer {
         }))
     }
 
-    /// What the sender of a request has shown. A request that came over no connection may have a [`Proof`] as its extension.
+    /// Returns the credentials presented with a request. An in-process request may carry a [`Proof`] as an extension instead.
     pub fn proof(headers: &HeaderMap, extensions: &Extensions) -> Proof {
         let Some(peer) = extensions.get::<Self>() else {
             return extensions.get().cloned().unwrap_or_default();
@@ -130,7 +132,7 @@ impl Peer {
         peer.proof_with(bearer.map(|(_, token)| Digest::of(token.trim().as_bytes())))
     }
 
-    /// What the connection proves now, together with the hash of a token.
+    /// Returns the connection's current credentials, combined with the hash of a token.
     pub fn proof_with(&self, token: Option<Digest>) -> Proof {
         let Inner { address, chain, key, .. } = &*self.0;
         let certificate = chain.as_deref().filter(|chain| !chain.is_empty()).map(|chain| self.holder(chain));
@@ -152,8 +154,8 @@ impl Peer {
         Ok(holder)
     }
 
-    /// Returns once the client may not use a port for control nodes: on the first poll if it may not now. Plain connections may until
-    /// security is enforced.
+    /// Waits until the client is not authorized to use the peer port. Resolves on the first poll if that is already so. Plaintext
+    /// connections are allowed until security is enforced.
     pub async fn until_no_control_node(&self) {
         let (credentials, mut is_new) = (&self.0.credentials, true);
         loop {
@@ -162,7 +164,8 @@ impl Peer {
             if let Err(denied) = roster.judge(&proof, Need::Control, None, now_ms())
                 && (proof.is_tls || roster.enforced)
             {
-                // Later it is a connection that a rotation has left behind. Its node is heard of if it connects like that again.
+                // Audit only new connections. A later denial follows from a rotation, and is audited if the node reconnects the
+                // same way.
                 if is_new {
                     credentials.audit().refused(&proof, "the peer port", &denied);
                 }

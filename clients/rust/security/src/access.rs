@@ -10,21 +10,21 @@ use crate::files;
 use crate::token::{Digest, PREFIX, Token};
 use crate::trust::Trust;
 
-/// The environment variable whose token counts before that of an access file.
+/// The environment variable whose token overrides that of an access file.
 pub const TOKEN_VARIABLE: &str = "RUVECTOR_CLUSTER_TOKEN";
 
-/// Where a cluster is, how to recognize it, and the token to show it.
+/// A cluster's addresses, the CA that authenticates it, and the client's token.
 #[derive(Clone, Debug)]
 pub struct Access {
-    /// The control nodes.
+    /// The URLs of the control nodes.
     pub urls: Vec<String>,
     /// The certificate of the cluster's CA.
     pub ca_pem: String,
     /// The cluster's trust id.
     pub trust: Trust,
-    /// The token.
+    /// The bearer token.
     pub token: Option<Token>,
-    /// The file that it was read from, and its digest then. Clients follow the file's changes.
+    /// The source file, and its digest when it was read. Clients reload the file when it changes.
     pub(crate) source: Option<Source>,
 }
 
@@ -32,12 +32,12 @@ pub struct Access {
 pub(crate) struct Source {
     pub(crate) path: PathBuf,
     pub(crate) digest: Digest,
-    /// Reads it again in the same way.
+    /// The function that reloads the file in the same way.
     pub(crate) read: fn(&Path) -> Result<Access, SecurityError>,
 }
 
 impl Access {
-    /// An access that is in no file. `urls` may be `host:port`.
+    /// Creates an `Access` that is not backed by a file. `urls` may be `host:port`.
     pub fn new(urls: &[String], ca_pem: String, trust: Trust, token: Option<Token>) -> Self {
         let url = |url: &String| {
             let url = url.trim().trim_end_matches('/');
@@ -49,7 +49,7 @@ impl Access {
     /// Reads an access file, and the token of [`TOKEN_VARIABLE`] if that is set.
     ///
     /// # Errors
-    /// If the file can't be read, or is no access file.
+    /// If the file can't be read, or is not an access file.
     pub fn read(path: impl AsRef<Path>) -> Result<Self, SecurityError> {
         let mut access = Self::read_file(path.as_ref())?;
         if let Some(text) = std::env::var_os(TOKEN_VARIABLE).filter(|text| !text.is_empty()) {
@@ -65,7 +65,7 @@ impl Access {
         Ok(access)
     }
 
-    /// Reads an access file, whatever the environment has.
+    /// Reads an access file, ignoring the environment.
     ///
     /// # Errors
     /// As [`Access::read`].
@@ -84,7 +84,7 @@ impl Access {
         Ok(Self { source: Some(Source { path, digest: access.digest(), read: Self::read_file }), ..access })
     }
 
-    /// Takes the fields one by one, since serde's errors would quote their values.
+    /// Parses field by field, because serde's errors would quote the values.
     fn parse(text: &str) -> Result<Self, String> {
         let file: Value = serde_json::from_str(text).map_err(|error| format!("is no JSON ({error})"))?;
         let field =
@@ -104,17 +104,22 @@ impl Access {
         Ok(access)
     }
 
-    /// Changes with its CA and its token.
+    /// Returns a hash of the CA and the token, to detect changes.
     pub(crate) fn digest(&self) -> Digest {
         Digest::of(format!("{}{}", self.ca_pem, self.token.as_ref().map_or("", Token::expose)).as_bytes())
     }
 
-    /// The newest CA that it trusts, counted from 1.
+    /// Returns the generation of the newest trusted CA, counted from 1.
     pub fn generation(&self) -> Option<u32> {
         Certificate::all_of(&self.ca_pem).ok()?.iter().filter_map(|ca| ca.generation(&self.trust)).max()
     }
 
-    /// The text of its file, with the token.
+    /// Returns whether the CA with this public key hash is trusted. One CA may have several certificates.
+    pub fn has_ca(&self, sha256: Digest) -> bool {
+        Certificate::all_of(&self.ca_pem).is_ok_and(|all| all.iter().any(|ca| ca.key == sha256))
+    }
+
+    /// Returns the content of the access file, including the token.
     pub fn to_json(&self) -> String {
         let mut file = json!({"urls": self.urls, "ca_pem": self.ca_pem, "trust": self.trust});
         if let Some(token) = &self.token {

@@ -1,6 +1,7 @@
 //! The log of denied requests, and the list of recent ones for `security status`.
 //!
-//! Anybody can cause a denial, so both are bounded: a caller gets one line a minute for each kind of request, with a count.
+//! Anyone can cause a denial, so both are bounded. The log has one line per minute for each caller and kind of request, with a
+//! count.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,9 +13,10 @@ use tokio::time::Instant;
 
 use crate::roster::{Denied, Proof};
 
-/// How long a denial is listed, and the time between two lines about its repeats. Prometheus scrapes this often by default.
+/// How long a denial stays listed, and the minimum interval between log lines about it. Matches Prometheus's default scrape
+/// interval.
 const WINDOW: Duration = Duration::from_secs(60);
-/// Pairs of caller and kind of request. Further ones are counted together.
+/// The maximum number of (caller, request kind) pairs. Further pairs share one entry.
 const MAX_ENTRIES: usize = 256;
 
 /// A caller that was denied within the last minute.
@@ -26,9 +28,9 @@ pub struct Refused {
     pub who: String,
     /// Its last request.
     pub request: String,
-    /// The rule and the remedy.
+    /// The violated rule and the remedy.
     pub why: String,
-    /// How long ago that was.
+    /// The time since that request, in milliseconds.
     pub ago_ms: u64,
 }
 
@@ -78,7 +80,7 @@ impl Audit {
         }
     }
 
-    /// The last denial of each recent caller.
+    /// Returns the last denial of each recent caller.
     pub fn recent(&self) -> Vec<Refused> {
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let recent = entries.iter().filter(|(_, entry)| entry.seen.elapsed() < WINDOW);

@@ -1,14 +1,19 @@
 //! The cluster's certificate authority, and its rotation.
 //!
-//! During a rotation there are two CAs. The new one signs, and its certificates come with a cross-signature of the old one, so that
-//! a node with either CA accepts them. Invariant: name, role, dates and usages of a certificate are chosen here, never by the request.
+//! During a rotation there are two CAs. The new CA signs, and its certificates come with a cross-signature from the old CA, so a
+//! node that trusts either CA accepts them.
+//!
+//! Invariant: this module chooses a certificate's name, role, validity and key usages. The signing request never does.
+//!
+//! A CA must not depend on the clock of the machine that created it. So it is valid from 1970, its cross-signature effectively
+//! never expires, and it never expires before the CA that it replaces.
 
 use std::fmt;
 use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SubjectPublicKeyInfo,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SubjectPublicKeyInfo,
 };
 use serde::{Deserialize, Serialize};
 
@@ -21,14 +26,17 @@ use crate::trust::{NodeKind, Trust};
 const DAY: Duration = Duration::from_secs(86_400);
 const NODE_DAYS: u32 = 90;
 const CA_DAYS: u32 = 3_650;
+/// The expiry of a cross-signature: 9999-12-31, which means "no expiration" (RFC 5280, section 4.1.2.5). `rotate --finish`
+/// removes it.
+const NO_END_MS: u64 = 253_402_300_799_000;
 
-/// How far rotations have come. A later stage compares as greater.
+/// The progress of CA rotation. A later stage compares as greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Stage {
-    /// Which CA signs, counted from 1.
+    /// The generation of the signing CA, counted from 1.
     pub generation: u32,
-    /// Whether the CA before it is no longer trusted.
+    /// Whether the previous CA is no longer trusted.
     pub finished: bool,
 }
 
@@ -49,44 +57,44 @@ pub struct NodeKey {
 }
 
 impl NodeKey {
-    /// Draws a new one.
+    /// Generates a key pair.
     ///
     /// # Errors
-    /// If the system gives no random bytes.
+    /// If the system's random source fails.
     pub fn generate() -> Result<Self, SecurityError> {
-        let key = KeyPair::generate().map_err(SecurityError::new)?;
+        let key = generate_key()?;
         Ok(Self { private_pem: key.serialize_pem(), public_pem: key.public_key_pem() })
     }
 
-    /// The hash by which a public key is recorded. `None` if the text is no public key.
+    /// Returns the hash under which a public key is recorded, or `None` if the text is not a public key.
     pub fn sha256_of(public_pem: &str) -> Option<Digest> {
         Some(Digest::of(&SubjectPublicKeyInfo::from_pem(public_pem).ok()?.subject_public_key_info()))
     }
 
-    /// The public key.
+    /// Returns the public key as PEM.
     pub fn public_pem(&self) -> &str {
         &self.public_pem
     }
 }
 
-/// All that a node gets from the CA, in one piece. The gossip keys are secret.
+/// Everything that the CA issues to a node. The gossip keys are secret.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Issued {
     /// The cluster's trust id.
     pub trust: Trust,
-    /// The stage of the signer.
+    /// The rotation stage of the signing CA.
     pub stage: Stage,
     /// The node's certificate, and during a rotation the cross-signature.
     pub certificate_pem: String,
-    /// The hash of its public key.
+    /// The hash of the node's public key.
     pub key_sha256: Digest,
     /// The hash of the signer's public key.
     pub ca_sha256: Digest,
     /// The CAs to trust.
     pub ca_pem: String,
-    /// The first one seals, and all open.
+    /// The gossip keys. The first one encrypts, and any of them decrypts.
     pub(crate) gossip_keys: Vec<GossipKey>,
 }
 
@@ -97,9 +105,8 @@ pub(crate) struct Signer {
 }
 
 impl Signer {
-    fn generate(trust: &Trust, generation: u32, now_ms: u64) -> Result<Self, SecurityError> {
-        let key = KeyPair::generate().map_err(SecurityError::new)?;
-        Ok(Self { certificate: parsed(ca_params(trust, generation, now_ms)?.self_signed(&key))?, key })
+    fn new(trust: &Trust, generation: u32, key: KeyPair, until_ms: u64) -> Result<Self, SecurityError> {
+        Ok(Self { certificate: parsed(ca_params(trust, generation, until_ms)?.self_signed(&key))?, key })
     }
 
     fn sign(
@@ -117,54 +124,79 @@ pub struct Authority {
     pub(crate) trust: Trust,
     pub(crate) generation: u32,
     pub(crate) current: Signer,
-    /// During a rotation: the CA before, and the current one as signed by it.
+    /// During a rotation: the previous CA, and its cross-signature of the current CA.
     pub(crate) previous: Option<(Signer, Certificate)>,
+    /// The validity of the current CA as it is stored, before any [repair](Self::repaired).
+    pub(crate) validity: Validity,
 }
 
 impl Authority {
-    /// The first CA of a new trust id.
+    /// Generates a new trust id and its first CA.
     ///
     /// # Errors
-    /// If the system gives no random bytes.
+    /// If the system's random source fails.
     pub fn generate(now_ms: u64) -> Result<Self, SecurityError> {
         let trust = Trust::generate()?;
-        Ok(Self { current: Signer::generate(&trust, 1, now_ms)?, trust, generation: 1, previous: None })
+        let current = Signer::new(&trust, 1, generate_key()?, ca_end_ms(now_ms))?;
+        Ok(Self { validity: current.certificate.validity, current, trust, generation: 1, previous: None })
     }
 
-    /// The next CA, cross-signed by this one.
+    /// Generates the next CA, cross-signed by this one.
     pub(crate) fn rotated(self, now_ms: u64) -> Result<Self, SecurityError> {
         let (trust, generation) = (self.trust, self.generation.saturating_add(1));
-        let current = Signer::generate(&trust, generation, now_ms)?;
-        let cross = self.current.sign(&ca_params(&trust, generation, now_ms)?, &current.key)?;
-        Ok(Self { trust, generation, current, previous: Some((self.current, cross)) })
+        let until_ms = ca_end_ms(now_ms).max(self.validity.until_ms);
+        let current = Signer::new(&trust, generation, generate_key()?, until_ms)?;
+        let cross = self.current.sign(&ca_params(&trust, generation, NO_END_MS)?, &current.key)?;
+        let validity = current.certificate.validity;
+        Ok(Self { trust, generation, current, previous: Some((self.current, cross)), validity })
     }
 
-    /// The cluster's trust id.
+    /// Re-signs a CA that is not valid yet, and a cross-signature that is not currently valid, with the same keys. Version 0.1.0
+    /// dated both by the clock of the machine that created them. The CA's expiry is unchanged.
+    pub(crate) fn repaired(mut self, now_ms: u64) -> Result<Self, SecurityError> {
+        if now_ms < self.validity.from_ms {
+            self.current =
+                Signer::new(&self.trust, self.generation, self.current.key, self.validity.until_ms)?;
+        }
+        if let Some((old, cross)) = &mut self.previous
+            && cross.validity.check(now_ms).is_err()
+        {
+            *cross = old.sign(&ca_params(&self.trust, self.generation, NO_END_MS)?, &self.current.key)?;
+        }
+        Ok(self)
+    }
+
+    /// Returns the cluster's trust id.
     pub fn trust(&self) -> &Trust {
         &self.trust
     }
 
-    /// How far rotations have come.
+    /// Returns the rotation stage.
     pub fn stage(&self) -> Stage {
         Stage { generation: self.generation, finished: self.previous.is_none() }
     }
 
-    /// The hash of the public key of the CA that signs.
+    /// Returns the hash of the signing CA's public key.
     pub fn sha256(&self) -> Digest {
         self.current.certificate.key
     }
 
-    /// When the CA that signs is valid.
+    /// Returns the validity of the signing CA's stored certificate.
     pub fn validity(&self) -> Validity {
-        self.current.certificate.validity
+        self.validity
     }
 
-    /// The certificate of the CA that signs, for access files.
+    /// Returns when the signing CA was created, in milliseconds since the Unix epoch by the creating machine's clock.
+    pub fn made_ms(&self) -> u64 {
+        self.validity.until_ms.saturating_sub(ca_end_ms(0))
+    }
+
+    /// Returns the signing CA's certificate, for access files.
     pub fn ca_pem(&self) -> String {
         self.current.certificate.pem()
     }
 
-    /// The CAs, the newer one first.
+    /// Returns the CAs, newest first.
     pub(crate) fn signers(&self) -> impl Iterator<Item = &Signer> {
         [&self.current].into_iter().chain(self.previous.iter().map(|(signer, _)| signer))
     }
@@ -176,7 +208,7 @@ impl Authority {
     /// Signs a node's public key.
     ///
     /// # Errors
-    /// If `public_pem` is no public key.
+    /// If `public_pem` is not a public key.
     pub fn issue(
         &self,
         kind: NodeKind,
@@ -186,7 +218,10 @@ impl Authority {
     ) -> Result<Issued, SecurityError> {
         let key = SubjectPublicKeyInfo::from_pem(public_pem)
             .map_err(|_| SecurityError::new("is no public key in PEM"))?;
-        let mut params = params(format!("{kind} node {name}"), NODE_DAYS, now_ms)?;
+        let mut params = params(format!("{kind} node {name}"))?;
+        // Backdate by a day to tolerate clock skew.
+        params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(now_ms) - DAY;
+        params.not_after = params.not_before + DAY * NODE_DAYS;
         let uri = format!("{}{name}", self.trust.uri_prefix(kind));
         params.subject_alt_names = vec![
             SanType::DnsName(self.trust.server_name(kind).try_into().map_err(SecurityError::new)?),
@@ -212,21 +247,34 @@ impl Authority {
     }
 }
 
-/// A certificate starts a day early, for clocks that differ.
-fn params(name: String, days: u32, now_ms: u64) -> Result<CertificateParams, SecurityError> {
+/// Generates a P-256 key. rcgen's default is P-384, whose handshakes cost twice as much.
+fn generate_key() -> Result<KeyPair, SecurityError> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(SecurityError::new)
+}
+
+fn ca_end_ms(now_ms: u64) -> u64 {
+    now_ms + (DAY * CA_DAYS).as_secs() * 1_000
+}
+
+/// Returns the parameters that all certificates share. The caller sets the dates.
+fn params(name: String) -> Result<CertificateParams, SecurityError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params.serial_number = Some(random::<16>()?.to_vec().into());
-    params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(now_ms) - DAY;
-    params.not_after = params.not_before + DAY * days;
     // Python's `ssl` requires it from 3.13 on.
     params.use_authority_key_identifier_extension = true;
     Ok(params)
 }
 
-fn ca_params(trust: &Trust, generation: u32, now_ms: u64) -> Result<CertificateParams, SecurityError> {
-    let mut params = params(ca_name(trust, generation), CA_DAYS, now_ms)?;
+pub(crate) fn ca_params(
+    trust: &Trust,
+    generation: u32,
+    until_ms: u64,
+) -> Result<CertificateParams, SecurityError> {
+    let mut params = params(ca_name(trust, generation))?;
+    params.not_before = rcgen::date_time_ymd(1970, 1, 1);
+    params.not_after = params.not_before + Duration::from_millis(until_ms.min(NO_END_MS));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     Ok(params)

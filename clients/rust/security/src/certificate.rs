@@ -1,11 +1,10 @@
-//! Reads what certificates say. Nothing here verifies them.
+//! Parses certificates, without verifying them.
 
 use std::fmt;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use chrono::{DateTime, SecondsFormat};
 use data_encoding::BASE64;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::CertifiedKey;
@@ -13,41 +12,39 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Name;
 
+use crate::provider::PROVIDER;
 use crate::roles::Identity;
 use crate::token::Digest;
 use crate::trust::{NodeKind, Trust};
 
-/// The cryptography of this crate, named in each configuration.
-pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
-
-/// The machine's time of day as TLS sees it: in milliseconds since 1970, to the second.
+/// Returns the wall clock that TLS uses, in milliseconds since the Unix epoch, truncated to the second.
 pub fn now_ms() -> u64 {
     UnixTime::now().as_secs().saturating_mul(1_000)
 }
 
-/// Milliseconds since 1970 as RFC 3339, to the second.
+/// Formats milliseconds since the Unix epoch as RFC 3339, to the second.
 pub fn time_text(ms: u64) -> String {
     let time = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or_default();
     time.to_rfc3339_opts(SecondsFormat::Secs, true)
 }
 
-/// When a certificate is valid, in milliseconds since 1970.
+/// A certificate's validity period, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// Its start.
+    /// The start (`notBefore`).
     pub from_ms: u64,
-    /// Its end.
+    /// The expiry (`notAfter`).
     pub until_ms: u64,
 }
 
 impl Validity {
-    /// Whether the certificate is to be renewed: after two thirds of its time, or because the clock was set back.
+    /// Returns whether the certificate is due for renewal: two thirds of its lifetime have passed, or the clock is before its
+    /// start.
     pub fn is_due(self, now_ms: u64) -> bool {
         !(self.from_ms..self.from_ms + self.until_ms.saturating_sub(self.from_ms) / 3 * 2).contains(&now_ms)
     }
 
-    /// The rule that the certificate breaks at `now_ms`, with the remedy.
+    /// Checks that the certificate is valid at `now_ms`. The error gives the violated rule and the remedy.
     pub(crate) fn check(self, now_ms: u64) -> Result<(), String> {
         let (rule, at_ms, remedy) = match now_ms {
             _ if now_ms < self.from_ms => {
@@ -66,7 +63,7 @@ impl Validity {
     }
 }
 
-/// A certificate, and what it says.
+/// A parsed certificate.
 #[derive(Clone)]
 pub(crate) struct Certificate {
     pub(crate) der: CertificateDer<'static>,
@@ -83,7 +80,7 @@ impl Certificate {
         let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
         let common_name = |name: &X509Name<'_>| {
             let text = name.iter_common_name().next().and_then(|name| name.as_str().ok());
-            // A stranger chooses it, and it ends in logs and errors.
+            // Sanitize the name: it is untrusted input that ends up in logs and errors.
             text.unwrap_or("without a name").chars().filter(|c| !c.is_control()).take(128).collect()
         };
         let ms = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1_000);
@@ -105,7 +102,7 @@ impl Certificate {
         })
     }
 
-    /// All certificates of a PEM text, at least one.
+    /// Parses all certificates in a PEM text. Fails if there are none.
     pub(crate) fn all_of(pem: &str) -> Result<Vec<Self>, &'static str> {
         let all = CertificateDer::pem_slice_iter(pem.as_bytes()).map(|der| Self::parse(&der.ok()?));
         match all.collect::<Option<Vec<Self>>>() {
@@ -121,13 +118,13 @@ impl Certificate {
         format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
     }
 
-    /// The node that it names within `trust`.
+    /// Returns the node that the certificate identifies within `trust`.
     pub(crate) fn holder(&self, trust: &Trust) -> Option<Identity> {
         let name = |kind| Some(self.uri.as_ref()?.strip_prefix(&trust.uri_prefix(kind))?.to_owned());
         name(NodeKind::Control).map(Identity::Control).or_else(|| name(NodeKind::Data).map(Identity::Node))
     }
 
-    /// Which CA of `trust` it stands for, counted from 1.
+    /// Returns the generation, counted from 1, if this is a CA of `trust`.
     pub(crate) fn generation(&self, trust: &Trust) -> Option<u32> {
         self.subject.strip_prefix(&ca_name(trust, ""))?.parse().ok()
     }
@@ -139,12 +136,12 @@ impl fmt::Display for Certificate {
     }
 }
 
-/// The common name of a CA.
+/// Returns the common name of a CA.
 pub(crate) fn ca_name(trust: &Trust, generation: impl fmt::Display) -> String {
     format!("ruvector-cluster {trust} CA {generation}")
 }
 
-/// All private keys of a PEM text, at least one.
+/// Parses all private keys in a PEM text. Fails if there are none.
 pub(crate) fn keys_of(pem: &str) -> Result<Vec<PrivateKeyDer<'static>>, &'static str> {
     match PrivateKeyDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
         _ if pem.contains("ENCRYPTED") => Err("holds an encrypted key (`openssl pkey` decrypts it)"),
@@ -155,7 +152,7 @@ pub(crate) fn keys_of(pem: &str) -> Result<Vec<PrivateKeyDer<'static>>, &'static
     }
 }
 
-/// A chain with the key of its first certificate, for handshakes.
+/// Pairs a chain with the private key of its leaf, for handshakes.
 pub(crate) fn certified(chain: &[Certificate], key_pem: &str) -> Result<Arc<CertifiedKey>, &'static str> {
     let chain = chain.iter().map(|certificate| certificate.der.clone()).collect();
     match CertifiedKey::from_der(chain, keys_of(key_pem)?.swap_remove(0), &PROVIDER) {

@@ -1,4 +1,4 @@
-//! The client's end of a connection. It asks for the server name of a role, whatever host the URL has.
+//! The client side of a connection. It uses the role's server name for TLS, regardless of the URL's host.
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,23 +27,24 @@ use tokio_util::either::Either;
 use tower::{Service, ServiceExt, service_fn};
 
 use crate::accept::{HANDSHAKE_TIMEOUT, Stream};
-use crate::certificate::{Certificate, PROVIDER};
+use crate::certificate::Certificate;
 use crate::credentials::Credentials;
 use crate::error::{BoxError, SecurityError};
+use crate::provider::PROVIDER;
 use crate::trust::NodeKind;
 use crate::unfinished::Unfinished;
 use crate::verify::ServerOfKind;
 
 type Connecting<T> = BoxFuture<'static, Result<T, BoxError>>;
 
-/// Before and between the probes of a silent connection, as reqwest has it.
+/// The TCP keepalive idle time and probe interval, the same as reqwest's.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// In place of rustls's text about `close_notify`.
+/// Replaces rustls's error message about `close_notify`.
 const CLOSED: &str = "the node closed the connection; a peer port does so for all but control nodes with a valid certificate and a \
                       clock within a day, and its log says why";
 
-/// Makes the connections of one pool.
+/// Opens the connections of one pool.
 #[derive(Clone)]
 pub(crate) struct Connector {
     pub(crate) credentials: Credentials,
@@ -51,7 +52,7 @@ pub(crate) struct Connector {
     pub(crate) is_between_nodes: bool,
     pub(crate) timeout: Duration,
     pub(crate) resolver: Option<Arc<dyn Resolve>>,
-    /// When it first made a plain connection.
+    /// When it first fell back to plaintext.
     pub(crate) fell_back: Arc<OnceLock<Instant>>,
     pub(crate) unfinished: Unfinished,
 }
@@ -63,7 +64,7 @@ impl Connector {
             Err(error) => error,
         };
         let of_tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-        // A server without TLS answers 400 and closes, and its reset may overtake that answer.
+        // A server without TLS responds with 400 and closes. Its reset may arrive before that response.
         let is_plain = matches!(of_tls, Some(rustls::Error::InvalidMessage(_)));
         let has_closed =
             matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof);
@@ -165,7 +166,7 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// A [`Stream`] with the trait that hyper's pool wants.
+/// A [`Stream`] that implements the trait which hyper's pool requires.
 pub(crate) struct Pooled(Stream);
 
 impl Connection for Pooled {

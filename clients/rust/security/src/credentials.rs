@@ -1,4 +1,5 @@
-//! What a process shows and trusts at present. Its listeners, clients and gossip share it, and follow its changes without a restart.
+//! A process's current credentials and trusted CAs. Its listeners, clients and gossip share them, and pick up changes without a
+//! restart.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -34,13 +35,13 @@ struct Inner {
 /// The access file of a client.
 struct Followed {
     source: Source,
-    /// The hash of its token and CA, or its fault.
+    /// The result of the last read: the hash of the token and CA, or the error.
     last: Result<Digest, SecurityError>,
     read_at: Instant,
 }
 
 pub(crate) struct State {
-    /// Rises whenever connections are to be made anew.
+    /// Incremented whenever connections must be reopened.
     pub(crate) version: u64,
     pub(crate) roots: Arc<Roots>,
     pub(crate) token: Option<HeaderValue>,
@@ -66,7 +67,7 @@ impl Credentials {
         Self(Arc::new(Inner { state: watch::Sender::new(state), followed, audit: Audit::default() }))
     }
 
-    /// For a client. If `access` is as it was read from a file, they follow the changes of its token and its CA.
+    /// Creates a client's credentials. If `access` is unchanged from its file, they track changes to the file's token and CA.
     ///
     /// # Errors
     /// If `access` holds no certificate.
@@ -77,7 +78,7 @@ impl Credentials {
         Ok(Self::new(roots, access.token.as_ref(), source.map(followed)))
     }
 
-    /// For a node.
+    /// Creates a node's credentials.
     ///
     /// # Errors
     /// As [`Credentials::install`].
@@ -103,7 +104,7 @@ impl Credentials {
         Ok(())
     }
 
-    /// Trusts these CAs in place of the present ones.
+    /// Replaces the trusted CAs.
     ///
     /// # Errors
     /// If `ca_pem` holds no certificate.
@@ -113,13 +114,13 @@ impl Credentials {
         Ok(())
     }
 
-    /// Reads the operator's own certificate, and shows it from now on.
+    /// Loads the operator's own certificate, and presents it on new connections.
     ///
     /// # Errors
-    /// If its files can't be used. The last certificate stays then.
+    /// If its files are unusable. The previous certificate then stays in use.
     pub fn load_own(&self, files: &OwnCertificate) -> Result<(), SecurityError> {
         let own = files.read()?;
-        // Only new connections see it, so nobody is woken.
+        // Only new connections use it, so don't notify watchers.
         self.0.state.send_if_modified(|state| {
             state.own = Some(own);
             false
@@ -137,7 +138,7 @@ impl Credentials {
         });
     }
 
-    /// The roster. Until one is set it is empty and enforced.
+    /// Returns the roster. Until one is set, it is empty and enforced.
     pub fn roster(&self) -> Arc<Roster> {
         self.state()
             .roster
@@ -145,33 +146,33 @@ impl Credentials {
             .unwrap_or_else(|| Arc::new(Roster { enforced: true, ..Roster::default() }))
     }
 
-    /// When the node's certificate is valid.
+    /// Returns the validity of the node's certificate.
     pub fn validity(&self) -> Option<Validity> {
         self.state().node.as_ref().map(|(_, validity)| *validity)
     }
 
-    /// When the operator's own certificate is valid.
+    /// Returns the validity of the operator's own certificate.
     pub fn own_validity(&self) -> Option<Validity> {
         self.state().own.as_ref().map(|(_, validity)| *validity)
     }
 
-    /// A number that rises whenever long-lived connections are to be made anew.
+    /// Returns a number that increases whenever long-lived connections must be reopened.
     pub fn version(&self) -> u64 {
         self.state().version
     }
 
-    /// Returns at the first change of roster, certificate or CAs after this call.
+    /// Waits for the first change to the roster, certificate or CAs after this call.
     pub fn changed(&self) -> impl Future<Output = ()> + Send + use<'_> {
         let mut state = self.0.state.subscribe();
         async move { state.changed().await.unwrap_or_default() }
     }
 
-    /// The denials of this node.
+    /// Returns this node's log of denied requests.
     pub fn audit(&self) -> &Audit {
         &self.0.audit
     }
 
-    /// A gossip datagram as it is sent: sealed once security is enforced, since all nodes have the key then.
+    /// Prepares a gossip datagram for sending. Encrypts it only once security is enforced, since all nodes have the key then.
     pub fn seal<'a>(&self, datagram: &'a [u8]) -> Option<Cow<'a, [u8]>> {
         let state = self.state();
         if state.is_enforced() {
@@ -181,7 +182,7 @@ impl Credentials {
         }
     }
 
-    /// The content of a received gossip datagram. `None` if it is to be dropped.
+    /// Returns the content of a received gossip datagram, or `None` if it must be dropped.
     pub fn unseal<'a>(&self, datagram: &'a [u8]) -> Option<Cow<'a, [u8]>> {
         let state = self.state();
         let opened = state.gossip_keys.iter().find_map(|key| key.open(datagram));
@@ -192,7 +193,7 @@ impl Credentials {
         self.0.state.borrow()
     }
 
-    /// Takes in a change of the access file, if it is time to look.
+    /// Reloads the access file if the poll interval has passed, and applies any change.
     pub(crate) fn follow_file(&self) {
         let followed = self.0.followed.as_ref().and_then(|followed| followed.try_lock().ok());
         let Some(mut followed) = followed.filter(|file| file.read_at.elapsed() >= crate::REREAD_EVERY) else {

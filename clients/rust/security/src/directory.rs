@@ -7,10 +7,10 @@
 //! | `trust` | the trust id |
 //! | `tokens.json` | the hashes of the first two tokens |
 //!
-//! Invariant: `ca.pem` alone says which stage the directory has. So a directory that is half written or half copied is either the
-//! old one, or the new one, or refused.
+//! Invariant: `ca.pem` alone determines the rotation stage. So a partly written or copied directory reads as the old stage or the
+//! new stage, or is rejected. No date makes a directory unreadable, because the rotation that fixes a wrong date has to read it.
 
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
@@ -18,7 +18,7 @@ use rcgen::{KeyPair, PublicKeyData};
 
 use crate::access::Access;
 use crate::authority::{Authority, Signer, Stage};
-use crate::certificate::{Certificate, Validity, keys_of};
+use crate::certificate::{Certificate, keys_of};
 use crate::error::SecurityError;
 use crate::files;
 use crate::roles::Role;
@@ -29,14 +29,14 @@ const CERTIFICATES: &str = "ca.pem";
 const KEYS: &str = "ca.key";
 const TRUST: &str = "trust";
 const TOKENS: &str = "tokens.json";
-/// How long the first join token lasts.
+/// The lifetime of the initial join token.
 const JOIN_MS: u64 = 24 * 3_600_000;
 
-/// What a security directory holds.
+/// The contents of a security directory.
 pub struct SecurityDir {
     /// The CA.
     pub authority: Authority,
-    /// The tokens that a cluster begins with.
+    /// The cluster's initial tokens.
     pub tokens: Vec<TokenRecord>,
 }
 
@@ -73,10 +73,10 @@ impl SecurityDir {
         Ok(Self { authority, tokens })
     }
 
-    /// Reads and checks a directory.
+    /// Reads and validates a directory. A CA that is not valid yet at `now_ms` is re-signed in memory.
     ///
     /// # Errors
-    /// If a file is missing, damaged or of another set, if others can read the key, or if the CA is not valid yet at `now_ms`.
+    /// If a file is missing, corrupt or from another directory, or if other users can read the key.
     pub fn read(dir: &Path, now_ms: u64) -> Result<Self, SecurityError> {
         if !dir.join(TRUST).exists() && dir.join("control").join(TRUST).exists() {
             return Err(SecurityError::of_file(
@@ -88,21 +88,18 @@ impl SecurityDir {
             Trust::try_from(files::read(&dir.join(TRUST))?).map_err(|why| damaged(dir, TRUST, why))?;
         let tokens = serde_json::from_str(&files::read(&dir.join(TOKENS))?);
         let tokens = tokens.map_err(|_| damaged(dir, TOKENS, "is no list of tokens' hashes"))?;
-        let authority = read_authority(dir, trust)?;
-        // An expired CA is reported by health, and must still open for its rotation.
-        let started = Validity { until_ms: u64::MAX, ..authority.validity() }.check(now_ms);
-        started.map_err(|why| SecurityError::of_file(&dir.join(CERTIFICATES), why))?;
-        Ok(Self { authority, tokens })
+        Ok(Self { authority: read_authority(dir, trust)?.repaired(now_ms)?, tokens })
     }
 
-    /// Adds a new CA to a directory, cross-signed by its present one.
+    /// Adds a new CA to a directory, cross-signed by the current one.
     ///
     /// # Errors
-    /// As [`SecurityDir::read`], during another rotation, and if a file can't be written.
+    /// As [`SecurityDir::read`], and if a rotation is in progress or a file can't be written.
     pub fn rotate(dir: &Path, now_ms: u64) -> Result<Stage, SecurityError> {
+        let _lock = lock(dir);
         let authority = Self::read(dir, now_ms)?.authority;
         if !authority.stage().finished {
-            let why = "a rotation is under way: end it with `ruvector-cluster security rotate --finish`";
+            let why = "a rotation is in progress: end it with `ruvector-cluster security rotate --finish`";
             return Err(SecurityError::of_file(dir, why));
         }
         let authority = authority.rotated(now_ms)?;
@@ -115,14 +112,23 @@ impl SecurityDir {
     /// # Errors
     /// As [`SecurityDir::read`], and if a file can't be written.
     pub fn finish_rotation(dir: &Path, now_ms: u64) -> Result<Stage, SecurityError> {
+        let _lock = lock(dir);
         let authority = Authority { previous: None, ..Self::read(dir, now_ms)?.authority };
         write_certificates(dir, &authority)?;
         write_keys(dir, &authority).map(|()| authority.stage())
     }
 }
 
+/// Locks the directory, because concurrent rotations could leave the keys of one with the certificates of the other. Returns
+/// `None` if the file system has no locks, or if the directory can't be opened, which the following read reports.
+fn lock(dir: &Path) -> Option<File> {
+    File::open(dir).ok().filter(|dir| dir.lock().is_ok())
+}
+
 fn damaged(dir: &Path, file: &str, why: &str) -> SecurityError {
-    SecurityError::of_file(&dir.join(file), format!("{why}: copy the whole security directory again"))
+    let remedy = "copy the whole security directory again; if no intact copy is left, begin again with `ruvector-cluster security \
+                  init` (docs/operating/security.md, \"When something leaks or is lost\")";
+    SecurityError::of_file(&dir.join(file), format!("{why}: {remedy}"))
 }
 
 fn read_authority(dir: &Path, trust: Trust) -> Result<Authority, SecurityError> {
@@ -157,7 +163,7 @@ fn read_authority(dir: &Path, trust: Trust) -> Result<Authority, SecurityError> 
             ));
         }
     };
-    Ok(Authority { trust, generation, current, previous })
+    Ok(Authority { validity: current.certificate.validity, trust, generation, current, previous })
 }
 
 fn write_keys(dir: &Path, authority: &Authority) -> Result<(), SecurityError> {
@@ -165,7 +171,7 @@ fn write_keys(dir: &Path, authority: &Authority) -> Result<(), SecurityError> {
     files::write_private(&dir.join(KEYS), &keys)
 }
 
-/// The cross-signature comes first, so that no truncated file looks like a finished rotation.
+/// Writes the cross-signature first, so that a truncated file can't look like a finished rotation.
 fn write_certificates(dir: &Path, authority: &Authority) -> Result<(), SecurityError> {
     let roots: String = authority.signers().map(|signer| signer.certificate.pem()).collect();
     files::write_private(&dir.join(CERTIFICATES), &(authority.cross_pem() + &roots))

@@ -5,18 +5,18 @@ use std::path::Path;
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Names a file or a peer, the rule that it breaks, and the remedy.
+/// An error that names a file or peer, the violated rule, and the remedy.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SecurityError(String);
 
 impl SecurityError {
-    /// An error with this text.
+    /// Creates an error with this text.
     pub fn new(text: impl fmt::Display) -> Self {
         Self(text.to_string())
     }
 
-    /// An error about a file.
+    /// Creates an error about a file.
     pub fn of_file(path: &Path, text: impl fmt::Display) -> Self {
         Self(format!("{}: {text}", path.display()))
     }

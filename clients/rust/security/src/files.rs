@@ -1,4 +1,4 @@
-//! Small text files, some of them secret. Symbolic links are followed, since Kubernetes mounts secrets by them.
+//! Reads and writes small text files, some of them secret. Follows symbolic links, since Kubernetes mounts secrets through them.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -7,13 +7,13 @@ use std::path::Path;
 
 use crate::error::SecurityError;
 
-/// Several times the roster of the largest cluster.
+/// The read limit, which is several times the roster of the largest cluster.
 const MAX_BYTES: u64 = 16 << 20;
 
-/// Reads a file, without its byte order mark.
+/// Reads a file, and strips any byte order mark.
 ///
 /// # Errors
-/// If it can't be read, or is no text.
+/// If it can't be read, or is not UTF-8.
 pub fn read(path: &Path) -> Result<String, SecurityError> {
     let mut bytes = Vec::new();
     File::open(path)
@@ -45,7 +45,7 @@ pub fn read_private(path: &Path) -> Result<String, SecurityError> {
     Ok(text)
 }
 
-/// Replaces a file atomically and durably. It keeps its owner and its mode; a new one is for its owner alone.
+/// Replaces a file atomically and durably, keeping its owner and mode. A new file is accessible only to its owner.
 ///
 /// # Errors
 /// If it can't be written.
@@ -56,11 +56,12 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), SecurityError> {
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
     let unfinished = path.with_added_extension("unfinished");
-    // Left by a crash, if it is there.
+    // A crash may have left this file.
     fs::remove_file(&unfinished).ok();
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished)?;
     if let Ok(old) = fs::metadata(&path) {
-        // Only root may give a file away, and only root would take it from the service that reads it.
+        // Failure is ignored: only root can change the owner, and only a write by root would lock out the service that reads the
+        // file.
         fchown(&file, Some(old.uid()), Some(old.gid())).ok();
         file.set_permissions(old.permissions())?;
     }

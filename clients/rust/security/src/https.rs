@@ -19,9 +19,9 @@ use crate::error::{BoxError, SecurityError};
 use crate::trust::NodeKind;
 use crate::unfinished::Unfinished;
 
-/// After this time TLS is tried again with nodes that were reached in plain.
+/// TLS is retried this long after a fallback to plaintext.
 const PLAIN_FOR: Duration = Duration::from_secs(5);
-/// A connection between nodes is pinged after this silence, and dropped after as much again.
+/// A connection between nodes is pinged after this much silence, and dropped if the ping goes unanswered for as long.
 const PING_AFTER: Duration = Duration::from_secs(2);
 
 /// Why a request got no response.
@@ -31,7 +31,7 @@ pub enum SendError {
     /// The request was not sent.
     #[error(transparent)]
     NotSent(BoxError),
-    /// The request was not sent, because the server has not proved to be a node of the cluster.
+    /// The request was not sent, because the server did not authenticate as a node of the cluster.
     #[error(transparent)]
     Untrusted(SecurityError),
     /// The request may have taken effect.
@@ -40,7 +40,7 @@ pub enum SendError {
 }
 
 impl SendError {
-    /// Whether the request may have taken effect.
+    /// Returns whether the request may have taken effect.
     pub fn may_be_delivered(&self) -> bool {
         matches!(self, Self::NoAnswer(_))
     }
@@ -56,7 +56,7 @@ impl From<reqwest::Error> for SendError {
     }
 }
 
-/// Sends a request over `tls`, or by its own client if there is none.
+/// Sends a request over `tls`, or with the request's own client if `tls` is `None`.
 ///
 /// # Errors
 /// [`SendError`].
@@ -67,7 +67,7 @@ pub async fn send(tls: Option<&Https>, request: RequestBuilder) -> Result<Respon
     }
 }
 
-/// An HTTP client to the nodes of one kind. It speaks TLS whatever the scheme of a URL is, and adds the token of its credentials.
+/// An HTTP client for the nodes of one kind. It uses TLS regardless of the URL's scheme, and adds the token from its credentials.
 /// Clones share the connections.
 #[derive(Clone)]
 pub struct Https {
@@ -75,7 +75,7 @@ pub struct Https {
     pool: Arc<Mutex<Option<Pool>>>,
 }
 
-/// The connections that were made with one version of the credentials. Requests under way outlive it.
+/// The connections opened with one version of the credentials. Requests in flight outlive the pool.
 struct Pool {
     version: u64,
     fell_back: Arc<OnceLock<Instant>>,
@@ -83,7 +83,7 @@ struct Pool {
 }
 
 impl Https {
-    /// A client for HTTP/1.1.
+    /// Creates an HTTP/1.1 client.
     pub fn new(credentials: &Credentials, kind: NodeKind) -> Self {
         Self::over(Connector {
             credentials: credentials.clone(),
@@ -100,13 +100,14 @@ impl Https {
         Self { connector, pool: Arc::default() }
     }
 
-    /// For a node that calls others of its kind: with HTTP/2, and in plain to those without TLS until security is enforced.
+    /// Configures the client for calls between nodes of one kind. It uses HTTP/2, and falls back to plaintext until security is
+    /// enforced.
     #[must_use]
     pub fn between_nodes(self) -> Self {
         Self::over(Connector { is_between_nodes: true, ..self.connector })
     }
 
-    /// With this resolver of host names, and this timeout for TCP's handshake.
+    /// Sets the DNS resolver and the TCP connect timeout.
     #[must_use]
     pub fn connecting(self, resolver: Arc<dyn Resolve>, timeout: Duration) -> Self {
         Self::over(Connector { resolver: Some(resolver), timeout, ..self.connector })
@@ -120,7 +121,7 @@ impl Https {
         self.connector.clone().connect(uri).await.map_err(SendError::NotSent)
     }
 
-    /// Sends a request, and returns once the response's headers have arrived. The request's timeout counts until then.
+    /// Sends a request, and returns once the response headers have arrived. The request's timeout applies up to that point.
     ///
     /// # Errors
     /// [`SendError`].
@@ -144,7 +145,7 @@ impl Https {
         }
     }
 
-    /// The connections and the token of one version of the credentials.
+    /// Returns the connection pool and the token, both from the same version of the credentials.
     fn client(&self) -> (Arc<Client<Connector, Body>>, Option<HeaderValue>) {
         self.connector.credentials.follow_file();
         let mut pool = self.pool.lock().unwrap_or_else(PoisonError::into_inner);

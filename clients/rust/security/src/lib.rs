@@ -1,15 +1,18 @@
-//! Certificates, tokens, roles and TLS for the nodes and clients of a cluster (docs/security.md).
+//! Certificates, tokens, roles and TLS for the nodes and clients of a cluster (docs/operating/security.md).
 //!
 //! | question | answered by |
 //! |---|---|
 //! | what is on disk | [`Access`], [`SecurityDir`], [`OwnCertificate`] |
 //! | who signs | [`Authority`] |
-//! | what this process shows and trusts now | [`Credentials`] |
+//! | what this process presents and trusts now | [`Credentials`] |
 //! | how a connection begins | [`accept`], [`Https`] |
-//! | who sends a request, and whether it may | [`Peer::proof`], then [`Roster::judge`], which is pure |
+//! | who sent a request, and whether it is authorized | [`Peer::proof`], then [`Roster::judge`], which is pure |
 //!
-//! Invariants: no `Debug`, `Display` or error shows a secret. No token is sent without TLS. The crate sets no default provider for
-//! rustls and switches on no TLS feature of reqwest, since both would affect the program that embeds it.
+//! Invariants:
+//! - No `Debug`, `Display` or error reveals a secret.
+//! - No token is sent without TLS.
+//! - The crate neither installs nor enables a rustls provider or a TLS feature of reqwest, since either would affect the
+//!   embedding program.
 
 mod accept;
 mod access;
@@ -23,6 +26,7 @@ mod error;
 pub mod files;
 mod https;
 mod own_certificate;
+mod provider;
 mod roles;
 mod roster;
 mod seal;
@@ -48,5 +52,5 @@ pub use roster::{Denied, Proof, Roster};
 pub use token::{Digest, Token, TokenRecord};
 pub use trust::{NodeKind, Trust};
 
-/// How often files with certificates, keys and tokens are read again.
+/// The interval at which certificate, key and token files are reloaded.
 pub const REREAD_EVERY: std::time::Duration = std::time::Duration::from_secs(1);

@@ -9,7 +9,7 @@ use crate::certificate::{Certificate, Validity, certified};
 use crate::error::SecurityError;
 use crate::files;
 
-/// The files of the certificate that a node shows to clients which ask for another server name than the cluster's.
+/// The files of the certificate that a node presents to clients that request a server name other than the cluster's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnCertificate {
     /// The certificate and its chain, in PEM.

@@ -1,4 +1,4 @@
-//! Who may do what.
+//! Roles, and what each is authorized to do.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,15 +11,15 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Role {
-    /// Has the key of a new data node signed.
+    /// May have the key of a new data node signed.
     Join,
-    /// Reads at control nodes; reads and searches at data nodes.
+    /// May read from control nodes, and read and search on data nodes.
     Reader,
-    /// A reader that also writes at data nodes.
+    /// A reader that may also write to data nodes.
     Writer,
-    /// A reader that also drains, moves and rebalances.
+    /// A reader that may also drain, move and rebalance.
     Operator,
-    /// All that clients can ask for.
+    /// May make any client request.
     Admin,
 }
 
@@ -27,7 +27,7 @@ impl Role {
     /// All roles.
     pub const ALL: &[Self] = &[Self::Join, Self::Reader, Self::Writer, Self::Operator, Self::Admin];
 
-    /// Its name.
+    /// Returns the role's name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Join => "join",
@@ -54,11 +54,11 @@ impl FromStr for Role {
     }
 }
 
-/// What a route needs of its caller. A control node meets every need.
+/// The permission that a route requires. A control node has every permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Need {
-    /// Nothing.
+    /// No authentication.
     Anyone,
     /// A join token, or the recorded key of the data node that the path names.
     Joiner,
@@ -70,7 +70,7 @@ pub enum Need {
     Writer,
     /// The data node that the path names.
     OwnNode,
-    /// Any data node, and no token.
+    /// Any data node. Tokens are not accepted.
     DataNode,
     /// An operator.
     Operator,
@@ -81,7 +81,7 @@ pub enum Need {
 }
 
 impl Need {
-    /// Names who meets it, and how to become that.
+    /// Describes the required credentials, and how to get them.
     pub(crate) fn remedy(self) -> String {
         let role = match self {
             Self::Anyone | Self::Routing | Self::Reader => Role::Reader,
@@ -101,7 +101,7 @@ impl Need {
     }
 }
 
-/// A caller that has proved who it is.
+/// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -115,7 +115,7 @@ pub enum Identity {
 }
 
 impl Identity {
-    /// Whether it meets `need`. `node` is the data node that the request's path names.
+    /// Returns whether this caller has the permission `need`. `node` is the data node in the request's path.
     pub(crate) fn meets(&self, need: Need, node: Option<&str>) -> bool {
         use Need::{Anyone, Control, DataNode, Joiner, Operator, OwnNode, Reader, Routing, Writer};
         match self {
@@ -131,7 +131,7 @@ impl Identity {
     }
 }
 
-/// As in events: `token:NAME`, `node:d1` or `control:n1`.
+/// Formats the caller as in events: `token:NAME`, `node:d1` or `control:n1`.
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,4 @@
-//! The one place where a request is allowed or denied, on control nodes and data nodes alike. Pure: the caller passes the time.
+//! Authenticates and authorizes every request, on control nodes and data nodes. The logic is pure: the caller passes the time.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,7 +10,8 @@ use crate::certificate::time_text;
 use crate::roles::{Identity, Need};
 use crate::token::{Digest, TokenRecord};
 
-/// What a caller has shown. It holds no secret, so a follower can pass it on to the leader. The default shows nothing.
+/// The credentials that a caller presented. It holds no secret, so a follower can forward it to the leader. The default is
+/// anonymous.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Proof {
@@ -18,22 +19,22 @@ pub struct Proof {
     pub address: Option<IpAddr>,
     /// Whether it came over TLS.
     pub is_tls: bool,
-    /// The hash of its token. A token counts before a certificate.
+    /// The hash of the caller's token. A token takes precedence over a certificate.
     pub token: Option<Digest>,
-    /// The holder of its certificate, or the rule that the certificate breaks.
+    /// The holder of the caller's certificate, or why the certificate is invalid.
     pub certificate: Option<Result<Identity, String>>,
     /// The hash of the public key whose private key the caller has used in the handshake.
     pub key: Option<Digest>,
 }
 
 impl Proof {
-    /// For a request that control node `name` makes within its own process.
+    /// Returns the credentials for an in-process request by the control node `name`.
     pub fn of_control(name: &str) -> Self {
         Self { is_tls: true, certificate: Some(Ok(Identity::Control(name.to_owned()))), ..Self::default() }
     }
 }
 
-/// The tokens and data nodes' keys that a cluster accepts.
+/// The tokens and data node keys that a cluster accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -67,7 +68,8 @@ enum Cause {
 }
 
 impl Denied {
-    /// 401 for a caller that has not proved who it is, 403 for one with too few rights, 503 if that is [undecided](Self::undecided).
+    /// Returns 401 for an unauthenticated caller, 403 for an unauthorized one, and 503 if the denial is
+    /// [undecided](Self::undecided).
     pub fn status(&self) -> StatusCode {
         match self.cause {
             Cause::Unproved | Cause::NotListed => StatusCode::UNAUTHORIZED,
@@ -76,7 +78,7 @@ impl Denied {
         }
     }
 
-    /// The same from a node that could not fetch a newer roster.
+    /// Marks a denial that a newer roster might lift as undecided, for a node that could not fetch that roster.
     #[must_use]
     pub fn undecided(self) -> Self {
         let detail =
@@ -85,14 +87,14 @@ impl Denied {
         if self.may_be_outdated() { Self { cause: Cause::Undecided, detail, ..self } } else { self }
     }
 
-    /// Whether a newer roster may list the caller.
+    /// Returns whether a newer roster might list the caller.
     pub fn may_be_outdated(&self) -> bool {
         self.cause == Cause::NotListed
     }
 }
 
 impl Roster {
-    /// Decides about a request. `node` is the data node that its path names, and `now_ms` the machine's time of day.
+    /// Authorizes a request. `node` is the data node in its path, and `now_ms` is the local wall clock.
     ///
     /// # Errors
     /// [`Denied`], whether or not the roster is enforced.
@@ -106,14 +108,14 @@ impl Roster {
         if let (Need::Joiner, Some(node), Some(key)) = (need, node, &proof.key)
             && self.keys.get(node) == Some(key)
         {
-            // Whatever has become of its certificate: it may have been off for months.
+            // Accept the recorded key even with an invalid certificate: the node may have been off for months.
             return Ok(Identity::Node(node.to_owned()));
         }
         let with_remedy = |denied: Denied| Denied {
             detail: format!("{}; this needs {}", denied.detail, need.remedy()),
             ..denied
         };
-        // The fault of a certificate has a remedy of its own.
+        // A certificate error already includes its own remedy.
         let has_remedy = proof.token.is_none() && matches!(proof.certificate, Some(Err(_)));
         let identity = self
             .identify(proof, now_ms)
@@ -128,10 +130,10 @@ impl Roster {
         Err(with_remedy(Denied { who: Some(identity), cause: Cause::NotAllowed, detail }))
     }
 
-    /// Finds who has shown `proof`.
+    /// Authenticates the caller that presented `proof`.
     ///
     /// # Errors
-    /// [`Denied`] if it proves nothing.
+    /// [`Denied`] if authentication fails.
     pub fn identify(&self, proof: &Proof, now_ms: u64) -> Result<Identity, Denied> {
         let unproved =
             |detail: &str| Err(Denied { who: None, cause: Cause::Unproved, detail: detail.to_owned() });

@@ -1,4 +1,4 @@
-//! Sealed gossip datagrams: a random nonce of 24 bytes, then XChaCha20-Poly1305 of the datagram.
+//! Encrypts gossip datagrams: a random 24-byte nonce, followed by the XChaCha20-Poly1305 ciphertext.
 //!
 //! Caveat: a recorded datagram can be replayed. Gossip only gives hints, so that can at most delay a rebuild.
 
@@ -13,13 +13,13 @@ use crate::token::random;
 
 const NONCE_BYTES: usize = 24;
 
-/// The key that all nodes of a cluster seal their gossip with.
+/// The key with which all nodes of a cluster encrypt their gossip.
 #[derive(Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub(crate) struct GossipKey([u8; 32]);
 
 impl GossipKey {
-    /// By HKDF (RFC 5869) from the private key of a CA.
+    /// Derives the key from a CA's private key with HKDF (RFC 5869).
     pub(crate) fn derive(ca_key: &[u8]) -> Self {
         let (mut key, secret) = ([0; 32], Salt::new(HKDF_SHA256, b"ruvector-cluster").extract(ca_key));
         let derived = secret.expand(&[b"gossip"], HKDF_SHA256).and_then(|derived| derived.fill(&mut key));

@@ -1,4 +1,6 @@
-//! Files, chains and handshakes. tests/security has whole clusters.
+//! Tests of files, certificate chains and handshakes. tests/security covers whole clusters.
+
+mod directory;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -40,7 +42,7 @@ fn refusal(dir: &Path) -> String {
 }
 
 #[test]
-fn neighbouring_stages_of_a_rotation_accept_each_other_and_the_last_refuses_the_first() {
+fn only_adjacent_rotation_stages_trust_each_other() {
     let (_out, dir) = init();
     let (first, before) = node(&dir);
     SecurityDir::rotate(&dir, now_ms()).unwrap();
@@ -59,7 +61,7 @@ fn neighbouring_stages_of_a_rotation_accept_each_other_and_the_last_refuses_the_
 }
 
 #[test]
-fn a_ca_that_only_has_the_names_of_ours_signs_nothing() {
+fn forged_ca_with_same_name_is_rejected() {
     let ((_ours, dir), mut other) = (init(), Authority::generate(now_ms()).unwrap());
     let (_, ours) = node(&dir);
     (other.trust, other.generation) = (ours.trust.clone(), 0);
@@ -69,7 +71,7 @@ fn a_ca_that_only_has_the_names_of_ours_signs_nothing() {
 }
 
 #[test]
-fn a_clock_may_be_a_day_off_and_is_named_beyond_that() {
+fn clock_skew_is_tolerated_up_to_a_day() {
     let (_out, dir) = init();
     let ((credentials, issued), now) = (node(&dir), now_ms());
     assert!(verify(&issued, &issued, now - DAY_MS).is_ok() && verify(&issued, &issued, now + DAY_MS).is_ok());
@@ -77,19 +79,12 @@ fn a_clock_may_be_a_day_off_and_is_named_beyond_that() {
         let why = verify(&issued, &issued, at).unwrap_err();
         assert!(why.contains("data node d1") && why.contains(rule) && why.contains("set the clock"), "{why}");
     }
-    assert!(
-        SecurityDir::read(&dir, now - 2 * DAY_MS)
-            .err()
-            .unwrap()
-            .to_string()
-            .contains("ca.pem: is not valid before")
-    );
     let is_due = |at| credentials.validity().unwrap().is_due(at);
     assert!(is_due(now - 2 * DAY_MS) && !is_due(now + 58 * DAY_MS) && is_due(now + 59 * DAY_MS));
 }
 
 #[test]
-fn no_truncated_directory_is_taken_for_another_stage() {
+fn truncated_directory_files_are_rejected() {
     let (_out, dir) = init();
     SecurityDir::rotate(&dir, now_ms()).unwrap();
     for name in ["ca.pem", "ca.key", "tokens.json"] {
@@ -122,7 +117,7 @@ fn swapped_foreign_and_readable_files_are_named() {
 }
 
 #[test]
-fn files_open_as_kubernetes_mounts_them_and_as_windows_saves_them() {
+fn symlinked_and_windows_formatted_files_are_read() {
     let ((out, dir), mount) = (init(), tempfile::tempdir().unwrap());
     let files = fs::read_dir(&dir).unwrap().map(|file| file.unwrap().path());
     for path in files.chain([out.path().join("admin.json")]) {
@@ -155,7 +150,7 @@ fn neither_debug_nor_an_error_shows_a_token() {
 }
 
 #[test]
-fn plain_and_changed_gossip_is_dropped_once_security_is_enforced() {
+fn plaintext_and_tampered_gossip_is_dropped_when_enforced() {
     let (_out, dir) = init();
     let (credentials, _) = node(&dir);
     let mut sealed = credentials.seal(b"hint").unwrap().into_owned();
@@ -167,7 +162,7 @@ fn plain_and_changed_gossip_is_dropped_once_security_is_enforced() {
 }
 
 #[tokio::test]
-async fn a_handshake_has_ten_seconds_and_a_bare_probe_is_no_warning() {
+async fn handshake_times_out_and_probes_are_not_audited() {
     let (_out, dir) = init();
     let ((credentials, _), listener) = (node(&dir), TcpListener::bind("127.0.0.1:0").await.unwrap());
     drop(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
@@ -182,14 +177,14 @@ async fn a_handshake_has_ten_seconds_and_a_bare_probe_is_no_warning() {
 }
 
 #[tokio::test]
-async fn a_certificate_proves_nothing_without_its_key() {
+async fn certificate_without_its_key_is_rejected() {
     let (_out, dir) = init();
     let ((server, _), (other, _)) = (node(&dir), node(&dir));
     let mut shown = server.state().node.clone().unwrap().0.as_ref().clone();
     shown.key = other.state().node.clone().unwrap().0.key.clone();
     let roots = server.state().roots.clone();
     let name = roots.trust.server_name(NodeKind::Data).try_into().unwrap();
-    let config = rustls::ClientConfig::builder_with_provider(certificate::PROVIDER.clone())
+    let config = rustls::ClientConfig::builder_with_provider(provider::PROVIDER.clone())
         .with_safe_default_protocol_versions()
         .unwrap()
         .dangerous()
@@ -203,7 +198,7 @@ async fn a_certificate_proves_nothing_without_its_key() {
 }
 
 #[tokio::test]
-async fn only_a_node_falls_back_to_plain_and_only_until_security_is_enforced() {
+async fn only_nodes_fall_back_to_plaintext_until_enforced() {
     let ((out, dir), listener) = (init(), TcpListener::bind("127.0.0.1:0").await.unwrap());
     let uri: http::Uri = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
     tokio::spawn(async move {
@@ -222,7 +217,7 @@ async fn only_a_node_falls_back_to_plain_and_only_until_security_is_enforced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn denials_are_listed_for_a_minute_and_within_a_bound() {
+async fn denial_list_is_bounded_and_expires() {
     let audit = Audit::default();
     (0..1_000).for_each(|n| audit.record(n.to_string(), "GET /", String::new(), "refused"));
     assert_eq!(audit.recent().len(), 257);
@@ -230,9 +225,9 @@ async fn denials_are_listed_for_a_minute_and_within_a_bound() {
     assert_eq!(audit.recent(), []);
 }
 
-/// Each vote gave its handshake up with its timeout, and a busy cluster elected no leader.
+/// If each vote's timeout cancelled its handshake, a busy cluster would never elect a leader.
 #[tokio::test]
-async fn a_handshake_that_is_slower_than_each_request_is_finished() {
+async fn handshake_survives_cancelled_request() {
     let ((_out, dir), listener) = (init(), TcpListener::bind("127.0.0.1:0").await.unwrap());
     let ((node, _), url) = (node(&dir), format!("https://{}", listener.local_addr().unwrap()));
     let client = Https::new(&node, NodeKind::Data).between_nodes();

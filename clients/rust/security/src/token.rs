@@ -1,4 +1,4 @@
-//! Bearer tokens, and the hashes that stand for tokens and keys.
+//! Bearer tokens, and the hashes that identify tokens and keys.
 
 use std::fmt;
 
@@ -11,10 +11,10 @@ use subtle::ConstantTimeEq;
 use crate::error::SecurityError;
 use crate::roles::Role;
 
-/// Lets scanners for leaked secrets recognize a token.
+/// Lets secret scanners recognize a leaked token.
 pub(crate) const PREFIX: &str = "rvc_";
 
-/// Bytes from the system's random source.
+/// Returns bytes from the system's random source.
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], SecurityError> {
     let mut bytes = [0; N];
     SystemRandom::new()
@@ -28,31 +28,31 @@ pub(crate) fn random<const N: usize>() -> Result<[u8; N], SecurityError> {
 pub struct Token(String);
 
 impl Token {
-    /// Draws a new one.
+    /// Generates a token.
     ///
     /// # Errors
-    /// If the system gives no random bytes.
+    /// If the system's random source fails.
     pub fn generate() -> Result<Self, SecurityError> {
         Ok(Self(format!("{PREFIX}{}", HEX.encode(&random::<32>()?))))
     }
 
-    /// Takes a token from text, without the white space around it. `None` unless the rest is visible ASCII.
+    /// Parses a token, ignoring surrounding white space. Returns `None` unless the rest is visible ASCII.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         (!text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())).then(|| Self(text.to_owned()))
     }
 
-    /// The secret itself.
+    /// Returns the secret.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// The SHA-256 of its text.
+    /// Returns the SHA-256 of the token's text.
     pub fn digest(&self) -> Digest {
         Digest::of(self.0.as_bytes())
     }
 
-    /// The value of an `Authorization` header.
+    /// Returns the value for an `Authorization` header.
     pub fn header(&self) -> HeaderValue {
         let mut value =
             HeaderValue::try_from(format!("Bearer {}", self.0)).expect("a token is visible ASCII");
@@ -67,21 +67,21 @@ impl fmt::Debug for Token {
     }
 }
 
-/// A SHA-256, as 64 hexadecimal digits in JSON. Two are compared in constant time.
+/// A SHA-256 hash, encoded as 64 hexadecimal digits in JSON. Comparison takes constant time.
 #[derive(Clone, Copy, Debug, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(extend("pattern" = "^[0-9a-fA-F]{64}$")))]
 #[serde(into = "String", try_from = "String")]
 pub struct Digest([u8; 32]);
 
 impl Digest {
-    /// The hash of `bytes`.
+    /// Hashes `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         let mut hash = [0; 32];
         hash.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref());
         Self(hash)
     }
 
-    /// Compared by words, since each request is held against all tokens.
+    /// Returns the hash as words, which compare faster than bytes. Each request is compared against all tokens.
     fn words(&self) -> [u64; 4] {
         std::array::from_fn(|at| u64::from_ne_bytes(self.0.as_chunks().0[at]))
     }
@@ -108,7 +108,7 @@ impl TryFrom<String> for Digest {
     }
 }
 
-/// What a cluster knows of a token.
+/// The cluster's record of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokenRecord {
@@ -118,6 +118,6 @@ pub struct TokenRecord {
     pub role: Role,
     /// The hash of the secret.
     pub sha256: Digest,
-    /// Its end, in milliseconds since 1970.
+    /// Its expiry, in milliseconds since the Unix epoch.
     pub expires_ms: Option<u64>,
 }

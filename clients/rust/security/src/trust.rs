@@ -1,4 +1,4 @@
-//! The names in certificates: they stand for roles, not for addresses.
+//! The names in certificates. They identify roles, not addresses.
 
 use std::fmt;
 
@@ -26,7 +26,7 @@ impl fmt::Display for NodeKind {
     }
 }
 
-/// The random id that all certificates of one cluster name. It outlasts rotations of the CA.
+/// The random id that all certificates of one cluster contain. It stays the same across CA rotations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String")]
@@ -38,12 +38,12 @@ impl Trust {
         Ok(Self(format!("t{}", HEXLOWER.encode(&random::<10>()?))))
     }
 
-    /// The TLS server name of all nodes of a kind: `control.T` or `data.T`.
+    /// Returns the TLS server name of all nodes of a kind: `control.T` or `data.T`.
     pub fn server_name(&self, kind: NodeKind) -> String {
         format!("{kind}.{self}")
     }
 
-    /// The URI of a node, but for its name at the end.
+    /// Returns a node's URI without the trailing node name.
     pub(crate) fn uri_prefix(&self, kind: NodeKind) -> String {
         format!("ruvector://{self}/{kind}/")
     }

@@ -1,7 +1,7 @@
-//! Handshakes that outlive the request which began them.
+//! Keeps a handshake running after the request that started it is cancelled.
 //!
-//! Votes and heartbeats have timeouts of some 100 ms. If each took its handshake with it, then on a busy machine or a long link none
-//! would ever finish, and their repeats would keep the machine busy. So the next request to the same host takes the handshake over.
+//! Votes and heartbeats time out after roughly 100 ms. If each timeout cancelled its handshake, none would finish on
+//! a busy machine or a slow link, and the retries would add load. So the next request to the same host takes the handshake over.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,14 +14,14 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::accept::{HANDSHAKE_TIMEOUT, Stream};
 use crate::error::BoxError;
 
-/// When it began, and its task.
+/// A connection attempt: its start time and its task.
 type Attempt = (Instant, AbortOnDropHandle<Result<Stream, BoxError>>);
 
-/// The attempts to connect that nobody waits for, at most one for each host. Clones share them.
+/// The abandoned connection attempts, at most one per host. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct Unfinished(Arc<Mutex<BTreeMap<String, Attempt>>>);
 
-/// Leaves its attempt behind if it is dropped early.
+/// Saves its attempt for the next request if it is dropped before the attempt finishes.
 struct Waiting<'a> {
     unfinished: &'a Unfinished,
     host: &'a str,
@@ -35,14 +35,14 @@ impl Unfinished {
         attempts
     }
 
-    /// The connection of an earlier attempt at `host`, or else that of `connect`.
+    /// Returns the connection from an earlier attempt for `host` if that succeeds, and otherwise runs `connect`.
     pub(crate) async fn resume_or(
         self,
         host: String,
         connect: BoxFuture<'static, Result<Stream, BoxError>>,
     ) -> Result<Stream, BoxError> {
         let earlier = self.attempts().remove(&host);
-        // Its failure says nothing about the host now.
+        // Ignore the earlier attempt's failure, which may be stale.
         if let Some(attempt) = earlier
             && let Ok(stream) = self.wait_for(&host, attempt).await
         {

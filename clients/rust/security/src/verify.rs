@@ -1,4 +1,4 @@
-//! Verifies certificates with webpki, and words its verdicts for operators.
+//! Verifies certificates with webpki, and turns its errors into messages for operators.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +13,9 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
 };
 
-use crate::certificate::{Certificate, PROVIDER, Validity};
+use crate::certificate::{Certificate, Validity};
 use crate::error::SecurityError;
+use crate::provider::PROVIDER;
 use crate::roles::Identity;
 use crate::trust::{NodeKind, Trust};
 
@@ -35,7 +36,8 @@ impl Roots {
         Ok(Self { trust: trust.clone(), store, names: names.join(" and ") })
     }
 
-    /// Finds the node that a chain stands for. Each node is a server too, so one usage is checked for both ends of a connection.
+    /// Verifies a chain and returns the node that it identifies. Every node is also a server, so both sides check the server key
+    /// usage.
     pub(crate) fn verify(
         &self,
         chain: &[CertificateDer<'_>],
@@ -63,14 +65,15 @@ impl Roots {
                 self.names
             )),
             Err(error) => Err(format!(
-                "{leaf} is not accepted under {} ({error}): give all control nodes the same security directory",
+                "{leaf} is not accepted under {} ({error}): the two sides may have different CAs of one name; give all control nodes \
+                 the same security directory, and run `ruvector-cluster security refresh` with it on the access files",
                 self.names
             )),
         }
     }
 }
 
-/// The methods by which both verifiers check that the peer holds the key of its certificate.
+/// Generates the methods with which both verifiers check that the peer holds its certificate's private key.
 macro_rules! verify_signatures {
     () => {
         verify_signatures!(verify_tls12_signature);
@@ -121,8 +124,8 @@ impl ServerCertVerifier for ServerOfKind {
     verify_signatures!();
 }
 
-/// Checks only that a client holds the key of the certificate that it shows. [`Roots::verify`] decides afterwards, and again when
-/// the CAs change. So a refusal can say why, and a node whose certificate has expired can still prove its key.
+/// Checks only that a client holds its certificate's private key. [`Roots::verify`] verifies the chain afterwards, and again when
+/// the CAs change. So a denial can give its reason, and a node with an expired certificate can still prove possession of its key.
 #[derive(Debug)]
 pub(crate) struct KeyHolder;
 

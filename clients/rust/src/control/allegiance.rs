@@ -1,15 +1,16 @@
-//! The cluster that a client belongs to. The client accepts no answer from the control nodes of another cluster.
+//! Binds a client to one cluster, so that it accepts no response from the control nodes of another.
 //!
-//! Addresses outlive clusters: containers and DHCP reuse them, and a control node that lost its disk founds a new cluster at the old
-//! address. So each request names the client's cluster, and each answer the cluster of the control node. Control nodes of older
-//! builds do neither. The client asks them for their cluster before it sends anything else, and again after they failed.
+//! Addresses outlive clusters: containers and DHCP reuse them, and a control node that lost its disk bootstraps a new cluster at
+//! its old address. So each request carries the client's cluster id, and each response the control node's. Older control nodes
+//! neither check nor send the id. The client requests their cluster id before it sends anything else, and again after each
+//! failure.
 //!
-//! A restored cluster has a new id, and names the cluster that it was restored from. Clients of that one switch to it.
+//! A restored cluster has a new id. If it is a successor of the client's cluster, its responses say so, and the client switches
+//! to it.
 //!
-//! Invariant: a client without TLS that is bound to a cluster sends only `GET /v1/cluster` to a URL that has not proved to belong to
-//! that cluster.
-//! Caveat: if the address of a control node of an older build passes to another cluster between two requests, and none fails, the
-//! client does not notice.
+//! Invariant: a bound client without TLS sends only `GET /v1/cluster` to a URL until it has verified the URL's cluster.
+//!
+//! Caveat: the client doesn't notice if another cluster takes over an older control node's address without any request failing.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,16 +19,16 @@ use http::{HeaderMap, HeaderName, StatusCode};
 
 use crate::ids::NodeId;
 
-/// In requests the client's cluster, in answers the control node's.
+/// The header with the sender's cluster id, in both requests and responses.
 pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-cluster-id");
 
-/// In answers of a restored cluster: the cluster that the backup was made of.
+/// A response header of a restored cluster. Names the request's cluster if that is a predecessor, or else the backup's cluster.
 pub const RESTORED_FROM: HeaderName = HeaderName::from_static("x-cluster-restored-from");
 
-/// In requests the data node that sends them.
+/// The request header with the id of the sending data node.
 pub const NODE_ID: HeaderName = HeaderName::from_static("x-node-id");
 
-/// The client's cluster, and the URLs that have proved to belong to it.
+/// The client's cluster binding, and the URLs that are verified to belong to that cluster.
 #[derive(Debug, Default)]
 pub(super) struct Allegiance(Mutex<State>);
 
@@ -36,22 +37,22 @@ struct State {
     cluster: Option<Arc<str>>,
     /// The data node that the client is part of, if any.
     node: Option<NodeId>,
-    /// By base URL; at most one for each endpoint.
+    /// Keyed by base URL, with at most one entry per endpoint.
     proofs: BTreeMap<String, Proof>,
-    /// The last answer from another cluster.
+    /// The last response from another cluster.
     stranger: Option<Stranger>,
 }
 
-/// How a control node proves its cluster.
+/// How a control node identifies its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Proof {
-    /// Each of its answers names the cluster.
+    /// In a header of every response.
     EachAnswer,
-    /// Only its answer to `GET /v1/cluster` does, as in older builds.
+    /// Only in its response to `GET /v1/cluster`, as older versions do.
     ClusterView,
 }
 
-/// An answer that is not from the client's cluster.
+/// A response from a control node of another cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{url} is a control node of cluster {theirs}, and this client belongs to cluster {ours}: if {ours} lost its control nodes, restore \
@@ -59,9 +60,9 @@ enum Proof {
      copies of {ours}"
 )]
 pub struct Stranger {
-    /// Base URL of the control node that answered.
+    /// Base URL of the control node that responded.
     pub url: String,
-    /// Its cluster; `unknown` if it names none.
+    /// The control node's cluster, or `unknown` if it named none.
     pub theirs: String,
     /// The client's cluster.
     pub ours: String,
@@ -72,7 +73,7 @@ impl Allegiance {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The client's cluster, once it is known.
+    /// Returns the client's cluster, if it is known.
     pub(super) fn cluster(&self) -> Option<Arc<str>> {
         self.state().cluster.clone()
     }
@@ -83,7 +84,7 @@ impl Allegiance {
         state.cluster.get_or_insert_with(|| cluster.into()).as_ref() == cluster
     }
 
-    /// Binds the client to `cluster`, also if it has met another one.
+    /// Binds the client to `cluster`, replacing any earlier binding.
     #[cfg(feature = "data-node")]
     pub(super) fn rebind(&self, cluster: &str) {
         let mut state = self.state();
@@ -109,40 +110,40 @@ impl Allegiance {
         request
     }
 
-    /// The last answer from another cluster, if none came from the client's own since.
+    /// Returns the last response from another cluster, unless the client's own cluster has responded since.
     pub(super) fn stranger(&self) -> Option<Stranger> {
         self.state().stranger.clone()
     }
 
-    /// Whether the control node at `url` has to prove its cluster first.
+    /// Whether the client must verify the cluster of `url` before using it.
     pub(super) fn is_unverified(&self, url: &str) -> bool {
         let state = self.state();
         state.cluster.is_some() && !state.proofs.contains_key(url)
     }
 
-    /// Drops the proof of `url` after a failure, since another server may answer there next.
+    /// Marks `url` as unverified after a failure, since another server may take over the address.
     pub(super) fn drop_proof(&self, url: &str) {
         self.state().proofs.remove(url);
     }
 
-    /// The same after a timeout, but only for control nodes of older builds. Others may just be slow, and prove themselves with
-    /// each answer.
+    /// Marks `url` as unverified after a timeout, but only if it runs an older version. A newer control node may just be slow,
+    /// and each of its responses is checked anyway.
     pub(super) fn drop_proof_of_older_build(&self, url: &str) {
         self.state().proofs.retain(|other, proof| other != url || *proof == Proof::EachAnswer);
     }
 
-    /// Checks the cluster of an answer, by its status and headers.
+    /// Checks which cluster a response came from, using its status and headers.
     ///
     /// # Errors
-    /// [`Stranger`] if the answer is from another cluster.
+    /// [`Stranger`] if the response is from another cluster.
     pub(super) fn check(&self, url: &str, status: StatusCode, headers: &HeaderMap) -> Result<(), Stranger> {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         match text(CLUSTER_ID) {
             Some(theirs) if self.follow_restore(theirs, text(RESTORED_FROM)) => Ok(()),
             Some(theirs) => self.verify(url, theirs, Proof::EachAnswer),
-            // From a proxy, or from an overloaded control node. The client tries another one anyway.
+            // The response is from a proxy or an overloaded control node. The client tries another node anyway.
             None if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => Ok(()),
-            // A control node that has named its cluster before always does: this is another server.
+            // A control node that has sent the header once always sends it, so this is a different server.
             None if self.state().proofs.get(url) == Some(&Proof::EachAnswer) => {
                 self.verify(url, "unknown", Proof::EachAnswer)
             }
@@ -150,7 +151,7 @@ impl Allegiance {
         }
     }
 
-    /// Switches to a cluster that was restored from a backup of the client's. Returns whether `theirs` is one.
+    /// Switches to `theirs` if it was restored from a backup of the client's cluster. Returns whether it was.
     fn follow_restore(&self, theirs: &str, restored_from: Option<&str>) -> bool {
         let mut state = self.state();
         let is_successor = restored_from.is_some() && state.cluster.as_deref() == restored_from;
@@ -163,7 +164,7 @@ impl Allegiance {
         is_successor
     }
 
-    /// Checks the cluster id that the control node at `url` gave to `GET /v1/cluster`.
+    /// Checks the cluster id that the control node at `url` returned for `GET /v1/cluster`.
     ///
     /// # Errors
     /// [`Stranger`] if it is another cluster's.
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_cluster_that_answers_is_the_clients_and_no_other_counts() {
+    fn client_binds_to_first_responding_cluster() {
         let own = Allegiance::default();
         assert!(!own.is_unverified("http://a"), "any will do");
         own.check("http://a", StatusCode::OK, &answer(Some("c1"))).unwrap();
@@ -214,7 +215,7 @@ mod tests {
 
     #[cfg(feature = "data-node")]
     #[test]
-    fn the_cluster_of_the_copies_wins_over_one_that_the_client_met_before() {
+    fn rebind_replaces_earlier_binding() {
         let own = Allegiance::default();
         own.check("http://a", StatusCode::OK, &answer(Some("c2"))).unwrap();
         own.rebind("c1");
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_go_over_to_a_cluster_restored_from_theirs_and_to_no_other() {
+    fn client_switches_only_to_restore_of_its_cluster() {
         let own = Allegiance::default();
         own.bind("c1");
         let restored = |id, from| {
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_was_taken_over_is_noticed() {
+    fn reused_address_is_detected() {
         let own = Allegiance::default();
         own.bind("c1");
         own.check("http://a", StatusCode::OK, &answer(Some("c1"))).unwrap();
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_control_node_proves_its_cluster_when_asked_until_it_fails() {
+    fn older_control_node_stays_verified_until_it_fails() {
         let own = Allegiance::default();
         own.bind("c1");
         assert!(own.is_unverified("http://a"));

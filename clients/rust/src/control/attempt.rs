@@ -6,13 +6,13 @@ use http::{HeaderName, StatusCode, header};
 use crate::clock::{Clock, SystemClock};
 use crate::wire::Problem;
 
-/// A header that every answer of a control node has.
+/// A header that every response of a control node has.
 const CLUSTER_REVISION: HeaderName = HeaderName::from_static("x-cluster-revision");
 
 /// The longest wait that a `Retry-After` can cause.
 const MAX_RETRY_AFTER_MS: u64 = 5_000;
 
-/// A successful answer, or 304.
+/// A successful response, or a 304.
 pub(super) struct Raw {
     pub(super) status: StatusCode,
     pub(super) tag: Option<String>,
@@ -29,21 +29,21 @@ impl Raw {
 /// The result of one attempt.
 pub(super) enum Attempt {
     Answer(Raw),
-    /// Another control node may answer.
+    /// A retryable error response. Another control node may succeed.
     Elsewhere {
         why: String,
         retry_after_ms: u64,
         leader_url: Option<String>,
     },
-    /// Another control node may answer; this one gave no answer, or is no control node.
+    /// There was no response, or the server is not a control node. Another control node may succeed.
     Silent {
         why: String,
     },
-    /// A refusal that every control node would repeat.
+    /// A rejection that every control node would repeat.
     Refused(Box<Problem>),
 }
 
-/// Classifies an answer that is no success.
+/// Classifies an error response.
 pub(super) fn classify(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Attempt {
     let problem = serde_json::from_slice::<Problem>(body);
     let is_refusal = !matches!(status.as_u16(), 408 | 421 | 425 | 429 | 500 | 502..=599);
@@ -64,14 +64,14 @@ pub(super) fn classify(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> 
     if is_refusal {
         return Attempt::Refused(Box::new(problem));
     }
-    // Bounded, so that one odd answer can't keep a data node from renewing its lease.
+    // Capped, so that one bad response can't keep a data node from renewing its lease.
     let retry_after_ms = retry_after_ms(headers).unwrap_or(0).min(MAX_RETRY_AFTER_MS);
     let why = format!("{status} {}: {}", problem.code, problem.detail);
     Attempt::Elsewhere { why, retry_after_ms, leader_url: problem.leader_url }
 }
 
-/// `Retry-After`: seconds, or a date (RFC 9110, section 10.2.3), which is counted from the answer's own date, so that
-/// clocks that disagree don't matter.
+/// Parses `Retry-After`, which is either seconds or a date (RFC 9110, section 10.2.3). A date is taken relative to the response's
+/// `Date`, so that clock skew doesn't matter.
 fn retry_after_ms(headers: &HeaderMap) -> Option<u64> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
     let value = text(header::RETRY_AFTER)?.trim();
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_control_node_refuses() {
+    fn only_control_node_errors_are_final() {
         let is_refused = |headers: &HeaderMap, body: &[u8]| {
             matches!(classify(StatusCode::NOT_FOUND, headers, body), Attempt::Refused(_))
         };
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_after_is_bounded_whatever_it_says() {
+    fn retry_after_is_capped() {
         for odd in ["99999999999999999999", "86400", "Sun, 06 Nov 2994 08:49:37 GMT"] {
             let mut headers = HeaderMap::new();
             headers.insert(header::RETRY_AFTER, odd.parse().unwrap());

@@ -1,5 +1,5 @@
-/// Exponential backoff with full jitter: each wait is drawn from 0 to a bound that doubles up to a maximum, so that clients that
-/// failed together don't retry together ("Exponential Backoff And Jitter", AWS Architecture Blog, 2015).
+/// Exponential backoff with full jitter ("Exponential Backoff And Jitter", AWS Architecture Blog, 2015). Each delay is random,
+/// between 0 and a bound that doubles up to a maximum, so that clients that failed together don't retry together.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     bound_ms: u64,
@@ -7,12 +7,12 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The first wait is at most `first_ms`, every one at most `max_ms`.
+    /// Creates a backoff whose first delay is at most `first_ms`. No delay exceeds `max_ms`.
     pub fn new(first_ms: u64, max_ms: u64) -> Self {
         Self { bound_ms: first_ms.max(1), max_ms: max_ms.max(1) }
     }
 
-    /// The next wait, in milliseconds.
+    /// Returns the next delay, in milliseconds.
     pub fn next_ms(&mut self) -> u64 {
         let bound = self.bound_ms.min(self.max_ms);
         self.bound_ms = self.bound_ms.saturating_mul(2).min(self.max_ms);
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn waits_are_drawn_from_nothing_to_a_bound_that_doubles_up_to_the_maximum() {
+    async fn delay_bound_doubles_up_to_the_maximum() {
         let draw = async {
             let (mut least, mut most) = ([u64::MAX; 6], [0; 6]);
             for _ in 0..2_000 {

@@ -1,26 +1,26 @@
-//! The budget for retries: a token bucket that all calls of a client share.
+//! The retry budget: a token bucket that all calls of a client share.
 //!
-//! Each call adds a part of a token, as does the passing of time, and each retry takes a whole one. While the control nodes work
-//! the bucket is full, which is enough to bridge an election or the loss of a control node. While they fail, retries add no more
-//! than that part to the load. (Finagle's RetryBudget; "Site Reliability Engineering", chapter 21.)
+//! Each call adds a fraction of a token, the bucket also refills over time, and each retry takes one token. While the control
+//! nodes are healthy the bucket is full, which is enough to ride out an election or the loss of a control node. During an outage,
+//! retries increase the load by at most that fraction. (Finagle's RetryBudget; "Site Reliability Engineering", chapter 21.)
 
 use std::sync::{Mutex, PoisonError};
 
 use tokio::time::Instant;
 
-/// The bound of a client's retries.
+/// Limits a client's retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetryBudget {
-    /// Retries for a hundred calls.
+    /// Retries allowed per 100 calls.
     pub percent: u32,
-    /// Further retries per second, for clients that call seldom.
+    /// Additional retries allowed per second, for clients that make few calls.
     pub per_s: u32,
-    /// The most retries that can be saved up. A new client has so many.
+    /// Capacity of the bucket, in retries. A new client starts with a full bucket.
     pub most: u32,
 }
 
 impl Default for RetryBudget {
-    /// 20 percent, 10 per second, 100 saved up: Finagle's values.
+    /// Uses Finagle's values: 20 percent, 10 per second, and a capacity of 100.
     fn default() -> Self {
         Self { percent: 20, per_s: 10, most: 100 }
     }
@@ -30,7 +30,7 @@ const TOKEN: u64 = 1_000;
 
 #[derive(Debug)]
 struct Bucket {
-    /// Thousandths of a token.
+    /// The balance, in thousandths of a token.
     held: u64,
     filled: Instant,
 }
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn repetitions_are_a_part_of_the_calls_and_some_a_second() {
+    async fn budget_refills_per_call_and_per_second() {
         let tokens = Tokens::new(RetryBudget { percent: 20, per_s: 2, most: 10 });
         let taken = || std::iter::from_fn(|| tokens.again().then_some(())).take(1_000).count();
         assert_eq!(taken(), 10, "what is saved up at the start");

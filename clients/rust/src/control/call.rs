@@ -26,7 +26,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// The path with its query.
+    /// Returns the path with its query string.
     pub(super) fn target(&self) -> String {
         let pairs: Vec<String> = self.query.iter().map(|(k, v)| format!("{k}={}", encode_query(v))).collect();
         let mark = if pairs.is_empty() { "" } else { "?" };
@@ -51,15 +51,15 @@ impl Call {
         }
     }
 
-    /// Reads `path`, which begins with `/v1/`.
+    /// Creates a GET request for `path`, which begins with `/v1/`.
     pub fn get(path: impl Into<String>) -> Self {
         Self::new(Method::GET, path.into())
     }
 
-    /// Writes `body` as JSON under a fresh idempotency key.
+    /// Creates a write request with `body` as JSON and a new idempotency key.
     ///
     /// # Errors
-    /// [`ControlError::Malformed`] when the body has no JSON form.
+    /// [`ControlError::Malformed`] if the body can't be serialized.
     pub fn write(
         method: Method,
         path: impl Into<String>,
@@ -81,61 +81,61 @@ impl Call {
         self
     }
 
-    /// Omits the idempotency key: for requests that are not logged, such as heartbeats.
+    /// Omits the idempotency key. Use this for requests that don't enter the Raft log, such as heartbeats.
     #[must_use]
     pub fn unkeyed(mut self) -> Self {
         self.key = None;
         self
     }
 
-    /// Sets the idempotency key: to repeat a write of an earlier process.
+    /// Sets the idempotency key, for example to retry a write of an earlier process.
     #[must_use]
     pub fn keyed(mut self, key: impl Into<String>) -> Self {
         self.key = Some(key.into());
         self
     }
 
-    /// Makes a write depend on the row's revision: another one gets 412.
+    /// Makes the write conditional on the resource's revision. A mismatch fails with 412.
     #[must_use]
     pub fn if_match(self, revision: Revision) -> Self {
         Self { if_match: Some(revision), ..self }
     }
 
-    /// Sends a token with this call alone. Only for clients that speak TLS.
+    /// Sends a token with this call only. Use it only with a TLS client.
     #[cfg(feature = "data-node")]
     pub(crate) fn with_token(self, token: Option<Token>) -> Self {
         Self { token, ..self }
     }
 
-    /// Exempts the call from the budget for retries: for calls that a lease depends on. The caller has to bound their rate.
+    /// Exempts the call from the retry budget. Use this for calls that a lease depends on. The caller must limit their rate.
     #[must_use]
     pub fn urgent(mut self) -> Self {
         self.urgent = true;
         self
     }
 
-    /// For a call with a long answer: doubles the timeout of an attempt with each round over all control nodes. So silent control
-    /// nodes are left soon at first, and slow ones are waited for in the end.
+    /// Doubles the attempt timeout after each round over all control nodes, for calls with a large response. The client thus
+    /// skips dead control nodes quickly, but eventually waits long enough for slow ones.
     #[must_use]
     pub(super) fn long(mut self) -> Self {
         self.is_long = true;
         self
     }
 
-    /// The timeout of an attempt after `rounds` rounds over all control nodes. `usual_ms` is the client's timeout.
+    /// Returns the attempt timeout after `rounds` rounds over all control nodes. `usual_ms` is the client's default.
     pub(super) fn attempt_ms(&self, usual_ms: u64, rounds: u32) -> u64 {
         let attempt_ms = self.attempt_timeout_ms.unwrap_or(usual_ms);
         if self.is_long { attempt_ms.saturating_mul(1 << rounds.min(8)) } else { attempt_ms }
     }
 
-    /// Tries the control node at this index first. [`Answered::by`](super::Answered::by) has the index of one that answered.
+    /// Tries the control node at this index first. [`Answered::by`](super::Answered::by) has the index of one that responded.
     #[must_use]
     pub fn at(mut self, coordinator: usize) -> Self {
         self.first = Some(coordinator);
         self
     }
 
-    /// Sets timeouts of its own for one attempt and for the whole call, in milliseconds.
+    /// Overrides the timeouts for one attempt and for the whole call, in milliseconds.
     #[must_use]
     pub fn within(mut self, attempt_timeout_ms: u64, deadline_ms: u64) -> Self {
         self.attempt_timeout_ms = Some(attempt_timeout_ms);
@@ -144,7 +144,7 @@ impl Call {
     }
 }
 
-/// 128 random bits in hex.
+/// Returns 128 random bits in hex.
 fn fresh_key() -> String {
     format!("{:032x}", crate::chance::bits())
 }

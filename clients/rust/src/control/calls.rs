@@ -1,4 +1,4 @@
-//! The calls that data nodes and followers of the map make.
+//! Typed calls for data nodes and for clients that cache the shard map.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use crate::wire::{
     RebalancePolicy, RegisterRequest, ReportsRequest, ShardMap, Trouble, WatchResponse,
 };
 
-/// How often the list of members is read, in milliseconds. Only operators change it.
+/// How often the member list is refreshed, in milliseconds. Only operators change the membership.
 const MEMBERS_EVERY_MS: u64 = 60_000;
 
 /// The calls of a data node.
 impl ControlClient {
-    /// `PUT /v1/nodes/{id}`, to be sent by [`ControlClient::send`]; repeated as it is, it takes effect once, and gets the answer
-    /// that it got. 409 `node_alive` and `last_copy` are refusals.
+    /// Builds `PUT /v1/nodes/{id}`, to be sent by [`ControlClient::send`]. Resending the same call takes effect once and returns
+    /// the original response. 409 `node_alive` and 409 `last_copy` are not retried.
     ///
     /// # Errors
     /// [`ControlError::Malformed`].
@@ -27,10 +27,10 @@ impl ControlClient {
         Ok(Call::write(Method::PUT, format!("/v1/nodes/{node}"), request)?.urgent())
     }
 
-    /// `POST /v1/nodes/{id}/heartbeat`, with its own bounds.
+    /// Sends `POST /v1/nodes/{id}/heartbeat` with the given timeouts.
     ///
     /// # Errors
-    /// As [`ControlError`] says; 404 and 409 `stale_incarnation` mean: register again.
+    /// [`ControlError`]. After 404 or 409 `stale_incarnation`, the node must register again.
     pub async fn heartbeat(
         &self,
         node: &NodeId,
@@ -42,10 +42,10 @@ impl ControlClient {
         self.report_heartbeat(node, &heartbeat, attempt_timeout_ms, deadline_ms).await
     }
 
-    /// As [`ControlClient::heartbeat`], with the troubles of the node.
+    /// Like [`ControlClient::heartbeat`], but also reports the node's problems.
     ///
     /// # Errors
-    /// As there.
+    /// The same as `heartbeat`.
     pub async fn report_heartbeat(
         &self,
         node: &NodeId,
@@ -67,10 +67,10 @@ impl ControlClient {
         self.send(&call.unkeyed().urgent().within(attempt_timeout_ms, deadline_ms)).await
     }
 
-    /// `GET /v1/nodes/{id}/assignments`, as a delta if the control node has one. `at` is the index of the control node to try first.
+    /// Sends `GET /v1/nodes/{id}/assignments`, and accepts a delta. `at` is the index of the control node to try first.
     ///
     /// # Errors
-    /// As [`ControlError`] says; 410 `compacted` means: ask with `since` 0.
+    /// [`ControlError`]. After 410 `compacted`, retry with `since` 0.
     pub async fn assignments(
         &self,
         node: &NodeId,
@@ -79,7 +79,7 @@ impl ControlClient {
         at: Option<usize>,
     ) -> Result<Answered<AssignmentsResponse>, ControlError> {
         if wait_ms > 0 {
-            // A call that does not wait is one that a lease waits for: it is not delayed by this.
+            // Only long polls refresh the members. A lease waits for the other calls, so they must not be delayed.
             self.keep_members().await;
         }
         let timeout_ms = wait_ms.saturating_add(self.inner.options.attempt_timeout_ms);
@@ -95,8 +95,8 @@ impl ControlClient {
         self.send(&call).await
     }
 
-    /// `POST /v1/nodes/{id}/reports`, to be sent by [`ControlClient::send`] until it is answered: repeated as it is, it
-    /// takes effect once.
+    /// Builds `POST /v1/nodes/{id}/reports`. Send it with [`ControlClient::send`] until there is a response: resending the same
+    /// call takes effect once.
     ///
     /// # Errors
     /// [`ControlError::Malformed`].
@@ -104,18 +104,18 @@ impl ControlClient {
         Call::write(Method::POST, format!("/v1/nodes/{node}/reports"), request)
     }
 
-    /// `GET /v1/map`. With [`StaleReads::Allowed`] any control node answers from its own state, even without a quorum.
+    /// Sends `GET /v1/map`. With [`StaleReads::Allowed`], any control node serves it from local state, even without a quorum.
     ///
     /// # Errors
-    /// As [`ControlError`] says.
+    /// [`ControlError`].
     pub async fn map(&self, stale: StaleReads) -> Result<ShardMap, ControlError> {
         Ok(self.send(&map_call(stale)).await?.body)
     }
 
-    /// As [`ControlClient::map`] with stale reads, unless the map still has the `ETag` of an earlier answer.
+    /// Like [`ControlClient::map`] with stale reads, but skips the download if the map still has the `ETag` in `tag`.
     ///
     /// # Errors
-    /// As [`ControlError`] says.
+    /// [`ControlError`].
     pub async fn map_unless(&self, tag: Option<String>) -> Result<Changed<ShardMap>, ControlError> {
         let mut call = map_call(StaleReads::Allowed);
         call.if_none_match = tag;
@@ -126,10 +126,10 @@ impl ControlClient {
         Ok(Changed::Yes { body: self.parse(&raw.body, by)?, tag: raw.tag })
     }
 
-    /// `GET /v1/rebalance/policy`, and its revision for [`Call::if_match`].
+    /// Sends `GET /v1/rebalance/policy`. Returns the policy, and its revision for [`Call::if_match`].
     ///
     /// # Errors
-    /// As [`ControlError`] says.
+    /// [`ControlError`].
     pub async fn policy(&self) -> Result<(RebalancePolicy, Revision), ControlError> {
         let (raw, by) = self.send_raw(&Call::get("/v1/rebalance/policy")).await?;
         let revision = raw.tag.and_then(|tag| tag.trim_start_matches("W/").trim_matches('"').parse().ok());
@@ -137,10 +137,10 @@ impl ControlClient {
         Ok((self.parse(&raw.body, by)?, Revision(revision.ok_or_else(untagged)?)))
     }
 
-    /// `GET /v1/watch` as a long poll: returns the changes after `from`, as soon as there are any or the wait is over.
+    /// Long-polls `GET /v1/watch`. Returns the changes after `from` as soon as there are any, or when `wait_ms` has passed.
     ///
     /// # Errors
-    /// As [`ControlError`] says; 410 `compacted` means: read the map.
+    /// [`ControlError`]. After 410 `compacted`, reload the map.
     pub async fn changes(
         &self,
         from: Revision,
@@ -153,7 +153,7 @@ impl ControlClient {
         Ok(self.send(&call).await?.body)
     }
 
-    /// The cluster that this client belongs to. If it is not known yet, a control node is asked; `None` if that fails.
+    /// Returns the client's cluster id, requesting it from a control node if necessary. Returns `None` if that fails.
     pub async fn learn_cluster_id(&self) -> Option<std::sync::Arc<str>> {
         if self.cluster_id().is_none() {
             let call = Call::get("/v1/cluster").query("consistency", "stale").urgent();
@@ -168,7 +168,7 @@ impl ControlClient {
         self.cluster_id()
     }
 
-    /// Reads the control cluster's members and leader, unless that was done lately.
+    /// Refreshes the control cluster's members and leader, unless they were refreshed recently.
     pub async fn keep_members(&self) {
         if self.inner.endpoints.is_refresh_due(MEMBERS_EVERY_MS) {
             let until = Instant::now() + Duration::from_millis(self.inner.options.attempt_timeout_ms);
@@ -176,7 +176,7 @@ impl ControlClient {
         }
     }
 
-    /// Reads the members from the control node `by`, at most once a second, and one call at a time.
+    /// Fetches the members from the control node at index `by`. Runs at most once per second, and never concurrently.
     pub(super) async fn refresh_members(&self, by: usize, until: Instant) {
         let Some(_refreshing) = self.inner.endpoints.begin_refresh() else { return };
         let call = Call::get("/v1/cluster").query("consistency", "stale");
@@ -198,25 +198,25 @@ fn map_call(stale: StaleReads) -> Call {
     }
 }
 
-/// An answer, unless it has the tag that the client has already.
+/// The result of a conditional request.
 #[derive(Clone, Debug)]
 pub enum Changed<T> {
-    /// The tag is still valid.
+    /// The client's `ETag` is still current.
     No,
-    /// There is a newer answer.
+    /// The resource has changed.
     Yes {
-        /// The answer.
+        /// The response body.
         body: T,
-        /// Its tag.
+        /// The new `ETag`.
         tag: Option<String>,
     },
 }
 
-/// Whether one control node may answer a read from its own state.
+/// Whether a control node may serve a read from its local state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StaleReads {
-    /// At once, from the published state of the control node that is asked.
+    /// The control node responds immediately from its local state, which may be stale.
     Allowed,
-    /// Linearizable.
+    /// The read is linearizable.
     Refused,
 }

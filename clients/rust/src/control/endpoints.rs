@@ -1,26 +1,26 @@
-//! The control nodes that a client knows: their URLs, the one that answered last, and the leader.
+//! The control nodes that a client knows: their URLs, the one that responded last, and the leader.
 //!
-//! Invariant: the configured seeds come first and are never dropped. The members that control nodes name come next; each new list of
-//! members replaces the last one. Control nodes that only gossip names come last, and are tried when no other answers, since
-//! gossip is not authenticated.
+//! Invariant: the configured seeds come first and are never dropped. The members that control nodes report come next, and each
+//! new member list replaces the previous one. Control nodes known only from gossip come last. Gossip is not authenticated, so
+//! they are tried only if no other node responds.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use http::Method;
+use http::{HeaderValue, Method};
 use tokio::time::Instant;
 
 use super::Call;
 use crate::chance;
 use crate::wire::ClusterView;
 
-/// Members that are kept beside the seeds.
+/// Maximum number of members in addition to the seeds.
 const MAX_MEMBERS: usize = 32;
 
-/// Control nodes that only gossip names. Of a longer list some are drawn at random, so that forged ones can't keep the others out
-/// for ever.
+/// Maximum number of control nodes known only from gossip. A longer list is sampled at random, so that forged entries can't crowd
+/// out the real ones permanently.
 const MAX_FROM_GOSSIP: usize = 8;
 
-/// The shortest interval between two requests for the list of members, in milliseconds.
+/// Minimum interval between two requests for the member list, in milliseconds.
 const MIN_REFRESH_MS: u64 = 1_000;
 
 /// The control nodes of a client.
@@ -28,7 +28,7 @@ const MIN_REFRESH_MS: u64 = 1_000;
 pub(super) struct Endpoints {
     /// How many of the URLs are seeds.
     seeds: usize,
-    /// All URLs get the scheme `https`. Members name themselves with `http` in secure clusters too.
+    /// Whether to rewrite all URLs to `https`. Members advertise `http` URLs even in a secure cluster.
     is_tls: bool,
     state: Mutex<State>,
 }
@@ -37,24 +37,26 @@ pub(super) struct Endpoints {
 struct State {
     /// Base URLs of the seeds, then of members.
     urls: Vec<Arc<str>>,
-    /// Base URLs that only gossip names. Their indices follow those of `urls`.
+    /// Base URLs known only from gossip. Their indices follow those of `urls`.
     from_gossip: Vec<Arc<str>>,
-    /// Index of the control node that answered last.
+    /// Index of the control node that responded last.
     preferred: usize,
     leader: Option<Arc<str>>,
-    /// When the list of members was last asked for.
+    /// When the member list was last requested.
     refreshed_at: Option<Instant>,
     is_refreshing: bool,
-    /// A control node failed since the list of members was read.
+    /// Whether a control node has failed since the member list was fetched.
     may_be_outdated: bool,
+    /// The member list from the last heartbeat response.
+    header: Option<HeaderValue>,
 }
 
 impl Endpoints {
-    /// None without a seed.
+    /// Returns `None` if there are no seeds.
     pub(super) fn new(seeds: &[String]) -> Option<Self> {
         let urls: Vec<Arc<str>> = seeds.iter().map(|seed| base_url(seed)).collect();
         let last = urls.len().checked_sub(1)? as u64;
-        // Nodes that start together should not all ask the same control node.
+        // Start at a random seed, so that nodes that start together don't all contact the same control node.
         let preferred = usize::try_from(chance::in_range(0..=last)).unwrap_or(0);
         let seeds = urls.len();
         let state = State {
@@ -65,11 +67,12 @@ impl Endpoints {
             refreshed_at: None,
             is_refreshing: false,
             may_be_outdated: false,
+            header: None,
         };
         Some(Self { seeds, is_tls: false, state: Mutex::new(state) })
     }
 
-    /// The same for a client that speaks TLS alone.
+    /// Switches all URLs to `https`, for a TLS-only client.
     pub(super) fn over_tls(mut self) -> Self {
         self.is_tls = true;
         self.state().urls.iter_mut().for_each(|url| *url = self.normalized(url));
@@ -103,7 +106,7 @@ impl Endpoints {
         self.state().leader.as_deref().map(str::to_owned)
     }
 
-    /// The control nodes to try for `call`, in order.
+    /// Returns the control nodes to try for `call`, in order.
     pub(super) fn round(&self, call: &Call) -> Round {
         let state = self.state();
         let leader = state.leader.as_ref().filter(|_| call.method != Method::GET);
@@ -112,13 +115,13 @@ impl Endpoints {
         Round::new(first % state.count(), state.urls.len(), state.count())
     }
 
-    /// Notes that the control node `by` answered.
+    /// Records that the control node at index `by` responded.
     pub(super) fn note_answer(&self, by: usize) {
         let mut state = self.state();
         state.preferred = by % state.count();
     }
 
-    /// Notes that the control node `by` failed. It no longer counts as the leader.
+    /// Records that the control node at index `by` failed. If it was the known leader, the leader becomes unknown.
     pub(super) fn note_failure(&self, by: usize) {
         let mut state = self.state();
         state.may_be_outdated = true;
@@ -127,7 +130,7 @@ impl Endpoints {
         }
     }
 
-    /// Replaces the control nodes that only gossip names. An empty list changes nothing.
+    /// Replaces the control nodes known only from gossip. An empty list is ignored.
     pub(super) fn set_from_gossip(&self, urls: &[String]) {
         if urls.is_empty() {
             return;
@@ -145,20 +148,20 @@ impl Endpoints {
             from_gossip.swap_remove(usize::try_from(chance::in_range(0..=last)).unwrap_or(0));
         }
         if !from_gossip.contains(&preferred) && !state.urls.contains(&preferred) {
-            // The control node that answers is kept, whether gossip still names it or not.
+            // Keep the control node that responded last, even if gossip no longer lists it.
             from_gossip.push(preferred.clone());
         }
         state.from_gossip = from_gossip;
         state.preferred = state.index_of(&preferred).unwrap_or(0);
     }
 
-    /// Takes in the leader that a control node names. Returns its index; `None` if there is no room for another URL.
+    /// Records the leader that a control node reported. Returns its index, or `None` if the list of URLs is full.
     pub(super) fn set_leader(&self, url: &str) -> Option<usize> {
         let (url, mut state) = (self.normalized(url), self.state());
         let at = state.index_of(&url);
         let at = at.or_else(|| {
             (state.urls.len() < self.seeds + MAX_MEMBERS).then(|| {
-                // The indices of those from gossip rise by one.
+                // The push shifts the indices of the gossip URLs by one.
                 state.preferred += usize::from(state.preferred >= state.urls.len());
                 state.urls.push(url.clone());
                 state.urls.len() - 1
@@ -168,14 +171,36 @@ impl Endpoints {
         Some(at)
     }
 
-    /// Takes in the members and the leader that a control node names.
-    pub(super) fn set_members(&self, view: &ClusterView) {
+    /// Returns the seeds and the other members.
+    pub(super) fn seeds_and_members(&self) -> (Vec<String>, Vec<String>) {
+        let mut seeds: Vec<String> = self.state().urls.iter().map(ToString::to_string).collect();
+        let members = seeds.split_off(self.seeds);
+        (seeds, members)
+    }
+
+    /// Updates the members from the [`CONTROL_NODES`](super::CONTROL_NODES) header, if it has changed.
+    pub(super) fn note_header(&self, value: &HeaderValue) {
+        if self.state().header.replace(value.clone()).as_ref() != Some(value) {
+            self.set_member_urls(value.to_str().unwrap_or_default().split(',').filter(|url| !url.is_empty()));
+        }
+    }
+
+    /// Replaces the members.
+    pub(super) fn set_member_urls<'a>(&self, urls: impl Iterator<Item = &'a str>) {
         let mut state = self.state();
+        let leader = state.leader.clone();
+        self.replace_members(&mut state, urls, leader);
+    }
+
+    fn replace_members<'a>(
+        &self,
+        state: &mut State,
+        urls: impl Iterator<Item = &'a str>,
+        leader: Option<Arc<str>>,
+    ) {
         let preferred = state.at(state.preferred).clone();
         state.urls.truncate(self.seeds);
-        let leader = view.leader.as_ref().map(|leader| self.normalized(&leader.url));
-        let members = view.members.iter().map(|member| self.normalized(&member.client_url)).take(MAX_MEMBERS);
-        for url in members {
+        for url in urls.map(|url| self.normalized(url)).take(MAX_MEMBERS) {
             if !state.urls.contains(&url) {
                 state.urls.push(url);
             }
@@ -185,17 +210,30 @@ impl Endpoints {
         state.leader = leader.filter(|url| state.urls.contains(url));
         let preferred = state.index_of(&preferred);
         state.preferred = preferred.or(state.leader_index()).unwrap_or(0);
+    }
+
+    /// Updates the members and the leader from a control node's view.
+    pub(super) fn set_members(&self, view: &ClusterView) {
+        let mut state = self.state();
+        let leader = view.leader.as_ref().map(|leader| self.normalized(&leader.url));
+        self.replace_members(
+            &mut state,
+            view.members.iter().map(|member| member.client_url.as_str()),
+            leader,
+        );
+        // The view may be older than the last header, so apply the next header even if it is unchanged.
+        state.header = None;
         state.may_be_outdated = false;
     }
 
-    /// Whether the list of members is to be read again: after `every_ms`, or sooner if a control node failed since.
+    /// Whether the member list needs a refresh: after `every_ms`, or sooner if a control node has failed.
     pub(super) fn is_refresh_due(&self, every_ms: u64) -> bool {
         let state = self.state();
         let every_ms = if state.may_be_outdated { MIN_REFRESH_MS } else { every_ms };
         state.refreshed_at.is_none_or(|at| super::millis(at.elapsed()) >= every_ms)
     }
 
-    /// Begins to read the list of members. `None` while another call reads it, or just did.
+    /// Starts a refresh of the member list. Returns `None` if one is in flight or started very recently.
     pub(super) fn begin_refresh(&self) -> Option<Refreshing<'_>> {
         let mut state = self.state();
         let is_fresh = state.refreshed_at.is_some_and(|at| super::millis(at.elapsed()) < MIN_REFRESH_MS);
@@ -213,7 +251,7 @@ impl State {
         self.urls.len() + self.from_gossip.len()
     }
 
-    /// The URL of an index, which wraps around.
+    /// Returns the URL at `index`, modulo the number of URLs.
     fn at(&self, index: usize) -> &Arc<str> {
         let index = index % self.count();
         self.urls.get(index).unwrap_or_else(|| &self.from_gossip[index - self.urls.len()])
@@ -228,7 +266,7 @@ impl State {
     }
 }
 
-/// A read of the list of members that is under way; it ends when this is dropped.
+/// Marks a refresh of the member list as in flight until it is dropped.
 pub(super) struct Refreshing<'a>(&'a Endpoints);
 
 impl Drop for Refreshing<'_> {
@@ -237,7 +275,7 @@ impl Drop for Refreshing<'_> {
     }
 }
 
-/// One pass over all control nodes, with at most one detour to the leader that an answer names. Those from gossip come last.
+/// One pass over all control nodes, with at most one redirect to the leader. Nodes known only from gossip come last.
 #[derive(Debug)]
 pub(super) struct Round {
     /// Index of the control node to begin with.
@@ -270,7 +308,7 @@ impl Round {
         if self.first < self.members {
             return if turn < self.members { (self.first + turn) % self.members } else { turn };
         }
-        // The last answer came from one that only gossip names: it is tried first, and the others in their order.
+        // The last response came from a node known only from gossip. Try it first, then the others in order.
         match turn {
             0 => self.first,
             _ if turn <= self.first => turn - 1,
@@ -301,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn members_are_read_at_first_then_at_intervals_and_sooner_after_a_failure() {
+    async fn members_refresh_periodically_and_after_failure() {
         let endpoints = endpoints();
         assert!(endpoints.is_refresh_due(60_000));
         drop(endpoints.begin_refresh().unwrap());
@@ -318,7 +356,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_round_tries_each_control_node_once_and_makes_one_detour() {
+    async fn round_tries_each_node_and_redirects_once() {
         let endpoints = endpoints();
         assert_eq!(endpoints.set_leader("http://h:3"), Some(2));
         let mut round = endpoints.round(&Call::get("/v1/x").at(1));
@@ -335,7 +373,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn control_nodes_from_gossip_are_tried_when_no_other_answered() {
+    async fn gossip_nodes_are_tried_last() {
         let endpoints = endpoints();
         endpoints.set_from_gossip(&[
             "http://h:8".to_owned(),
@@ -363,7 +401,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn gossip_does_not_grow_the_list_for_ever() {
+    async fn gossip_urls_are_bounded() {
         let endpoints = endpoints();
         let urls: Vec<String> = (0..1_000).map(|port| format!("http://h:{}", 10_000 + port)).collect();
         endpoints.set_from_gossip(&urls);
@@ -371,7 +409,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn named_leaders_do_not_grow_the_list_for_ever() {
+    async fn leader_urls_are_bounded() {
         let endpoints = endpoints();
         for port in 0..1_000 {
             endpoints.set_leader(&format!("http://h:{port}"));

@@ -1,14 +1,14 @@
-//! The transport of requests to control nodes, as a trait: a simulation replaces the network here.
+//! The transport trait for requests to control nodes. A simulation replaces the network here.
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 
-/// The body of an answer, as a stream.
+/// A streamed response body.
 pub type Body = BoxStream<'static, Result<Bytes, ExchangeError>>;
 
-/// Why a request got no answer, or its body ended early.
+/// Why a request got no response, or why the response body ended early.
 #[derive(Clone, thiserror::Error)]
 #[error("{0}")]
 pub struct ExchangeError(pub String);
@@ -16,13 +16,13 @@ pub struct ExchangeError(pub String);
 /// Sends requests to control nodes. The caller sets the timeouts.
 #[async_trait]
 pub trait Exchange: Send + Sync + 'static {
-    /// Sends `request`, whose URI is absolute. Returns once the answer's headers have arrived.
+    /// Sends `request`, whose URI is absolute. Returns once the response headers have arrived.
     ///
     /// # Errors
-    /// If there is no answer. The request may have taken effect.
+    /// If there is no response. The request may have taken effect.
     async fn exchange(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, ExchangeError>;
 
-    /// Whether it speaks TLS whatever the scheme of a URI is.
+    /// Whether the transport always uses TLS, regardless of the URI's scheme.
     fn is_tls(&self) -> bool {
         false
     }

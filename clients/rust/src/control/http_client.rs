@@ -1,4 +1,4 @@
-//! Requests to control nodes over the network.
+//! The HTTP transport for requests to control nodes.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
 use super::exchange::{Body, Exchange, ExchangeError};
 use super::{ControlError, packed};
 
-/// An HTTP client, for HTTP/1.1 and HTTP/2. It asks for JSON to be compressed.
+/// An HTTP/1.1 and HTTP/2 client. It requests gzip compression for JSON responses.
 pub struct Http {
     plain: reqwest::Client,
     tls: Option<Https>,
@@ -19,7 +19,7 @@ pub struct Http {
 }
 
 impl Http {
-    /// A client with this timeout for connecting. It ignores configured proxies.
+    /// Creates a client with this connect timeout. The client ignores configured proxies.
     ///
     /// # Errors
     /// [`ControlError::Setup`].
@@ -30,7 +30,7 @@ impl Http {
         Ok(Self { plain, tls: None, connect_timeout })
     }
 
-    /// The same over TLS alone.
+    /// Switches the client to TLS only.
     #[must_use]
     pub fn secured(self, credentials: &Credentials) -> Self {
         let tls = Https::new(credentials, NodeKind::Control)
@@ -68,7 +68,7 @@ impl Exchange for Http {
     }
 }
 
-/// The text of an error with all its causes.
+/// Formats an error with all its causes.
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,4 +1,4 @@
-//! Decompression of gzipped answers, piece by piece. Maps come so.
+//! Streaming decompression of gzipped responses, such as the shard map.
 
 use std::io::Write;
 
@@ -8,19 +8,19 @@ use futures::StreamExt;
 
 use super::exchange::{Body, ExchangeError};
 
-/// Bytes of input that are decompressed at a time. The output may be a thousand times as long.
+/// Bytes of input that are decompressed at a time. The output may be a thousand times larger.
 const PIECE_BYTES: usize = 16 << 10;
 
 /// The rest of a compressed body.
 struct Packed {
     body: Body,
-    /// Received, and not decompressed yet.
+    /// Input that was received but not yet decompressed.
     piece: Bytes,
     /// None once the body has ended.
     decoder: Option<GzDecoder<Vec<u8>>>,
 }
 
-/// Decompresses a body. The reader has to bound its length.
+/// Decompresses a body. The reader must limit the length of the output.
 pub(super) fn unpack(body: Body) -> Body {
     let packed = Packed { body, piece: Bytes::new(), decoder: Some(GzDecoder::new(Vec::new())) };
     futures::stream::try_unfold(packed, |mut packed| async move {
@@ -31,7 +31,7 @@ pub(super) fn unpack(body: Body) -> Body {
 }
 
 impl Packed {
-    /// The next bytes, at least one; `None` at the end. Missing input is an error, and so is input after the end.
+    /// Returns the next non-empty chunk, or `None` at the end. Truncated input and trailing input are errors.
     async fn next(&mut self) -> Result<Option<Bytes>, ExchangeError> {
         let unreadable =
             |error: std::io::Error| ExchangeError(format!("an answer can't be unpacked: {error}"));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pieces_of_any_length_give_back_what_was_packed() {
+    async fn any_chunk_size_round_trips() {
         for text in [text(), Vec::new()] {
             let packed = packed(&text);
             for piece_bytes in [1, 1_000, 100_000, 10_000_000] {
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_breaks_off_or_is_damaged_is_no_answer() {
+    async fn truncated_or_corrupt_body_is_an_error() {
         let whole = packed(&text());
         for cut in [1, 11, whole.len() / 2, whole.len() - 1] {
             assert!(unpacked(&whole.slice(..cut), 1_000, 1 << 30).await.is_err(), "cut at {cut}");
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_unpacks_beyond_the_bound_is_given_up() {
+    async fn output_over_the_limit_is_an_error() {
         let small = packed(&vec![b' '; 64 << 20]);
         assert!(small.len() < 4 << 20);
         assert!(unpacked(&small, small.len(), 4 << 20).await.is_err());

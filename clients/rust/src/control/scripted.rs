@@ -1,4 +1,4 @@
-//! A control node for tests: HTTP/1.1 over a real socket, answers from a closure.
+//! A mock control node for tests. It serves HTTP/1.1 on a real socket, with responses from a closure.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -36,11 +36,11 @@ pub(crate) enum Response {
     Later(u16, u64),
     /// With an `ETag`.
     Tagged(u16, &'static str, String),
-    /// The inner response, once the value is true.
+    /// Sends the inner response once the watched value is true.
     When(watch::Receiver<bool>, Box<Response>),
-    /// An event stream: the pieces as they come, until there are no more to come.
+    /// An event stream that forwards chunks until the channel closes.
     Stream(mpsc::UnboundedReceiver<String>),
-    /// Keeps the connection open and never answers.
+    /// Keeps the connection open and never responds.
     Silence,
 }
 
@@ -76,7 +76,7 @@ impl Scripted {
         self.requests.lock().unwrap().clone()
     }
 
-    /// The requests for one path, whatever their query.
+    /// Returns the requests for one path, ignoring their query strings.
     pub(crate) fn requests_for(&self, path: &str) -> Vec<Request> {
         self.requests().into_iter().filter(|request| request.path() == path).collect()
     }
@@ -116,7 +116,7 @@ async fn serve<F: Fn(&Request) -> Response>(
     }
 }
 
-/// Ends the connection with the pieces, which ends the body.
+/// Writes the chunks, then closes the connection to end the body.
 async fn stream_out(mut stream: TcpStream, mut pieces: mpsc::UnboundedReceiver<String>) {
     let head = "HTTP/1.1 200 X\r\nContent-Type: text/event-stream\r\nConnection: close\r\n\r\n";
     let mut piece = Some(head.to_owned());

@@ -23,7 +23,7 @@ fn ok() -> Response {
 }
 
 #[tokio::test]
-async fn a_call_goes_on_to_the_next_control_node_on_503_silence_and_refused_connections() {
+async fn call_fails_over_on_503_timeout_and_refused_connection() {
     let without_leader = Scripted::start(|_| problem(503, "no_leader")).await;
     let silent = Scripted::start(|_| Response::Silence).await;
     let well = Scripted::start(|_| ok()).await;
@@ -41,7 +41,7 @@ async fn a_call_goes_on_to_the_next_control_node_on_503_silence_and_refused_conn
 }
 
 #[tokio::test]
-async fn every_attempt_of_a_write_carries_the_same_key_also_after_an_unknown_outcome() {
+async fn write_retries_reuse_the_idempotency_key() {
     let count = AtomicU32::new(0);
     let node = Scripted::start(move |request| match request.path() {
         "/v1/x" => match count.fetch_add(1, Ordering::Relaxed) {
@@ -63,7 +63,7 @@ async fn every_attempt_of_a_write_carries_the_same_key_also_after_an_unknown_out
 }
 
 #[tokio::test]
-async fn a_refusal_that_repeating_cannot_change_is_returned_at_once() {
+async fn non_retryable_error_is_returned_immediately() {
     let node = Scripted::start(|_| problem(409, "stale_incarnation")).await;
     let error = client_of(&[&node]).send::<u64>(&Call::get("/v1/x")).await.unwrap_err();
     assert_eq!((error.status(), error.code()), (Some(409), Some("stale_incarnation")));
@@ -71,7 +71,7 @@ async fn a_refusal_that_repeating_cannot_change_is_returned_at_once() {
 }
 
 #[tokio::test]
-async fn a_call_ends_at_its_deadline_and_says_what_the_last_attempt_met() {
+async fn deadline_error_reports_the_last_attempt() {
     let node = Scripted::start(|_| problem(503, "no_leader")).await;
     let call = Call::get("/v1/x").within(100, 400);
     let error = client_of(&[&node]).send::<u64>(&call).await.unwrap_err();
@@ -83,7 +83,7 @@ async fn a_call_ends_at_its_deadline_and_says_what_the_last_attempt_met() {
 }
 
 #[tokio::test]
-async fn retry_after_is_waited_for_when_all_were_asked() {
+async fn retry_after_delays_the_next_round() {
     for status in [503, 429] {
         let count = AtomicU32::new(0);
         let is_first = move || count.fetch_add(1, Ordering::Relaxed) == 0;
@@ -152,7 +152,7 @@ async fn members_are_learned_and_seeds_stay() {
 }
 
 #[tokio::test]
-async fn when_all_known_ones_fail_one_that_still_responds_is_asked_for_members() {
+async fn members_are_refreshed_when_all_known_nodes_fail() {
     let other = Scripted::start(|_| ok()).await;
     let view = view_of(None, &[&other]);
     let seed = Scripted::start(move |request| match request.path() {
@@ -166,7 +166,7 @@ async fn when_all_known_ones_fail_one_that_still_responds_is_asked_for_members()
 }
 
 #[tokio::test]
-async fn writes_go_to_the_leader_first_and_to_any_when_it_fails() {
+async fn writes_try_the_leader_first() {
     let leads = Arc::new(std::sync::atomic::AtomicBool::new(true));
     let still = leads.clone();
     let leader =
@@ -196,7 +196,7 @@ async fn writes_go_to_the_leader_first_and_to_any_when_it_fails() {
 }
 
 #[tokio::test]
-async fn a_follower_names_the_leader_which_is_asked_next() {
+async fn redirect_to_leader_is_followed() {
     let leader = Scripted::start(|_| ok()).await;
     let url = leader.url();
     let follower = Scripted::start(move |_| {
@@ -216,7 +216,7 @@ async fn a_follower_names_the_leader_which_is_asked_next() {
 }
 
 #[tokio::test]
-async fn a_used_up_budget_ends_calls_and_never_holds_back_what_a_lease_hangs_on() {
+async fn exhausted_budget_does_not_block_lease_calls() {
     let node = Scripted::start(|_| problem(503, "no_leader")).await;
     let mut options = ControlOptions::new(vec![node.addr.to_string()]);
     (options.attempt_timeout_ms, options.deadline_ms) = (200, 1_000);
@@ -252,10 +252,10 @@ async fn a_used_up_budget_ends_calls_and_never_holds_back_what_a_lease_hangs_on(
 }
 
 #[tokio::test]
-async fn urgent_calls_leave_the_budget_to_others() {
+async fn urgent_calls_do_not_consume_the_budget() {
     let count = AtomicU32::new(0);
     let node = Scripted::start(move |request| match request.path() {
-        // Each call meets one refusal.
+        // Each call fails once.
         "/v1/x" if count.fetch_add(1, Ordering::Relaxed) % 2 == 1 => ok(),
         _ => problem(503, "no_leader"),
     })
@@ -271,9 +271,9 @@ async fn urgent_calls_leave_the_budget_to_others() {
     assert!(matches!(error, ControlError::RetriesExhausted { tries: 1, .. }));
 }
 
-/// A map that took a control node longer than an attempt may take was asked for again and again, and never read.
+/// With a fixed timeout, a map that takes longer than one attempt would never be loaded.
 #[tokio::test]
-async fn a_map_that_takes_long_is_waited_for_longer_each_time() {
+async fn map_timeout_grows_with_each_round() {
     let node = Scripted::start(|request| {
         let (ready, when) = watch::channel(false);
         tokio::spawn(async move {

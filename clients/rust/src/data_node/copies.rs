@@ -1,25 +1,25 @@
 //! The shell around a data node's replicas: tasks, queues, timers and I/O.
 //!
 //! [`Copies`] holds all copies of a node, and runs a task for each. A task feeds events to its shard's
-//! [`Replica`](crate::replica::Replica) and carries out the effects: store actions, messages to the nodes of other copies,
-//! reports, and answers. The shell decides nothing itself.
+//! [`Replica`](crate::replica::Replica) and executes the effects: store actions, messages to other copies, reports and responses.
+//! The shell makes no decisions itself.
 //!
-//! Everything that it needs is passed in ([`Parts`], and a [`NodeStore`]), so that a data node on a database and a simulated one
-//! on a disk in memory run the same code. The node brings the transport: it passes messages of other nodes to
-//! [`Copies::message`], and requests of clients to [`Copies::write`] and [`Copies::read_with`]. The
-//! [`Agent`](crate::agent::Agent) drives the rest ([`ShardHost`](crate::agent::ShardHost)).
+//! All dependencies are injected ([`Parts`] and a [`NodeStore`]), so that a real data node and a simulated one with an in-memory
+//! disk run the same code. The node supplies the transport. It passes other nodes' messages to [`Copies::message`], and client
+//! requests to [`Copies::write`] and [`Copies::read_with`]. The [`Agent`](crate::agent::Agent) drives the rest
+//! ([`ShardHost`](crate::agent::ShardHost)).
 //!
 //! Invariants:
-//! 1. A replica gets one event after the other, in the order of their arrival. Results of its own effects go before requests of
-//!    others. Its store actions are carried out in their order.
-//! 2. Before each event the replica gets the present end of the lease. The exceptions are an assignment and the loss of the
-//!    lease, since a lease that was granted with an assignment must not arrive before it.
-//! 3. Assignments are acknowledged once every replica has taken its own. From then on nothing is answered under older ones.
-//! 4. When a session ends, the outcome of its open reports is unknown. Later answers to them are ignored.
+//! 1. A replica receives events one at a time, in arrival order. Results of its own effects take priority over incoming requests.
+//!    Its store actions are executed in order.
+//! 2. Before each event, the replica receives the current lease expiry. The exceptions are assignments and the loss of the lease,
+//!    since a lease that was granted with an assignment must not arrive before it.
+//! 3. Assignments are acknowledged once every replica has applied its own. From then on nothing is served under older ones.
+//! 4. When a session ends, the outcome of its pending reports is unknown. Later results for them are ignored.
 //! 5. The result of a client's read is returned only if the replica confirms it after the store was read.
 //!
-//! Caveats: a client counts as gone when its future is dropped, which the task notices at its next tick. The shell uses only the
-//! runtime and the clock that it is given, draws no random numbers, and iterates over nothing in hash order.
+//! Caveats: a client counts as disconnected when its future is dropped, which the task notices at its next tick. The shell uses
+//! only the injected runtime and clock, draws no random numbers, and never iterates in hash order.
 
 mod blocking;
 mod failing;
@@ -36,6 +36,7 @@ mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
@@ -51,10 +52,10 @@ pub use failing::Failing;
 use handle::{CopyHandle, PendingReply};
 pub use outcome::Outcome;
 pub use outside::{Messenger, Spawn, TokioSpawn};
-pub use store::{Carried, CopySize, CopyStore, Idle, NodeStore, PutOff, group_of};
+pub use store::{Carried, CopySize, CopyStore, DiskAge, Idle, NodeStore, PutOff, group_of};
 use task::Input;
 
-/// Attempts of a read. One fails if the primary loses its authority between reading and answering.
+/// The maximum attempts of a read. An attempt fails if the primary loses its authority between reading and responding.
 const MAX_READ_TRIES: usize = 3;
 
 /// The environment that all copies of a node share.
@@ -77,11 +78,13 @@ pub struct Parts {
 pub struct Copies<N: NodeStore> {
     parts: Arc<Parts>,
     store: N,
-    /// By shard: every one that is or was assigned, or has a copy.
+    /// One handle for each shard that is or was assigned, or has a copy.
     all: Mutex<BTreeMap<ShardId, Arc<CopyHandle<N::Copy>>>>,
     assigned: Mutex<BTreeSet<ShardId>>,
-    /// Counts of answered requests as of the last heartbeat.
+    /// The counts of served requests as of the last heartbeat.
     counted: Mutex<host::Counted>,
+    /// The incarnation that the control cluster knew to be on this disk at the last registration.
+    incarnation_to_reach: AtomicU64,
 }
 
 impl<N: NodeStore> Copies<N> {
@@ -97,6 +100,7 @@ impl<N: NodeStore> Copies<N> {
             all: Mutex::default(),
             assigned: Mutex::default(),
             counted: Mutex::default(),
+            incarnation_to_reach: AtomicU64::new(0),
         });
         for shard in found {
             copies.start(shard).await?;
@@ -104,24 +108,24 @@ impl<N: NodeStore> Copies<N> {
         Ok(copies)
     }
 
-    /// The status of each replica as of its last event, ascending by shard.
+    /// Returns the status of each replica as of its last event, ordered by shard.
     pub fn statuses(&self) -> Vec<(ShardId, Status)> {
         self.all().into_iter().map(|(shard, handle)| (shard, handle.published.status())).collect()
     }
 
-    /// The size of the copy of `shard`; `None` if there is no readable copy.
+    /// Returns the size of the copy of `shard`, or `None` if there is no readable copy.
     pub fn size(&self, shard: ShardId) -> Option<CopySize> {
         self.get(shard)?.store.size()
     }
 
-    /// Closes all copies. Their tasks run on until the process ends, but their store actions may fail from now on.
+    /// Closes all copies. Their tasks keep running until the process exits, but their store actions may fail from now on.
     pub async fn close(&self) {
         for (_, handle) in self.all() {
             handle.store.close().await;
         }
     }
 
-    /// Takes a message from the node of another copy, and returns the answer.
+    /// Handles a message from the node of another copy, and returns the response.
     pub async fn message(&self, shard: ShardId, from: NodeId, request: Request) -> Answer {
         let Some(handle) = self.get(shard) else { return Answer::NoCopy };
         let (answer, answered) = oneshot::channel();
@@ -129,8 +133,8 @@ impl<N: NodeStore> Copies<N> {
         answered.await.unwrap_or(Answer::NoCopy)
     }
 
-    /// Writes in order, if this node is primary. Positions are ignored. Each write succeeds or fails on its own. `epoch` is the
-    /// one that the request was routed by.
+    /// Applies `writes` in order, if this node is primary. Their positions are ignored. Each write succeeds or fails
+    /// independently. `epoch` is the epoch that the request was routed by.
     pub async fn write(
         &self,
         shard: ShardId,
@@ -150,8 +154,8 @@ impl<N: NodeStore> Copies<N> {
         outcomes
     }
 
-    /// Reads the store of `shard` by `read`, if this node is primary. The result is returned only if the replica confirms it.
-    /// `read` returns `None` if the copy can't be read. `epoch` is the one that the request was routed by.
+    /// Runs `read` on the store of `shard`, if this node is primary. The result is returned only if the replica confirms it.
+    /// `read` returns `None` if the copy can't be read. `epoch` is the epoch that the request was routed by.
     pub async fn read_with<T, F, R>(&self, shard: ShardId, epoch: Option<Epoch>, read: F) -> Outcome<T>
     where
         F: Fn(Arc<N::Copy>) -> R,
@@ -184,12 +188,12 @@ impl<N: NodeStore> Copies<N> {
         unpoison(&self.all).get(&shard).cloned()
     }
 
-    /// Ascending.
+    /// Returns all handles, ordered by shard.
     fn all(&self) -> Vec<(ShardId, Arc<CopyHandle<N::Copy>>)> {
         unpoison(&self.all).iter().map(|(shard, handle)| (*shard, handle.clone())).collect()
     }
 
-    /// Starts the task of a shard, unless it runs. Only `open` and then the agent call this, one call at a time.
+    /// Starts the task of a shard, unless it is running. Only `open` and later the agent call this, never concurrently.
     async fn start(&self, shard: ShardId) -> Result<Arc<CopyHandle<N::Copy>>, HostError> {
         if let Some(handle) = self.get(shard) {
             return Ok(handle);

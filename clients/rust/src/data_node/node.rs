@@ -1,4 +1,4 @@
-//! A complete data node, but for two parts that its author adds: the database of one shard ([`ShardStore`]) and an HTTP server.
+//! A complete data node, except for two parts that its author supplies: a shard's database ([`ShardStore`]) and an HTTP server.
 //!
 //! ```text
 //!   clients ---> your server ---> DataNode::write, read, delete, search --.
@@ -9,14 +9,16 @@
 //!                                 kept: a journal, then your ShardStore
 //! ```
 //!
-//! [`DataNode::open`] opens the data directory and all copies in it; [`NodeTask::run`] registers the node and keeps its lease
-//! while your server runs. This crate does the rest: routing by a cached map, replication, copying, fencing, and reports.
+//! [`DataNode::open`] opens the data directory and all copies in it. [`NodeTask::run`] registers the node and renews its lease
+//! while your server runs. This crate does the rest: routing by a cached map, replication, data transfer, fencing and reports.
 //!
-//! Your server must pass `POST /peer/v1/...` on to [`DataNode::answer_peer`], and accept HTTP/2 without TLS (prior knowledge) there,
-//! since nodes multiplex their messages over one connection.
+//! Your server must pass `POST /peer/v1/...` to [`DataNode::answer_peer`]. It must accept cleartext HTTP/2 (prior knowledge)
+//! there, since nodes multiplex their messages over one connection.
 //!
-//! Invariant: every answer from a copy goes through [`Copies`](crate::copies::Copies), where the replica has to confirm it.
-//! Caveat: a node of [`DataNode::open`] serves everybody. [`DataNode::open_secure`] adds TLS and roles (docs/security.md).
+//! Invariant: every response from a copy goes through [`Copies`](crate::copies::Copies), where the replica has to confirm it.
+//!
+//! Caveat: a node opened with [`DataNode::open`] serves any caller. [`DataNode::open_secure`] adds TLS and roles
+//! (docs/operating/security.md).
 
 mod addressing;
 mod admission;
@@ -73,23 +75,23 @@ pub use kept::{CopyError, Kept};
 pub use limits::{ReceivedBody, raise_open_files};
 pub use opening::OpenError;
 use peers::Peers;
-pub use request_error::{GatewayError, Misdirected, RequestError};
+pub use request_error::{BatchError, GatewayError, Misdirected, RequestError};
 pub use row::{Row, Stamp, StoreFault};
 pub use store::{ShardStore, View};
 
 /// The path prefix of other data nodes' requests.
 pub const PEER_PATH: &str = "/peer/v1/";
-/// The largest body of a request, in bytes. Other data nodes send chunks and batches of writes, as JSON with base64 inside.
+/// The maximum size of a request body, in bytes. Other data nodes send chunks and write batches as JSON with base64 values.
 pub const MAX_PEER_BODY_BYTES: usize = 64 << 20;
 
 /// The configuration of a data node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// Its name, which the data directory is bound to.
+    /// The node's name. The data directory is bound to it.
     pub node_id: NodeId,
     /// The `host:port` at which clients and other nodes reach it.
     pub addr: String,
-    /// `host:port` of control nodes; one that answers is enough. With gossip, the address of any node of the cluster will do.
+    /// The `host:port` of control nodes. One reachable node is enough. With gossip, the address of any node of the cluster works.
     pub coordinators: Vec<String>,
     /// The directory of its shards. No other node may use it.
     pub data_dir: PathBuf,
@@ -97,13 +99,13 @@ pub struct NodeConfig {
     pub zone: Option<String>,
     /// Failure domain above nodes.
     pub rack: Option<String>,
-    /// For people.
+    /// Informational labels for operators.
     pub labels: BTreeMap<String, String>,
     /// Share of copies relative to other nodes; 1 by default.
     pub capacity: Option<Thousandths>,
-    /// Bytes that it may hold. By default the size of its disk counts.
+    /// The bytes that the node may store. Defaults to the size of its disk.
     pub capacity_bytes: Option<u64>,
-    /// Allows this directory to replace another one of the same node even if copies are lost with that.
+    /// Allows this directory to replace another directory of the same node, even if that loses copies.
     pub accept_data_loss: bool,
     /// The settings for gossip; `None` turns it off.
     pub gossip: Option<NodeGossip>,
@@ -112,22 +114,22 @@ pub struct NodeConfig {
 /// A data node's settings for gossip.
 #[derive(Clone, Debug)]
 pub struct NodeGossip {
-    /// The UDP address to listen at. It has the port of the node's HTTP server, so that one address serves for both.
+    /// The UDP address to listen on. It uses the port of the node's HTTP server, so that one address serves both.
     pub listen: SocketAddr,
-    /// The addresses that it may send to.
+    /// The addresses that gossip may send to.
     pub reach: Reach,
 }
 
 impl NodeGossip {
-    /// Gossip at this address, with all other nodes.
+    /// Creates settings that listen on this address and gossip with all other nodes.
     pub fn at(listen: SocketAddr) -> Self {
         Self { listen, reach: Reach::default() }
     }
 }
 
 impl NodeConfig {
-    /// The configuration with the defaults. If `addr` is an IP address and a port, the node also gossips there. Otherwise set
-    /// [`NodeConfig::gossip`].
+    /// Creates a configuration with the defaults. If `addr` is an IP address and a port, the node also gossips there. Otherwise
+    /// set [`NodeConfig::gossip`].
     pub fn new<C: Into<String>>(
         node_id: NodeId,
         addr: impl Into<String>,
@@ -166,13 +168,13 @@ impl NodeConfig {
     }
 }
 
-/// Why a node can't start, or has ended.
+/// Why a node failed to start, or has stopped.
 #[derive(thiserror::Error)]
 pub enum NodeError {
     /// The data directory can't be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The copies in it can't be opened.
+    /// The copies in the data directory can't be opened.
     #[error("the copies can't be opened")]
     Copies(#[source] HostError),
     /// HTTP can't be set up.
@@ -191,7 +193,7 @@ pub enum NodeError {
 
 struct Inner<S: ShardStore> {
     node_id: NodeId,
-    /// The host of its address.
+    /// The host part of the node's address.
     host: String,
     copies: Arc<NodeCopies<S>>,
     gateway: Gateway<S>,
@@ -201,11 +203,11 @@ struct Inner<S: ShardStore> {
     for_agent: Arc<host::NodeHost<S>>,
     lease: LeaseWatch,
     write_seconds: Histogram,
-    /// Its configuration as text.
+    /// The node's configuration as text.
     settings: String,
 }
 
-/// A data node, for its HTTP server. Cloning is cheap.
+/// A handle to a data node, for its HTTP server. Cloning is cheap.
 pub struct DataNode<S: ShardStore> {
     inner: Arc<Inner<S>>,
 }
@@ -228,8 +230,8 @@ pub struct HeldCopy {
 }
 
 impl<S: ShardStore> DataNode<S> {
-    /// Writes each key, or deletes it if it has no value. Returns once every in-sync copy has all writes on disk. `epoch` is the
-    /// one that the client routed by, if any. If all keys belong to one shard, the epoch of the writes is returned.
+    /// Writes each key, or deletes it if it has no value. Returns once all writes are durable on every in-sync copy. `epoch` is
+    /// the epoch that the client routed by, if any. If all keys belong to one shard, returns the epoch of the writes.
     ///
     /// # Errors
     /// [`GatewayError`]. Some of the writes may have taken effect.
@@ -241,22 +243,34 @@ impl<S: ShardStore> DataNode<S> {
         Ok(self.try_write(writes, epoch).await?)
     }
 
-    /// As [`DataNode::write`], with an error that names an exceeded limit and has its HTTP status.
+    /// Like [`DataNode::write`], but the error identifies an exceeded limit and carries an HTTP status.
     ///
     /// # Errors
-    /// [`RequestError`]. If the request was tried, some of the writes may have taken effect.
+    /// [`RequestError`]. If the request was attempted, some of the writes may have taken effect.
     pub async fn try_write(
         &self,
         writes: Vec<(Key, Option<Value>)>,
         epoch: Option<Epoch>,
     ) -> Result<Option<Epoch>, RequestError> {
+        self.try_write_batch(writes, epoch).await.map_err(|failed| failed.error)
+    }
+
+    /// Like [`DataNode::try_write`], but the error shows which keys were written.
+    ///
+    /// # Errors
+    /// [`BatchError`].
+    pub async fn try_write_batch(
+        &self,
+        writes: Vec<(Key, Option<Value>)>,
+        epoch: Option<Epoch>,
+    ) -> Result<Option<Epoch>, BatchError> {
         let begun = tokio::time::Instant::now();
         let written = self.inner.gateway.write(writes, epoch).await?;
         self.inner.write_seconds.observe(begun.elapsed().as_secs_f64());
         Ok(written)
     }
 
-    /// The value of `key` at its shard's primary, and the epoch under which it was read.
+    /// Reads `key` at its shard's primary. Returns the epoch of the read, and the value.
     ///
     /// # Errors
     /// [`GatewayError`].
@@ -268,7 +282,7 @@ impl<S: ShardStore> DataNode<S> {
         Ok(self.try_read(key, epoch).await?)
     }
 
-    /// As [`DataNode::read`], with an error that names an exceeded limit and has its HTTP status.
+    /// Like [`DataNode::read`], but the error identifies an exceeded limit and carries an HTTP status.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -280,7 +294,7 @@ impl<S: ShardStore> DataNode<S> {
         self.inner.gateway.read(key, epoch).await
     }
 
-    /// Searches all shards, and returns what was found in each. There are no partial results.
+    /// Searches all shards, and returns each shard's result. Never returns partial results.
     ///
     /// # Errors
     /// [`GatewayError::Unavailable`] if a shard could not be searched in time.
@@ -288,7 +302,7 @@ impl<S: ShardStore> DataNode<S> {
         Ok(self.try_search(query).await?)
     }
 
-    /// As [`DataNode::search`], with an error that names an exceeded limit and has its HTTP status.
+    /// Like [`DataNode::search`], but the error identifies an exceeded limit and carries an HTTP status.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -296,30 +310,30 @@ impl<S: ShardStore> DataNode<S> {
         self.inner.gateway.search(query).await
     }
 
-    /// What the node shows and trusts, for its listener. `None` in an open cluster.
+    /// Returns the node's TLS credentials, for its listener. Returns `None` in an open (unsecured) cluster.
     pub fn credentials(&self) -> Option<Credentials> {
         self.inner.security.as_ref().map(|security| security.credentials().clone())
     }
 
-    /// The readable copies here, ascending by shard.
+    /// Returns this node's readable copies, ordered by shard.
     pub fn held(&self) -> Vec<HeldCopy> {
         let copies = &self.inner.copies;
         let readable = |(shard, status)| Some(HeldCopy { shard, status, size: copies.size(shard)? });
         copies.statuses().into_iter().filter_map(readable).collect()
     }
 
-    /// The shard map that the node routes by.
+    /// Returns the router, which holds the node's cached shard map.
     pub fn router(&self) -> &Router {
         &self.inner.router
     }
 }
 
-/// The background work of an opened node: its agent, gossip, and its orderly stop.
+/// The background work of an opened node: its agent, gossip and graceful shutdown.
 pub struct NodeTask<S: ShardStore> {
     node: DataNode<S>,
     agent: Agent,
     doors: Doors,
-    /// Behind a lock that nobody takes: a future alone would not be `Sync`.
+    /// The mutex is never locked. It only makes the future `Sync`.
     reach_checks: Mutex<BoxFuture<'static, ()>>,
     control: ControlClient,
     gossip: Option<GossipConfig>,
@@ -327,21 +341,20 @@ pub struct NodeTask<S: ShardStore> {
 }
 
 impl<S: ShardStore> NodeTask<S> {
-    /// Cancelled when your HTTP server has to stop accepting connections: after the shutdown, once other nodes have taken over.
-    /// If it stops earlier, other nodes get refused connections for a moment.
+    /// Returns a token that is cancelled when your HTTP server must stop accepting connections. That is after the shutdown, once
+    /// other nodes have taken over. If the server stops earlier, other nodes briefly get refused connections.
     pub fn closing(&self) -> CancellationToken {
         self.doors.closing.clone()
     }
 
-    /// Registers the node and serves until `shutdown`, or until an error. `server` runs your HTTP server. It has to stop
-    /// accepting connections when [`closing`](NodeTask::closing) is cancelled, and to return once the requests under way are
-    /// answered.
+    /// Registers the node and serves until `shutdown` or an error. `server` runs your HTTP server. It must stop accepting
+    /// connections when [`closing`](NodeTask::closing) is cancelled, and return once the requests in flight have completed.
     ///
-    /// After `shutdown` the node answers the writes under way, ends its lease and reports that, so that other nodes take over at
-    /// once. Then the server closes, which may take 10 s, and finally the copies are flushed. If no other node has a copy, the
+    /// After `shutdown`, the node completes the writes in flight, ends its lease and reports that, so that other nodes take over
+    /// immediately. Then the server closes, which may take 10 s. Finally the copies are flushed. If no other node has a copy, the
     /// server closes first.
     ///
-    /// Nothing depends on an orderly stop: after a crash the other nodes wait until the lease has run out.
+    /// Correctness does not depend on a graceful shutdown: after a crash, the other nodes wait until the lease has expired.
     ///
     /// # Errors
     /// [`NodeError`].

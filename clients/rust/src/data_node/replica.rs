@@ -1,22 +1,24 @@
 //! One shard copy's side of replication, ownership and migration, as a pure step function.
 //!
-//! The protocol is PacificA's (Lin et al., 2008): for each epoch of a shard the coordinator names a primary and an in-sync set,
-//! and the copies settle everything else among themselves. A [`Replica`] takes events ([`event::Event`]) and returns effects
-//! ([`event::Effect`]). It does no I/O and reads no clock, so that a model checker and a simulation run the code that serves.
-//! docs/protocol.md describes the protocol for authors of other data nodes.
+//! The protocol is PacificA (Lin et al., 2008). For each epoch of a shard, the coordinator names a primary and an in-sync set.
+//! The copies handle everything else among themselves. A [`Replica`] takes events ([`event::Event`]) and returns effects
+//! ([`event::Effect`]). It does no I/O and reads no clock, so the model checker and the simulation run the production code.
+//! docs/reference/protocol.md describes the protocol for authors of other data nodes.
 //!
-//! Invariants, each resting on those before it:
-//! 1. An epoch is on disk before anything is answered under it; a lower one is refused.
-//! 2. A copy takes a write only right after the one before it. So two logs that share a position are equal up to there.
-//! 3. A primary gives each position once, and serves only after every required copy has become equal to its own.
-//! 4. A write is acknowledged, and readable at the primary, only when every copy of every in-sync set that may be committed has
-//!    it on disk. What was read can't vanish, since only copies in sync are promoted.
-//! 5. A primary answers only with lease, epoch and copy in order at the time of the answer.
-//! 6. A copy that is being filled is not full until its content again matches its log. Only full copies count.
-//! 7. A copy is created only as a learner copy or while founding, and deleted only when it retires at an epoch not below its own.
+//! Invariants, each depending on the earlier ones:
+//! 1. A copy persists an epoch before it responds under that epoch, and rejects lower epochs.
+//! 2. A copy accepts a write only directly after its predecessor. So two logs that share a position are equal up to it.
+//! 3. A primary assigns each position once, and serves only after every required copy equals its own.
+//! 4. A write is acknowledged, and readable at the primary, only once it is durable on every member of every in-sync set that may
+//!    be committed. A value that was read can't be lost, since only in-sync copies are promoted.
+//! 5. A primary responds only if its lease, epoch and copy are valid at the time of the response.
+//! 6. A copy that is being filled is not full until its content matches its log again. Only full copies count.
+//! 7. A copy is created only as a learner copy or while the shard is initialized (`founding`). It is deleted only when it is
+//!    retired at an epoch not below its own.
+//! 8. A copy that is known to be older than its shard's acknowledged writes neither leads nor serves (`set_back.rs`).
 //!
-//! Caveats: times have to come from a clock that runs on while the machine is suspended. The shell must carry out store actions
-//! in order. A primary keeps the writes that its slowest copy lacks in memory, within [`Limits`].
+//! Caveats: the clock must keep running while the machine is suspended. The shell (the caller that does the I/O) must execute
+//! store actions in order. A primary buffers the writes that its slowest copy lacks in memory, within [`Limits`].
 
 mod assigned;
 mod clients;
@@ -38,6 +40,7 @@ mod payload;
 mod peer;
 mod reporting;
 mod seat;
+mod set_back;
 pub mod store;
 pub mod tail;
 pub mod wire;
@@ -61,7 +64,7 @@ use wire::{Alignment, Answer, OwnRange, Request};
 /// A key, such as a vector's id.
 pub type Key = Arc<str>;
 
-/// A value. The replica does not look into it.
+/// A value, opaque to the replica.
 pub type Value = bytes::Bytes;
 
 macro_rules! numbers {
@@ -74,7 +77,7 @@ macro_rules! numbers {
 }
 
 numbers! {
-    /// A request that waits for an answer. The shell chooses the number, which is unique among open requests.
+    /// Identifies a request that awaits a response. The shell chooses the number, which must be unique among open requests.
     Ticket,
     /// A request to another copy, numbered by the replica.
     CallId,
@@ -84,43 +87,43 @@ numbers! {
     ReportId
 }
 
-/// The next step once a store action is on disk.
+/// The continuation to run once a store action is durable.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Then {
     Nothing,
-    /// Begin to lead this epoch, which is adopted now.
+    /// Start leading this epoch, which is now adopted.
     Lead {
         epoch: Epoch,
-        /// The epoch that was adopted before.
+        /// The previously adopted epoch.
         before: Epoch,
     },
-    /// Align a copy with what was read.
+    /// Align a peer, using the entries that were read.
     Align {
         node: NodeId,
         expect: Position,
         common: Position,
-        /// How many keys are read.
+        /// The number of keys requested.
         keys: usize,
     },
-    /// Answer a request for a chunk with what was read, or with its difference from what the asking copy has.
+    /// Respond to a chunk request with the range that was read, or with its difference from the requester's range.
     GiveChunk {
         ticket: Ticket,
         epoch: Epoch,
         have: Option<Box<OwnRange>>,
     },
-    /// Compare what was read of the own copy with the source.
+    /// Compare the range that was read from the local copy with the source.
     CompareOwn,
     RangeFilled,
 }
 
-/// A store action under way.
+/// A store action in flight.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Op {
     id: OpId,
     /// The copy's last position after the action.
     last: Position,
     then: Then,
-    /// Answers to send once it is on disk.
+    /// Responses to send once the action is durable.
     answers: Vec<(Ticket, Answer)>,
 }
 
@@ -159,7 +162,7 @@ impl Out {
     }
 }
 
-/// The status of a copy, for heartbeats and people.
+/// The status of a copy, for heartbeats and operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The assigned role; `None` if the shard is not assigned to this node.
@@ -168,37 +171,38 @@ pub struct Status {
     pub epoch: Epoch,
     /// The position of the last write on disk; (0, 0) if the copy is not full.
     pub position: Position,
-    /// There is a copy.
+    /// Whether this node holds a copy.
     pub held: bool,
-    /// There is a copy that is not full yet, or that can't be read yet.
+    /// Whether this node holds a copy that is not full yet, or can't be read yet.
     pub filling: bool,
-    /// The copy is to become primary, and its epoch is not on disk yet.
+    /// Whether the copy is assigned as primary but has not persisted its epoch yet.
     pub begins: bool,
-    /// It serves as primary.
+    /// Whether the copy serves as primary.
     pub serving: bool,
 }
 
-/// One shard's copy on this node, or its absence.
+/// The replication state of one shard on this node, whether or not the node holds a copy.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Replica {
     node: NodeId,
     shard: ShardId,
     limits: Limits,
-    /// The epoch under which a copy was lost. Assignments of up to that epoch may be out of date about founding and learner copies.
+    /// The epoch in which the copy was lost. Up to this epoch, an assignment's `founding` flag and learner role may be stale.
     lost_upto: Epoch,
     seat: Option<Seat>,
     copy: Option<CopyState>,
+    age: set_back::Age,
     health: failing::Health,
     granted_until_ms: u64,
-    /// The end of the lease for this shard while its primaryship is handed over.
+    /// The lease expiry for this shard, frozen while the primary role is handed over.
     frozen_until_ms: Option<u64>,
-    /// The node is about to end its lease: until then no request is begun.
+    /// The node is about to end its lease, and starts no request until then.
     finishes: bool,
     lead: Option<Lead>,
     fill: Option<fill::Fill>,
-    /// The size of pieces for the links to the sources.
+    /// The transfer size for the links to fill sources.
     fill_pace: Pace,
-    /// Bytes of the last completed filling of this copy.
+    /// The size of this copy's last completed fill, in bytes.
     filled_bytes: Option<u64>,
     held: VecDeque<clients::Held>,
     ops: VecDeque<Op>,
@@ -207,16 +211,17 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// The copy of `shard` on `node`. `found` is the state of its store; `None` if there is no copy, or none that can be read.
+    /// Creates the replica of `shard` on `node`. `found` is the state of its store, or `None` if there is no readable copy.
     pub fn new(node: NodeId, shard: ShardId, limits: Limits, found: Option<StoreState>) -> Self {
         let fill_pace = Pace::careful(limits.chunk_bytes);
-        Self {
+        let mut replica = Self {
             node,
             shard,
             limits,
             lost_upto: Epoch(0),
             seat: None,
-            copy: found.map(CopyState::new),
+            copy: None,
+            age: set_back::Age::default(),
             health: failing::Health::default(),
             granted_until_ms: 0,
             frozen_until_ms: None,
@@ -229,10 +234,12 @@ impl Replica {
             ops: VecDeque::new(),
             reports: reporting::Reports::default(),
             out: Out::default(),
-        }
+        };
+        replica.found(found.map(CopyState::new));
+        replica
     }
 
-    /// Takes in an event at `now_ms`, which never goes back, and returns the effects, in order.
+    /// Processes an event and returns its effects, in order. `now_ms` must be monotonic.
     pub fn step(&mut self, now_ms: u64, event: Event) -> Vec<Effect> {
         self.out.now_ms = self.out.now_ms.max(now_ms);
         match event {
@@ -257,23 +264,23 @@ impl Replica {
         std::mem::take(&mut self.out.effects)
     }
 
-    /// Whether a value that was read after [`Reply::ReadAt`] named `epoch` may be answered at `now_ms`.
+    /// Whether a value that was read after a [`Reply::ReadAt`] with `epoch` may be returned to the client at `now_ms`.
     pub fn confirms_read(&self, epoch: Epoch, now_ms: u64) -> bool {
         let led = self.lead.as_ref().is_some_and(|lead| lead.epoch == epoch);
         led && self.has_authority() && self.has_lease(now_ms)
     }
 
-    /// The node is about to end its lease: from here until then requests wait, and only those under way are finished.
+    /// Prepares for the node to end its lease. Until then, new requests wait and only those in flight complete.
     pub fn finish(&mut self) {
         self.finishes = true;
     }
 
-    /// Whether a client waits for a write that was begun.
+    /// Whether a client is waiting for a write in flight.
     pub fn has_writes_under_way(&self) -> bool {
         self.lead.as_ref().is_some_and(|lead| lead.pending.iter().any(|pending| pending.ticket.is_some()))
     }
 
-    /// Its status.
+    /// Returns the copy's status.
     pub fn status(&self) -> Status {
         let full = self.copy.as_ref().filter(|copy| copy.full);
         let is_to_lead = self.seat.as_ref().is_some_and(|seat| seat.role == Role::Primary);
@@ -284,22 +291,26 @@ impl Replica {
             position: full.map_or(Position::default(), |copy| copy.durable),
             held: self.copy.is_some() || self.is_unread(),
             filling: (self.copy.is_some() || self.is_unread()) && full.is_none(),
-            begins: self.copy.is_some() && is_to_lead && !leads && !self.ops.is_empty(),
+            // A move must not end on the heartbeat of a primary that is about to be reported lost.
+            begins: self.copy.is_some()
+                && is_to_lead
+                && !leads
+                && (!self.ops.is_empty() || self.is_set_back()),
             serving: self.has_authority(),
         }
     }
 
-    /// The end of the lease for this shard.
+    /// Returns the lease expiry for this shard.
     fn lease_until_ms(&self) -> u64 {
         self.frozen_until_ms.unwrap_or(self.granted_until_ms)
     }
 
-    /// Whether an answer at `now_ms` is covered by the lease.
+    /// Whether the lease is valid at `now_ms`.
     fn has_lease(&self, now_ms: u64) -> bool {
         now_ms < self.lease_until_ms() || mutants::is_on(mutants::Mutant::AnswerWithoutLease)
     }
 
-    /// Does everything that the event may have made possible.
+    /// Makes all the progress that the last event may have enabled.
     fn advance(&mut self) {
         self.send_delayed_answers();
         self.hand_over();
@@ -317,10 +328,10 @@ impl Replica {
         self.report();
     }
 
-    /// Completes a hand-over once no write is under way, or can be answered any more.
+    /// Completes a hand-over once no write is in flight, or none can be acknowledged any more.
     fn hand_over(&mut self) {
         let handing = self.seat.as_ref().is_some_and(|seat| seat.hand_over_from(&self.node).is_some());
-        // The next primary's log decides about writes that the store can't finish now.
+        // The next primary's log decides the outcome of writes that the store can't complete now.
         let over = !self.has_lease(self.out.now_ms) || self.store_is_failing();
         if let Some(lead) = self.lead.as_mut().filter(|lead| handing && (over || lead.pending.is_empty())) {
             lead.handed = true;
@@ -340,6 +351,9 @@ impl Replica {
 
     fn pump_peers(&mut self) {
         let (Some(lead), Some(copy)) = (&mut self.lead, &self.copy) else { return };
+        if lead.yielding.to.is_some() {
+            return;
+        }
         let now_ms = self.out.now_ms;
         let nodes: Vec<NodeId> = lead.peers.keys().cloned().collect();
         for node in nodes {
@@ -350,13 +364,16 @@ impl Replica {
             let request = lead.next_request(&node, copy, now_ms, &self.limits);
             if let (Some(request), Some(peer)) = (request, lead.peers.get_mut(&node)) {
                 let (bytes, required) = (request.size_bytes(), lead.in_sync.requires(&node));
+                if matches!(request, Request::Align { .. } | Request::Open { .. }) {
+                    lead.yielding.altered.insert(node.clone());
+                }
                 let call = self.out.send(peer.at.clone(), request);
                 peer.sent(call, now_ms, bytes, required);
             }
         }
     }
 
-    /// Emits a store action, and applies it to the known state of the copy.
+    /// Emits a store action, and applies it to the in-memory state of the copy.
     fn store(&mut self, action: StoreAction, then: Then) -> OpId {
         match (&action, &mut self.copy) {
             (StoreAction::Create, copy) => *copy = Some(CopyState::empty()),
@@ -400,12 +417,13 @@ impl Replica {
         }
     }
 
-    /// Handles the permanent failure of the store: the copy counts as lost, and that is reported.
+    /// Handles a permanent store failure. The copy is treated and reported as lost.
     fn on_copy_lost(&mut self) {
         self.step_down();
         self.lost_upto = self.known_epoch();
         self.copy = None;
         self.fill = None;
+        self.forget_checkpoint();
         for op in std::mem::take(&mut self.ops) {
             let chunk = match op.then {
                 Then::GiveChunk { ticket, .. } => Some(ticket),

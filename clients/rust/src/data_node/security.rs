@@ -1,12 +1,14 @@
-//! A data node's part in a secure cluster: it joins, renews its certificate, keeps the roster, and judges its own clients.
+//! A data node's part in a secure cluster: it joins, renews its certificate, caches the roster and authorizes its own clients.
 //!
-//! [`DataNode::open_secure`](crate::node::DataNode::open_secure) uses it. A node that is built on [`agent`](crate::agent) calls
-//! [`NodeSecurity::open`] and [`NodeSecurity::join`], gives [`NodeSecurity::control`] to its agent, and keeps [`NodeSecurity::run`]
-//! running.
+//! [`DataNode::open_secure`](crate::node::DataNode::open_secure) uses this module. A node that is built directly on
+//! [`agent`](crate::agent) calls [`NodeSecurity::open`] and [`NodeSecurity::join`], passes [`NodeSecurity::control`] to its
+//! agent, and keeps [`NodeSecurity::run`] running.
 //!
-//! Invariants: a key is on disk before it is sent to be signed. A key that the cluster has forgotten is never signed again.
-//! Caveat: a node that reaches no control node goes on with the roster that it has.
+//! Invariants: a key is persisted before it is sent for signing. A key that the cluster has forgotten is never signed again.
+//!
+//! Caveat: a node that can't reach a control node keeps using its cached roster.
 
+mod former;
 mod keeper;
 mod stored;
 
@@ -31,45 +33,45 @@ use stored::Stored;
 
 /// How long a request with an unknown token or key waits for a newer roster.
 const CATCH_UP: Duration = Duration::from_secs(2);
-/// Such requests at once.
+/// The maximum number of requests that wait for a newer roster.
 const MAX_WAITING: usize = 128;
-/// The shortest time between two requests for the roster, since anybody can cause one.
+/// The minimum interval between roster fetches, since any caller can trigger one.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
-/// Between two reports while nothing changes. Until security is enforced they come each second, for `security status`.
+/// The report interval while nothing changes. Until security is enforced, the node reports every second, for `security status`.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// The files of a data node's security.
+/// A data node's security files.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct SecurityConfig {
     /// An access file with a join token. A node that has joined needs none.
     pub access: Option<PathBuf>,
-    /// The certificate for clients that ask for another server name than the cluster's.
+    /// The certificate for clients that request a server name other than the cluster's.
     pub own_certificate: Option<OwnCertificate>,
 }
 
 impl SecurityConfig {
-    /// With this access file.
+    /// Creates a configuration with this access file.
     pub fn new(access: impl Into<PathBuf>) -> Self {
         Self { access: Some(access.into()), own_certificate: None }
     }
 }
 
-/// The security of one data node.
+/// The security state of one data node.
 pub struct NodeSecurity {
     credentials: Credentials,
     control: ControlClient,
     keeper: tokio::sync::Mutex<Keeper>,
-    /// A newer roster is wanted.
+    /// Signals that a newer roster is needed.
     wanted: Arc<Notify>,
-    /// When the last answered request for the roster began.
+    /// When the last successful roster fetch started.
     asked_at: watch::Sender<Instant>,
     waiting: Semaphore,
 }
 
 impl NodeSecurity {
-    /// Reads the access file and what the node has stored in `dir`, which exists. `None` if there is neither: the node is open.
-    /// Without `coordinators` those of the access file count.
+    /// Reads the access file and the node's stored state in the existing directory `dir`. Returns `None` if there is neither: the
+    /// node then runs without security. If `coordinators` is empty, the access file's are used.
     ///
     /// # Errors
     /// If a file can't be used.
@@ -107,26 +109,28 @@ impl NodeSecurity {
         }))
     }
 
-    /// Refuses the directory of a node that has joined a secure cluster: it must not serve its copies to everybody.
+    /// Rejects the directory of a node that has joined a secure cluster, since it must not serve its copies without
+    /// authentication.
     pub(crate) fn check_open(dir: &Path) -> Result<(), SecurityError> {
         let why = "belongs to a secure cluster: open it with `DataNode::open_secure`";
         Stored::read(dir)?.current.map_or(Ok(()), |_| Err(SecurityError::of_file(dir, why)))
     }
 
-    /// What the node shows and trusts, for its listener and its gossip.
+    /// Returns the node's credentials, for its listener and its gossip.
     pub fn credentials(&self) -> &Credentials {
         &self.credentials
     }
 
-    /// The client to the control nodes, with the node's certificate.
+    /// Returns the control client, which presents the node's certificate.
     pub fn control(&self) -> &ControlClient {
         &self.control
     }
 
-    /// Returns once the node has a certificate and a roster. At its first start it logs each failure, and tries again without end.
+    /// Returns once the node has a certificate and a roster. On the node's first start, logs each failure and retries
+    /// indefinitely.
     pub async fn join(&self) {
         let (mut keeper, mut backoff) = (self.keeper.lock().await, Backoff::new(100, 2_000));
-        // Also a node that has both: security may have been enforced while it was off.
+        // Update once even if the node has both: security may have been enforced while it was offline.
         while keeper.update().await == Round::Failed && !keeper.has_joined() {
             sleep(Duration::from_millis(backoff.next_ms())).await;
         }
@@ -150,7 +154,7 @@ impl NodeSecurity {
         }
     }
 
-    /// Returns whether the roster is at least as new as this call.
+    /// Triggers a roster fetch, and returns whether the roster is now at least as new as this call.
     async fn catch_up(&self) -> bool {
         let Ok(_place) = self.waiting.try_acquire() else { return false };
         let (now, mut asked_at) = (Instant::now(), self.asked_at.subscribe());
@@ -158,8 +162,8 @@ impl NodeSecurity {
         timeout(CATCH_UP, asked_at.wait_for(|at| *at >= now)).await.is_ok()
     }
 
-    /// Decides about a request to this node, and returns its sender. `None` for one that needs no sender, or that is served only
-    /// because security is not enforced.
+    /// Authorizes a request to this node, and returns the caller's identity. Returns `None` if the request needs no identity, or
+    /// is served only because security is not enforced.
     ///
     /// # Errors
     /// [`Denied`].
@@ -190,7 +194,7 @@ impl NodeSecurity {
     }
 }
 
-/// The transport to the control nodes. It notices when their answers to heartbeats call for an update.
+/// The transport to the control nodes. It triggers a security update when their heartbeat responses call for one.
 struct Noticing {
     http: Http,
     version: Mutex<Option<HeaderValue>>,

@@ -1,35 +1,41 @@
-//! The filter for datagrams to chitchat.
+//! Validates incoming datagrams before chitchat sees them.
 //!
-//! chitchat trusts its input: some well-formed packets make it panic, which would end the process of a control node, and it
-//! remembers every member that a packet names. So each datagram is parsed here first, by the same format (chitchat 0.13, protocol
-//! version 1). It is refused unless it looks like one of this project's members: names and values have a bounded length, versions
-//! ascend and stay far from an overflow, nothing is deleted or reset, no other sender sets the values of this node, and there are
-//! at most [`MAX_MEMBERS`] members in all. That bounds chitchat's memory, since a member has at most one value for each version.
+//! chitchat trusts its input. Some well-formed packets make it panic, which would abort a control node, and it remembers every
+//! member that a packet names. So this module parses each datagram first (chitchat 0.13, protocol version 1), and accepts it only
+//! if:
+//! - names and values have a bounded length;
+//! - versions ascend and stay far from overflow;
+//! - nothing is deleted or reset;
+//! - it doesn't set the values of the local node;
+//! - there are at most [`MAX_MEMBERS`] members in total.
 //!
-//! Pure. Caveat: a packet that passes does no harm to the process, but its content may still be false.
+//! This bounds chitchat's memory, since a member has at most one value per version. The module does no I/O.
+//!
+//! Caveat: an accepted packet can't harm the process, but its content may still be false.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// Most members that are remembered, including the dead ones of the last minutes. A table of so many still fits into one datagram
-/// (see the test), as chitchat needs.
+/// Maximum number of remembered members, including recently dead ones. chitchat needs a digest of all members to fit into one
+/// datagram; a test checks that it does.
 pub(super) const MAX_MEMBERS: usize = 2_048;
-/// The largest datagram after decompression, in bytes: twice the size of [`MAX_MEMBERS`] with the longest names.
+/// Maximum size of a datagram after decompression, in bytes: twice the size of [`MAX_MEMBERS`] members with the longest names.
 const MAX_UNPACKED_BYTES: usize = 512 << 10;
-/// Longest name of a member, in bytes: its kind, and a node id of at most 64.
+/// Maximum length of a member's name, in bytes: its kind, plus a node id of at most 64.
 const MAX_NAME_BYTES: usize = 80;
-/// Longest key, in bytes.
+/// Maximum length of a key, in bytes.
 const MAX_KEY_BYTES: usize = 32;
-/// Longest value, in bytes: a URL with a host name of 253.
+/// Maximum length of a value, in bytes: enough for a URL with a host name of 253.
 pub(super) const MAX_VALUE_BYTES: usize = 300;
-/// The highest plausible heartbeat counter. It rises some hundred times a second at most.
+/// The highest plausible heartbeat counter. A counter increases at most a few hundred times per second.
 const MAX_COUNT: u64 = 1 << 50;
-/// The most changes of a member's values. It sets about five once, and its cluster's id when that becomes known.
+/// Maximum number of changes to a member's values. A member sets about five at startup, and its cluster id once that is known.
 pub(super) const MAX_VERSION: u64 = 32;
-/// The most that the own heartbeat counter can rise between two reads of it.
+/// The most that the local heartbeat counter can increase between two reads of it.
 const MAX_AHEAD: u64 = 1_000_000;
 
-/// Identifies the packets of this project. The cluster's id is a value of each member instead, since new nodes don't know it yet.
+/// chitchat's cluster id, which identifies this project's packets. The real cluster id is a value of each member, since new nodes
+/// don't know it yet.
 pub(super) const PROTOCOL: &str = "ruvector-cluster/1";
 
 const MAGIC: u16 = 45_139;
@@ -43,14 +49,14 @@ pub(super) struct MemberId {
     pub(super) addr: SocketAddr,
 }
 
-/// Why a datagram is refused.
+/// Why a datagram is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
     /// It is not a packet of this project.
     Foreign,
-    /// It has values of this node, or a heartbeat counter of it that is too high.
+    /// It sets values of the local node, or claims too high a heartbeat counter for it.
     Impersonates,
-    /// With it there would be more than [`MAX_MEMBERS`].
+    /// It would raise the number of members above [`MAX_MEMBERS`].
     TooMany,
 }
 
@@ -59,11 +65,11 @@ pub(super) enum Refusal {
 pub(super) struct Own {
     /// Its identity.
     pub(super) id: MemberId,
-    /// Its heartbeat counter when that was last read.
+    /// Its heartbeat counter at the last read.
     pub(super) heartbeat: u64,
 }
 
-/// Checks a datagram, and returns the members that it names. `known` are the members that are remembered already.
+/// Validates a datagram and returns the members that it names. `known` are the members that chitchat already remembers.
 pub(super) fn admit(
     bytes: &[u8],
     own: &Own,
@@ -177,7 +183,7 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// A text of printable ASCII, since chitchat cuts keys by bytes.
+    /// Reads a string of printable ASCII. Nothing else is accepted, since chitchat slices keys at byte offsets.
     fn text(&mut self, max_bytes: usize) -> Option<&'a str> {
         let length = usize::from(self.u16()?);
         let text = self.take(length).filter(|_| length <= max_bytes)?;
@@ -197,7 +203,7 @@ impl<'a> Reader<'a> {
         Some(MemberId { name, generation, addr })
     }
 
-    /// Blocks, compressed or not, up to the one that ends them.
+    /// Reads and decompresses blocks up to the end marker.
     fn unpack(&mut self) -> Option<Vec<u8>> {
         let mut unpacked = Vec::new();
         loop {

@@ -4,8 +4,8 @@ use super::Gossip;
 use crate::control::ControlClient;
 use crate::map::MapCache;
 
-/// Passes the control nodes that gossip shows on to `control`, and the cluster of `map` on to gossip, until `shutdown`. The
-/// client tries those control nodes only when no other answers. Control nodes of another cluster than the map's are left out.
+/// Until `shutdown`, passes the control nodes that gossip discovers to `control`, and publishes the cluster id of `map` through
+/// gossip. The client tries those control nodes only if no other responds. Control nodes of other clusters are skipped.
 pub async fn find_control_nodes(
     gossip: Gossip,
     control: ControlClient,

@@ -7,19 +7,19 @@ use std::sync::Arc;
 pub struct Reach(Arc<dyn Fn(SocketAddr) -> bool + Send + Sync>);
 
 impl Reach {
-    /// Only addresses for which `reaches` returns true. It is called for each datagram.
+    /// Allows only the addresses for which `reaches` returns true. It is called for each datagram.
     pub fn new(reaches: impl Fn(SocketAddr) -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(reaches))
     }
 
-    /// Whether datagrams are sent there now.
+    /// Whether datagrams may currently be sent to `to`.
     pub(super) fn reaches(&self, to: SocketAddr) -> bool {
         (self.0)(to)
     }
 }
 
 impl Default for Reach {
-    /// All addresses.
+    /// Allows all addresses.
     fn default() -> Self {
         Self::new(|_| true)
     }

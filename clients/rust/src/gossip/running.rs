@@ -1,4 +1,4 @@
-//! One run of chitchat, from the opening of its socket to its end.
+//! Runs one chitchat generation, from opening its socket until it ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,43 +21,43 @@ use crate::chance;
 use crate::clock::{Clock, SystemClock};
 use crate::resolve::Resolver;
 
-/// The interval at which a node sends to three others. All nodes know a change after about log(members) intervals.
+/// The interval at which a node gossips with three others. A change reaches all nodes after about log(members) intervals.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// A member counts as dead when its heartbeat counter has not risen for [`PHI`] times the mean interval between rises. The mean
-/// is taken over the last [`SAMPLES`] intervals and five assumed ones of [`PRIOR`]. Rises are seen every 50 to 500 ms, less often
-/// with more members, so a silent member counts as dead after (10 x 0.05 + 5 x 1.5) / 15 x 8 = 4.3 s to 6.7 s. That is about when
-/// the lease of a dead node ends (failure_timeout, 5 s), and long before its copies are rebuilt (down_grace_ms, 30 s). With a
-/// shorter time, a process that waits for a processor would count as dead.
+/// A member counts as dead when its heartbeat counter has not increased for [`PHI`] times the mean interval between increases.
+/// The mean covers the last [`SAMPLES`] intervals and five assumed ones of [`PRIOR`]. Increases arrive every 50 to 500 ms, less
+/// often with more members, so a silent member counts as dead after (10 x 0.05 + 5 x 1.5) / 15 x 8 = 4.3 s to 6.7 s. That is
+/// about when a dead node's lease expires (failure_timeout, 5 s), and long before its copies are rebuilt (down_grace_ms, 30 s).
+/// With a shorter time, a process that is starved of CPU would count as dead.
 const PHI: f64 = 8.0;
 const SAMPLES: usize = 10;
 const PRIOR: Duration = Duration::from_millis(1_500);
 /// Longer intervals are not used as samples.
 const MAX_SAMPLE: Duration = Duration::from_secs(5);
 
-/// A dead member is forgotten after this time, and no longer mentioned to others after half of it. Long enough that a partition
-/// heals without seeds, and short enough that forged members disappear.
+/// A dead member is forgotten after this time, and no longer gossiped after half of it. This is long enough for a partition to
+/// heal without seeds, and short enough for forged members to disappear.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 
-/// The interval at which a suggested address is contacted, and the gate gets the list of members.
+/// The interval at which a suggested address is contacted, and the datagram filter's member list is updated.
 const TURN: Duration = Duration::from_secs(2);
-/// The interval at which the own address is resolved.
+/// The interval at which the advertised address is resolved again.
 const RESOLVE_EVERY: Duration = Duration::from_secs(60);
-/// The shortest life of a generation after forged messages about it. So an attacker can't make a node start over all the time.
+/// Minimum lifetime of a generation that is being impersonated, so that an attacker can't force constant restarts.
 const MIN_GENERATION: Duration = Duration::from_secs(10);
 
-/// Why a run has to start over.
+/// Why gossip must restart with a new generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Anew {
-    /// The own name resolves to another address.
+    /// The advertised host name resolves to a different address.
     Moved,
     /// Another sender has published values for this member.
     Impersonated,
-    /// The generation has reached its number of changes.
+    /// The generation has reached the maximum number of value changes.
     WornOut,
 }
 
-/// The handle of chitchat, which ends when this is dropped.
+/// Aborts chitchat when dropped.
 struct Running(ChitchatHandle);
 
 impl Drop for Running {
@@ -66,7 +66,7 @@ impl Drop for Running {
     }
 }
 
-/// Runs until it has to start over, or fails.
+/// Runs chitchat until it needs a restart or fails.
 pub(super) async fn run(
     config: &GossipConfig,
     shared: &Shared,
@@ -119,7 +119,7 @@ pub(super) async fn run(
                 }
                 if resolved.elapsed() >= RESOLVE_EVERY {
                     resolved = Instant::now();
-                    // If the name can't be resolved now, the node hasn't necessarily moved.
+                    // A failed lookup doesn't mean that the address has changed.
                     if names.all_of(&config.advertise).await.is_ok_and(|now| !now.contains(&addr)) {
                         return Ok(Anew::Moved);
                     }
@@ -129,7 +129,7 @@ pub(super) async fn run(
     }
 }
 
-/// Publishes the node's cluster. Returns how many changes its generation has had.
+/// Publishes the node's cluster id. Returns the number of value changes in this generation.
 async fn publish_cluster_id(handle: &ChitchatHandle, cluster_id: &str) -> u64 {
     let publish = |chitchat: &mut Chitchat| {
         let own = chitchat.self_node_state();
@@ -145,7 +145,7 @@ fn chitchat_config(config: &GossipConfig, own: ChitchatId) -> ChitchatConfig {
         cluster_id: PROTOCOL.to_owned(),
         gossip_interval: INTERVAL,
         listen_addr: config.listen,
-        // Without names, since chitchat drops a name that does not resolve.
+        // Only IP addresses, since chitchat drops a host name that does not resolve.
         seed_nodes: config.seeds.iter().filter(|seed| is_address(seed)).cloned().collect(),
         failure_detector_config: FailureDetectorConfig::new(PHI, SAMPLES, MAX_SAMPLE, PRIOR, FORGET_AFTER),
         // Nothing is ever deleted.
@@ -190,7 +190,7 @@ fn named_seeds(config: &GossipConfig) -> impl Iterator<Item = &String> {
     config.seeds.iter().filter(|seed| !is_address(seed))
 }
 
-/// Contacts one of the suggested addresses and the seeds that are names, drawn at random.
+/// Contacts one random address among the suggested ones and the seeds that are host names.
 async fn contact_suggested(
     handle: &ChitchatHandle,
     config: &GossipConfig,
@@ -211,7 +211,7 @@ struct Names {
 }
 
 impl Names {
-    /// The addresses of `addr` in the families of the socket.
+    /// Resolves `addr` to the addresses in a family that the socket supports.
     async fn all_of(&self, addr: &str) -> anyhow::Result<Vec<SocketAddr>> {
         let found = self.resolver.socket_addrs(addr).await;
         let found = found.with_context(|| format!("{addr} can't be resolved"))?;
@@ -233,7 +233,7 @@ impl Names {
     }
 }
 
-/// Whether a socket that listens at `listen` can send to `to`. A socket for all IPv6 addresses can send to IPv4, too.
+/// Whether a socket bound to `listen` can send to `to`. A socket bound to the IPv6 wildcard address can also send to IPv4.
 pub(super) fn is_reached_from(listen: SocketAddr, to: SocketAddr) -> bool {
     match listen {
         SocketAddr::V4(_) => to.is_ipv4(),

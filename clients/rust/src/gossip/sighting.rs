@@ -1,4 +1,4 @@
-//! The nodes that gossip shows, from the values of its members. The values are checked and bounded.
+//! The live nodes according to gossip, built from the values that members publish. The values are validated and bounded.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::ids::{NodeId, check_host_port};
 
 use super::datagram::{MAX_MEMBERS, MAX_VALUE_BYTES};
 
-/// Most control nodes in a sighting.
+/// Maximum number of control nodes in a sighting.
 const MAX_CONTROL: usize = 32;
 
 const KIND: &str = "kind";
@@ -17,7 +17,7 @@ const ADDR: &str = "addr";
 const STORE_ID: &str = "store_id";
 pub(super) const CLUSTER_ID: &str = "cluster_id";
 
-/// The own node, as it presents itself to others.
+/// What the local node publishes about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Me {
     /// A control node.
@@ -33,14 +33,14 @@ pub enum Me {
     Data {
         /// Its name.
         node: NodeId,
-        /// `host:port` where it answers.
+        /// The `host:port` at which it serves requests.
         addr: String,
         /// Its data directory's random id.
         store_id: String,
     },
 }
 
-/// A control node that gossip shows.
+/// A control node discovered by gossip.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ControlSeen {
     /// Its name.
@@ -49,24 +49,24 @@ pub struct ControlSeen {
     pub client_url: String,
     /// Base URL of its peer listener.
     pub peer_url: String,
-    /// Its cluster, once it knows that.
+    /// Its cluster id, if it has published one.
     pub cluster_id: Option<String>,
 }
 
-/// A data node that gossip shows.
+/// A data node discovered by gossip.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DataSeen {
     /// Its name.
     pub node: NodeId,
     /// Its data directory's random id.
     pub store_id: String,
-    /// `host:port` where it answers.
+    /// The `host:port` at which it serves requests.
     pub addr: String,
-    /// Its cluster, once it knows that.
+    /// Its cluster id, if it has published one.
     pub cluster_id: Option<String>,
 }
 
-/// The nodes that seem to be alive, including the own one, in ascending order without duplicates. Nothing of it is authenticated.
+/// The nodes that appear to be alive, including the local one, sorted and without duplicates. The data is not authenticated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sighting {
     /// Control nodes.
@@ -76,7 +76,7 @@ pub struct Sighting {
 }
 
 impl Me {
-    /// The member's name in chitchat, which includes its kind.
+    /// Returns the node's member name in chitchat, which includes its kind.
     pub(super) fn member_name(&self) -> String {
         match self {
             Self::Control { name, .. } => format!("control/{name}"),
@@ -84,7 +84,7 @@ impl Me {
         }
     }
 
-    /// The values that it publishes from the start.
+    /// Returns the values that the node publishes at startup.
     pub(super) fn values(&self) -> Vec<(String, String)> {
         let values = match self {
             Self::Control { name, client_url, peer_url } => {
@@ -99,7 +99,7 @@ impl Me {
 }
 
 impl Sighting {
-    /// A sighting from the values of each member. Members with unknown values are left out.
+    /// Builds a sighting from each member's values. Skips members with invalid or unknown values.
     pub(super) fn of<'a>(members: impl Iterator<Item = BTreeMap<&'a str, &'a str>>) -> Self {
         let mut seen = Self::default();
         for values in members {
@@ -126,23 +126,23 @@ impl Sighting {
             }
             "data" => {
                 let addr = value(ADDR).filter(|addr| check_host_port(addr).is_ok())?.to_owned();
-                // The ids of stores have the same alphabet as those of nodes.
+                // Store ids use the same alphabet as node ids.
                 let store_id = NodeId::new(value(STORE_ID)?).ok()?.to_string();
                 self.data.push(DataSeen { node: name, store_id, addr, cluster_id });
             }
-            // Another kind, of a later version.
+            // A kind of node from a later version.
             _ => {}
         }
         Some(())
     }
 
-    /// Base URLs of control nodes' client APIs. If `own` is known, only those of that cluster.
+    /// Returns the base URLs of the control nodes' client APIs. If `own` is given, returns only those of that cluster.
     pub fn control_urls(&self, own: Option<&str>) -> Vec<String> {
         let fits = |seen: &&ControlSeen| own.is_none() || seen.cluster_id.as_deref() == own;
         self.control.iter().filter(fits).map(|seen| seen.client_url.clone()).collect()
     }
 
-    /// The names and store ids of data nodes, except those that name another cluster than `own`.
+    /// Returns the node ids and store ids of the data nodes, except those that publish a cluster id other than `own`.
     pub fn stores(&self, own: Option<&str>) -> impl Iterator<Item = (&NodeId, &str)> {
         let fits = move |seen: &&DataSeen| {
             let named = seen.cluster_id.as_deref();
@@ -152,7 +152,7 @@ impl Sighting {
     }
 }
 
-/// The `host:port` of a base URL without TLS. `url` may also be a `host:port` already.
+/// Returns the `host:port` of a base URL, or `None` if it is invalid. Also accepts a plain `host:port`.
 pub fn host_port_of(url: &str) -> Option<&str> {
     let bare = url.trim_end_matches('/');
     let bare = bare.strip_prefix("http://").or(bare.strip_prefix("https://")).unwrap_or(bare);

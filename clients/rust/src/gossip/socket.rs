@@ -1,8 +1,8 @@
-//! chitchat's UDP socket, behind the filter for datagrams ([`super::datagram`]).
+//! chitchat's UDP socket, behind the datagram filter ([`super::datagram`]).
 //!
-//! chitchat's messages can only be parsed and created by its own socket. So that socket is bound to an unpublished loopback
-//! address, and a relay passes the datagrams between it and the outer socket. That costs two more system calls for each datagram,
-//! some ten microseconds.
+//! Only chitchat's own socket can parse and create its messages. So that socket is bound to a private loopback address, and a
+//! relay forwards datagrams between it and the outer socket. This costs two more system calls per datagram, on the order of ten
+//! microseconds.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,10 +23,10 @@ use super::reach::Reach;
 
 /// The largest payload of a UDP datagram over IPv4, in bytes.
 const MAX_DATAGRAM_BYTES: usize = 65_507;
-/// Timeout for a datagram within this process, many times what it takes.
+/// Timeout for relaying a datagram within this process. It is many times the usual delay.
 const WITHIN: Duration = Duration::from_millis(500);
 
-/// The filter with its state.
+/// The datagram filter and its state.
 #[derive(Debug)]
 pub(super) struct Gate {
     remembered: Mutex<Remembered>,
@@ -34,7 +34,7 @@ pub(super) struct Gate {
     is_impersonated: AtomicBool,
 }
 
-/// The members that chitchat remembers, by its last list and the datagrams since.
+/// The members that chitchat remembers: its last member list, plus those named in datagrams since.
 #[derive(Debug)]
 struct Remembered {
     own: Own,
@@ -54,7 +54,7 @@ impl Gate {
         remembered.own.heartbeat = heartbeat;
     }
 
-    /// Whether another sender has published values for this member. Since other nodes may use them, a new generation has to begin.
+    /// Whether another sender has published values for this member. Other nodes may use them, so a new generation must start.
     pub(super) fn is_impersonated(&self) -> bool {
         self.is_impersonated.load(Ordering::Relaxed)
     }
@@ -120,12 +120,12 @@ struct GatedSocket {
     reach: Reach,
     credentials: Option<Credentials>,
     buffer: Vec<u8>,
-    /// The sender of the datagram that is on its way to `inner`, and the end of the wait for it.
+    /// The sender of the datagram in flight to `inner`, and the deadline for its arrival.
     under_way: Option<(SocketAddr, Instant)>,
 }
 
 impl GatedSocket {
-    /// `to` in the form that the socket needs: an IPv6 socket sends to mapped IPv4 addresses.
+    /// Converts an IPv4 address to its IPv4-mapped form if the socket is IPv6.
     fn mapped(&self, to: SocketAddr) -> SocketAddr {
         match (self.outside.local_addr(), to) {
             (Ok(SocketAddr::V6(_)), SocketAddr::V4(v4)) => {
@@ -135,7 +135,7 @@ impl GatedSocket {
         }
     }
 
-    /// Passes the next accepted datagram on to `inner`.
+    /// Forwards the next accepted datagram to `inner`.
     async fn pass_in(&mut self) -> anyhow::Result<(SocketAddr, Instant)> {
         loop {
             let (length, from) = match self.outside.recv_from(&mut self.buffer).await {
@@ -154,7 +154,7 @@ impl GatedSocket {
     }
 }
 
-/// Whether an error is temporary: caused by other processes, or by a short lack of memory.
+/// Whether an error is transient: caused by another process, or by a brief lack of memory.
 fn is_passing(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -172,7 +172,7 @@ impl Socket for GatedSocket {
     }
 
     async fn send(&mut self, to: SocketAddr, envelope: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
-        // Drops a datagram that was given up before, so that it isn't sent in place of this one.
+        // Discard datagrams left over from abandoned sends, so that none is sent in place of this one.
         while self.relay.try_recv(&mut self.buffer).is_ok() {}
         self.inner.send(self.relay_addr, envelope).await?;
         let length = tokio::time::timeout(WITHIN, self.relay.recv(&mut self.buffer)).await;
@@ -189,7 +189,7 @@ impl Socket for GatedSocket {
         Ok(SendOutcome { num_bytes_sent: length })
     }
 
-    /// Cancel safe: the next call waits for a datagram under way.
+    /// Cancel safe: the next call picks up a datagram that is in flight.
     async fn recv(&mut self) -> anyhow::Result<RecvOutcome> {
         loop {
             let (from, until) = match self.under_way {
@@ -202,7 +202,7 @@ impl Socket for GatedSocket {
                     self.under_way = None;
                     return Ok(RecvOutcome { from_addr: from, ..outcome });
                 }
-                // From another process of this machine, which bypassed the filter.
+                // Another local process sent this directly to `inner`, bypassing the filter.
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => return Err(error),
                 Err(_) => self.under_way = None,

@@ -11,7 +11,7 @@ use crate::map::MapCache;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A UDP port of this machine that is free at the moment.
+/// Returns a local UDP address that is currently free.
 async fn free_addr() -> SocketAddr {
     UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
 }
@@ -42,7 +42,7 @@ fn names(seen: &Sighting) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn all_find_each_other_from_one_and_miss_one_that_stops() {
+async fn nodes_are_discovered_and_a_stop_is_detected() {
     let (a, b, c) = (free_addr().await, free_addr().await, free_addr().await);
     let first = Gossip::start(data("a", a, &[]));
     let second = Gossip::start(data("b", b, &[a]));
@@ -60,9 +60,9 @@ async fn all_find_each_other_from_one_and_miss_one_that_stops() {
     until(&third, "who stopped is missed", |seen| names(seen) == ["a", "c"]).await;
 }
 
-/// The first address of a name was taken, also where the socket could not send there.
+/// A host name's first address may be in a family that the socket can't send to.
 #[tokio::test]
-async fn names_stand_for_addresses_of_the_sockets_own_family() {
+async fn names_resolve_to_the_sockets_address_family() {
     let addr = |text: &str| text.parse::<SocketAddr>().unwrap();
     let (v4, v6) = (addr("10.0.0.1:7"), addr("[fd00::1]:7"));
     for (listen, reached) in
@@ -82,7 +82,7 @@ async fn names_stand_for_addresses_of_the_sockets_own_family() {
 }
 
 #[tokio::test]
-async fn a_node_that_does_not_reach_another_is_known_to_it_by_a_third() {
+async fn node_is_discovered_through_a_third_node() {
     let (a, b, c) = (free_addr().await, free_addr().await, free_addr().await);
     let first = Gossip::start(data("a", a, &[]));
     let is_mute = Arc::new(AtomicBool::new(false));
@@ -102,7 +102,7 @@ async fn forged_packets_neither_end_gossip_nor_hide_members() {
     let (a, b) = (free_addr().await, free_addr().await);
     let first = Gossip::start(data("a", a, &[]));
     let forger = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    // The ghost seems to be alive, and has values that make chitchat panic.
+    // The forged member appears to be alive, and has values that make chitchat panic.
     let ghost = member("data/ghost", forger.local_addr().unwrap().port());
     for beat in 1..5 {
         let digest = Writer::default().digest(&ghost, beat, 0, 0);
@@ -118,14 +118,14 @@ async fn forged_packets_neither_end_gossip_nor_hide_members() {
     }
 }
 
-/// Others believe forged values of a member until it starts a new generation, which it does soon.
+/// Other nodes accept a member's forged values until that member starts a new generation, which it does soon.
 #[tokio::test]
 async fn a_member_whose_values_were_forged_starts_a_new_generation() {
     let (a, b) = (free_addr().await, free_addr().await);
     let first = Gossip::start(data("a", a, &[]));
     let _second = Gossip::start(data("b", b, &[a]));
     until(&first, "b is there", |seen| names(seen) == ["a", "b"]).await;
-    // The forger learns b's full identity from b's answer, which anyone gets.
+    // The forger learns b's full identity from b's response, which any sender gets.
     let forger = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let syn = Writer::message(0).pack(&Writer::default()).text("ruvector-cluster/1");
     forger.send_to(&syn.0, b).await.unwrap();
@@ -149,7 +149,7 @@ async fn a_member_whose_values_were_forged_starts_a_new_generation() {
 }
 
 #[tokio::test]
-async fn a_port_that_is_taken_is_tried_again() {
+async fn port_in_use_is_retried() {
     let taken = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let addr = taken.local_addr().unwrap();
     let gossip = Gossip::start(data("a", addr, &[]));
@@ -189,7 +189,7 @@ fn seeds_are_addresses_and_the_peer_ports_above_them() {
 }
 
 #[test]
-fn values_are_checked_and_another_clusters_nodes_are_left_out() {
+fn invalid_values_and_foreign_nodes_are_skipped() {
     let control = |name: &'static str, url: &'static str, cluster: &'static str| {
         let values = [("kind", "control"), ("name", name), ("client_url", url), ("peer_url", url)];
         let mut values = std::collections::BTreeMap::from(values);

@@ -1,8 +1,8 @@
-//! libketama's ring, point for point, so that a cluster that was laid out with it can be compared with it.
+//! A consistent hash ring with the same points as libketama, for comparison with clusters that were laid out by it.
 //!
-//! Integers, where libketama computes with floats: a node of weight `w` among `n` nodes that weigh `W` gets the whole part of
-//! 40 w n / W digests. libketama multiplies a rounded quotient, so that where that is whole it may come to one digest less
-//! (each of 61 equal nodes gets 39; memcached's clients made up for that by adding a little); here it never does.
+//! This version uses integers where libketama uses floats. Among `n` nodes of total weight `W`, a node of weight `w` gets
+//! floor(40 w n / W) digests. libketama multiplies a rounded quotient, so it may get one digest fewer when the exact result is an
+//! integer: each of 61 equal nodes gets 39. memcached's clients compensate by adding a small constant. This version is exact.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +10,27 @@ use md5::{Digest, Md5};
 
 use crate::ids::NodeId;
 
-/// Digests taken of a node of average weight; each gives four points.
+/// Number of digests for a node of average weight. Each digest yields four points.
 const DIGESTS_PER_NODE: u128 = 40;
 
 /// A consistent hash ring with 160 points for a node of average weight: the digests MD5("node-0") to MD5("node-39"), each cut
 /// into four little-endian words (libketama's `ketama_create_continuum`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ring {
-    /// Ascending.
+    /// Sorted by id.
     nodes: Vec<NodeId>,
-    /// Ascending; the second is an index into `nodes`. Equal points are in the order of the nodes' names.
+    /// Sorted pairs of a point and an index into `nodes`. Equal points are ordered by node id.
     points: Vec<(u32, usize)>,
 }
 
 impl Ring {
-    /// The ring of these nodes, all of one weight; their order and repetitions don't matter.
+    /// Builds a ring of equally weighted nodes. Order and duplicates don't matter.
     pub fn new<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> Self {
         Self::weighted(nodes.into_iter().map(|node| (node, 1)))
     }
 
-    /// The ring of these nodes with their weights; their order doesn't matter, and of a node that is named twice the last
-    /// weight counts. One that weighs too little for a digest has no points, and is met last.
+    /// Builds a ring of weighted nodes. Order doesn't matter; for a duplicate node, the last weight wins. A node whose weight is
+    /// too small for one digest has no points, and comes last in every lookup.
     pub fn weighted<'a>(nodes: impl IntoIterator<Item = (&'a NodeId, u64)>) -> Self {
         let weights: BTreeMap<&NodeId, u64> = nodes.into_iter().collect();
         let total: u128 = weights.values().map(|weight| u128::from(*weight)).sum();
@@ -45,16 +45,16 @@ impl Ring {
         Self { nodes: weights.into_keys().cloned().collect(), points }
     }
 
-    /// All nodes in the order in which the ring meets them from `key`'s place on, each once: the first is the one that
-    /// libketama would name, the next ones take its copies.
+    /// Returns each node once, in ring order from the position of `key`. The first is the node that libketama would choose, and
+    /// the following ones take the replicas.
     pub fn nodes_from(&self, key: &str) -> Vec<&NodeId> {
         let mut seen = vec![false; self.nodes.len()];
         let news = |place: &usize| !std::mem::replace(&mut seen[*place], true);
         self.places_from(key).filter(news).take(self.nodes.len()).map(|place| &self.nodes[place]).collect()
     }
 
-    /// The same as places among the nodes in ascending order, as the points come: a node comes once for each of its points.
-    /// Nobody need walk farther than to the nodes that are wanted.
+    /// Walks the ring lazily from the position of `key`, and yields indices into the sorted nodes. A node appears once for each
+    /// of its points, and once more at the end. The caller can stop as soon as it has enough nodes.
     pub fn places_from<'a>(&'a self, key: &str) -> impl Iterator<Item = usize> + use<'a> {
         let [place, ..] = words(key);
         let start = self.points.partition_point(|(point, _)| *point < place);
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_meets_the_first_point_not_below_it_and_wraps() {
+    fn key_maps_to_next_point_and_wraps() {
         let ring = Ring::new(&nodes(5));
         for key in (0..500).map(|i| format!("key-{i}")) {
             let [place, ..] = words(&key);
@@ -119,7 +119,7 @@ mod tests {
             [0, 1, 2, 3].map(|index| ring.points.iter().filter(|(_, of)| *of == index).count())
         };
         assert_eq!(points([7; 4]), [160; 4]);
-        // 40 * 4 / 7 = 22.86, twice that 45.7, thrice 68.6.
+        // 40 * 4 / 7 = 22.86 digests for weight 1,000, 45.7 for 2,000, and 68.6 for 3,000.
         assert_eq!(points([1_000, 1_000, 2_000, 3_000]), [88, 88, 180, 272]);
         assert_eq!(points([u64::MAX, u64::MAX, u64::MAX, 1]), [212, 212, 212, 0]);
         assert_eq!(points([0; 4]), [0; 4]);
@@ -127,9 +127,9 @@ mod tests {
         assert_eq!(light.nodes_from("key").last(), Some(&&nodes[0]), "without points it comes last");
     }
 
-    /// libketama gives each of 61 equal nodes 156 points, since a 61st is no float.
+    /// libketama gives each of 61 equal nodes only 156 points, since 1/61 is not exact as a float.
     #[test]
-    fn equal_nodes_have_160_points_each_however_many_there_are() {
+    fn equal_nodes_always_have_160_points() {
         for count in 1..=100 {
             assert_eq!(Ring::new(&nodes(count)).points.len(), 160 * count as usize);
         }
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_ring_names_nobody() {
+    fn empty_ring_returns_no_nodes() {
         assert!(Ring::new(&[]).nodes_from("key").is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! The JSON schemas of the types that are serialized by hand.
+//! JSON schemas for the types with custom serialization.
 
 use std::borrow::Cow;
 

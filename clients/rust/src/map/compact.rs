@@ -1,7 +1,8 @@
-//! The map in few bytes. It is immutable, and the next one is cheap to make from it.
+//! A compact, immutable form of the shard map. Deriving the next revision from it is cheap.
 //!
-//! Invariant: applying the changes of all revisions up to R to a map gives what reading the map at R gives.
-//! Caveat: `in_sync` is a set. Here it has the order of the copies, and in [`CompactMap::to_wire`] that of the names.
+//! Invariant: applying all changes up to revision R yields the same map as reading it at R.
+//!
+//! Caveat: `in_sync` is a set. This form lists it in the order of the copies, and [`CompactMap::to_wire`] sorts it by node id.
 
 use std::sync::Arc;
 
@@ -12,28 +13,28 @@ use crate::hashing;
 use crate::ids::{Epoch, NodeId, Revision, ShardId};
 use crate::wire::{MapNode, MapShard, Node, NodeStatus, ShardMap, WatchChange, WatchEvent};
 
-/// Empty places beyond those of the nodes that there are, above which the map is built anew.
+/// The map is rebuilt when the empty slots in its node table outnumber the registered nodes by more than this.
 const MAX_EMPTY_PLACES: usize = 1_024;
 
 /// Version of a map, ordered by generation, then revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MapVersion {
-    /// Raised by a restore.
+    /// The cluster's generation, which increases with each restore.
     pub generation: u64,
     /// The published revision.
     pub revision: Revision,
 }
 
-/// The content of a [`wire::ShardMap`](ShardMap), in about 32 bytes a shard. Clones share nearly all of it.
+/// The content of a [`wire::ShardMap`](ShardMap), in about 32 bytes per shard. Clones share nearly all memory.
 #[derive(Clone, Debug)]
 pub struct CompactMap {
-    /// Raised by a restore.
+    /// The cluster's generation, which increases with each restore.
     pub generation: u64,
     /// The published revision.
     pub revision: Revision,
-    /// Fixed at bootstrap.
+    /// The number of shards, fixed at bootstrap.
     pub num_shards: u32,
-    /// Copies wanted of each shard.
+    /// The desired number of copies of each shard.
     pub replication_factor: u32,
     named: Arc<Named>,
     places: Places,
@@ -42,7 +43,7 @@ pub struct CompactMap {
     is_read: bool,
 }
 
-/// Names that hold for the whole cluster.
+/// The cluster-wide strings of the map.
 #[derive(Debug, Default)]
 struct Named {
     cluster_id: String,
@@ -51,7 +52,7 @@ struct Named {
 }
 
 impl CompactMap {
-    /// A map without nodes and shards, held until one was read.
+    /// Returns the placeholder that the cache holds until a map is loaded. It has no nodes or shards.
     pub(super) fn empty() -> Self {
         Self {
             generation: 0,
@@ -66,7 +67,7 @@ impl CompactMap {
         }
     }
 
-    /// Packs a map.
+    /// Converts a map from its wire form.
     pub fn from_wire(map: ShardMap) -> Self {
         let named = Named { cluster_id: map.cluster_id, key_hash: map.key_hash, shard_hash: map.shard_hash };
         let mut packed = Self {
@@ -86,7 +87,7 @@ impl CompactMap {
         packed
     }
 
-    /// The map as control nodes write it, in-sync sets by name.
+    /// Converts the map to its wire form, with in-sync sets sorted by node id.
     pub fn to_wire(&self) -> ShardMap {
         let id = |node: NodeView<'_>| node.id.clone();
         let row = |shard: ShardView<'_>| {
@@ -108,61 +109,61 @@ impl CompactMap {
         }
     }
 
-    /// Which map this is.
+    /// Returns the map's generation and revision.
     pub fn version(&self) -> MapVersion {
         MapVersion { generation: self.generation, revision: self.revision }
     }
 
-    /// The cluster's.
+    /// Returns the cluster's id.
     pub fn cluster_id(&self) -> &str {
         &self.named.cluster_id
     }
 
-    /// The shard of `key`.
+    /// Returns the shard of `key`.
     #[inline]
     pub fn shard_of_key(&self, key: &str) -> ShardId {
         hashing::shard_of_key(key, self.num_shards)
     }
 
-    /// A shard.
+    /// Looks up a shard.
     #[inline]
     pub fn shard(&self, shard: ShardId) -> Option<ShardView<'_>> {
         let (head, seats) = self.rows.get(shard.0 as usize)?;
         Some(ShardView::new(&self.places, shard, head, seats))
     }
 
-    /// All shards, in order.
+    /// Iterates over all shards in order of id.
     pub fn shards(&self) -> impl Iterator<Item = ShardView<'_>> {
         (0..self.row_count).filter_map(|shard| self.shard(ShardId(u32::try_from(shard).ok()?)))
     }
 
-    /// A registered data node.
+    /// Looks up a registered data node.
     pub fn node(&self, id: &NodeId) -> Option<NodeView<'_>> {
         let place = self.places.get(self.places.of(id)?)?;
         place.addr.is_some().then(|| NodeView::new(place))
     }
 
-    /// All registered data nodes, by name.
+    /// Iterates over all registered data nodes in order of id.
     pub fn nodes(&self) -> impl Iterator<Item = NodeView<'_>> {
         self.places.known().map(NodeView::new)
     }
 
-    /// How many data nodes are registered.
+    /// Returns the number of registered data nodes.
     pub fn node_count(&self) -> usize {
         self.places.known_count()
     }
 
-    /// Bytes that the map takes, what the allocator adds apart.
+    /// Returns the map's size in bytes, excluding allocator overhead.
     pub fn bytes(&self) -> usize {
         size_of::<Self>() + self.rows.bytes() + self.places.bytes()
     }
 
-    /// Whether a control node wrote it.
+    /// Whether the map came from a control node, rather than being the empty placeholder.
     pub(super) fn is_read(&self) -> bool {
         self.is_read
     }
 
-    /// Makes the map that of the event's revision.
+    /// Applies the event's changes and advances the map to its revision.
     pub(super) fn apply(&mut self, event: &WatchEvent) {
         for change in &event.changes {
             match change {
@@ -208,7 +209,7 @@ impl CompactMap {
         self.rows.set(shard, head, &seats);
     }
 
-    /// How many chunks of rows `other` does not share.
+    /// Counts the chunks of rows that are not shared with `other`.
     #[cfg(test)]
     pub(super) fn unshared(&self, other: &Self) -> usize {
         self.rows.unshared(&other.rows)
@@ -218,7 +219,7 @@ impl CompactMap {
 fn map_node(node: &Node) -> MapNode {
     let status = match node.status {
         NodeStatus::Down => NodeStatus::Down,
-        // The map knows committed verdicts only.
+        // The map has only committed statuses, and `Suspect` is never committed.
         NodeStatus::Alive | NodeStatus::Suspect => NodeStatus::Alive,
     };
     MapNode { addr: node.addr.clone(), zone: node.zone.clone(), rack: node.rack.clone(), status }

@@ -2,32 +2,32 @@ use tokio::time::Instant;
 
 use super::MapVersion;
 
-/// How a map is kept fresh.
+/// How the map is kept up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
     /// An event stream of `GET /v1/watch`.
     Stream,
-    /// Requests to `GET /v1/watch` that are answered when something changes.
+    /// Long polls of `GET /v1/watch`.
     LongPoll,
-    /// `GET /v1/map`, again and again.
+    /// Periodic requests for `GET /v1/map`.
     Poll,
 }
 
-/// How old the held map may be.
+/// How stale the cached map may be.
 #[derive(Clone, Debug)]
 pub struct Freshness {
-    /// The held map; none before one was read.
+    /// The version of the cached map, or `None` until one has been loaded.
     pub version: Option<MapVersion>,
-    /// Milliseconds since a control node last said that this is its map; none before one did. That control node may itself
-    /// have been behind.
+    /// Milliseconds since a control node last confirmed the map, or `None` if none has yet. That control node may itself have
+    /// been stale.
     pub current_ms_ago: Option<u64>,
-    /// How it said so last.
+    /// How the last confirmation arrived.
     pub way: Option<Way>,
-    /// What went wrong last, unless a control node has said since that the map is current.
+    /// The last error, unless a control node has confirmed the map since.
     pub last_error: Option<String>,
 }
 
-/// What [`Freshness`] is made from.
+/// The recorded state from which [`Freshness`] is computed.
 #[derive(Debug, Default)]
 pub(super) struct Noted {
     pub(super) current: Option<(Instant, Way)>,

@@ -1,7 +1,7 @@
-//! The nodes of a map, numbered by small integers, their places.
+//! The node table of a map. It interns node ids as small integers: each node has a slot (`Place`), and rows refer to its index.
 //!
-//! Each node with a copy has a place, even if the registry does not know the node, or no longer. A place is never given to another
-//! node within one map. When too many places are empty, the map is built anew.
+//! Every node that has a copy gets a slot, even if the node is not registered. A slot is never reused within one map. When too
+//! many slots belong to unregistered nodes, the map is rebuilt.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,15 +9,15 @@ use std::sync::Arc;
 use crate::ids::NodeId;
 use crate::wire::{MapNode, NodeStatus};
 
-/// Number of places in a chunk, which is copied when one of them changes.
+/// Number of slots in a chunk. A chunk is copied when one of its slots changes.
 const CHUNK: usize = 64;
 
-/// A node and its address. It fits into one line of the processor's cache.
+/// A slot of the table: a node and its address. It fits into one cache line.
 #[derive(Clone, Debug)]
 #[repr(align(64))]
 pub(super) struct Place {
     pub(super) id: NodeId,
-    /// None where the registry has no such node.
+    /// `None` if the node is not registered.
     pub(super) addr: Option<Arc<str>>,
     pub(super) status: NodeStatus,
     domains: Option<Arc<Domains>>,
@@ -57,11 +57,11 @@ impl Place {
     }
 }
 
-/// All places. Cloning shares them.
+/// The node table. Clones share memory.
 #[derive(Clone, Debug)]
 pub(super) struct Places {
     chunks: Arc<[Arc<[Place]>]>,
-    /// Used only for changes of the map and for look-ups of a node by name.
+    /// Used only for updates and for lookups by node id.
     index: Arc<BTreeMap<NodeId, u32>>,
     known: usize,
 }
@@ -73,7 +73,7 @@ impl Default for Places {
 }
 
 impl Places {
-    /// Of the registry's nodes.
+    /// Builds the table from the registered nodes.
     pub(super) fn new(nodes: BTreeMap<NodeId, MapNode>) -> Self {
         let mut index = BTreeMap::new();
         let mut places = Vec::with_capacity(nodes.len());
@@ -95,7 +95,7 @@ impl Places {
         self.index.get(id).copied()
     }
 
-    /// The place of `id`; a new one where it has none.
+    /// Returns the index of `id`, adding a slot if it has none.
     pub(super) fn intern(&mut self, id: &NodeId) -> u32 {
         if let Some(place) = self.of(id) {
             return place;
@@ -111,13 +111,13 @@ impl Places {
             }
             Some(_) | None => self.chunks = self.chunks.iter().cloned().chain([Arc::from([node])]).collect(),
         }
-        // A seat has 31 bits for it: more names than that do not fit into memory.
+        // `Seat` has 31 bits for the index. More ids than that would not fit into memory.
         let place = u32::try_from(place).unwrap_or(u32::MAX);
         Arc::make_mut(&mut self.index).insert(id.clone(), place);
         place
     }
 
-    /// Says where a node is, or that the registry has it no longer.
+    /// Updates a node, or marks it as unregistered if `at` is `None`.
     pub(super) fn set(&mut self, id: &NodeId, at: Option<MapNode>) {
         let place = match (self.of(id), &at) {
             (Some(place), _) => place,
@@ -135,7 +135,7 @@ impl Places {
         *held = Place::new(held.id.clone(), at);
     }
 
-    /// The registry's nodes, by name.
+    /// Iterates over the registered nodes in order of id.
     pub(super) fn known(&self) -> impl Iterator<Item = &Place> {
         self.index.values().filter_map(|place| self.get(*place).filter(|place| place.addr.is_some()))
     }
@@ -144,12 +144,12 @@ impl Places {
         self.known
     }
 
-    /// Places of nodes that the registry does not have.
+    /// Counts the slots of unregistered nodes.
     pub(super) fn empty_count(&self) -> usize {
         self.index.len() - self.known
     }
 
-    /// Bytes that they take, what the allocator adds apart; the index is counted as if it were full to two thirds.
+    /// Returns the size in bytes, excluding allocator overhead. Assumes that the index's B-tree is two-thirds full.
     pub(super) fn bytes(&self) -> usize {
         let places: usize = self.index.values().filter_map(|at| self.get(*at)).map(Place::bytes).sum();
         places + self.index.len() * (size_of::<NodeId>() + size_of::<u32>()) * 3 / 2
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_has_one_line_of_the_cache() {
+    fn place_fills_one_cache_line() {
         assert_eq!(size_of::<Place>(), 64);
     }
 }

@@ -1,4 +1,4 @@
-//! The route of a key by one map.
+//! The result of routing a key with one version of the map.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use super::view::{NodeView, ShardView};
 use crate::ids::{Epoch, Revision, ShardId};
 use crate::wire::Route;
 
-/// A borrowed map, which stays as it is while this is held. Drop it soon, and before any wait. To keep a map for longer, take it by
-/// [`MapCache::get`](super::MapCache::get).
+/// A borrowed map, which does not change while the guard is held. Drop it soon, and before any wait. To hold a map for longer,
+/// use [`MapCache::get`](super::MapCache::get).
 #[derive(Debug)]
 pub struct MapGuard(pub(super) arc_swap::Guard<Arc<CompactMap>>);
 
@@ -21,7 +21,7 @@ impl Deref for MapGuard {
     }
 }
 
-/// Where a key goes by one map.
+/// The route of a key, according to one version of the map.
 #[derive(Debug)]
 pub struct Routed {
     map: MapGuard,
@@ -37,51 +37,51 @@ impl Routed {
         Some(Self { map, shard, epoch })
     }
 
-    /// The key's shard.
+    /// Returns the key's shard.
     #[inline]
     pub fn shard(&self) -> ShardId {
         self.shard
     }
 
-    /// The shard's epoch, which goes with each request.
+    /// Returns the shard's epoch, which must be sent with each request.
     #[inline]
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// The shard, with its copies.
+    /// Returns the shard with its copies.
     #[inline]
     pub fn view(&self) -> Option<ShardView<'_>> {
         self.map.shard(self.shard)
     }
 
-    /// The node that takes the shard's writes, if it has an address.
+    /// Returns the shard's primary, if it has one with a known address.
     #[inline]
     pub fn primary(&self) -> Option<NodeView<'_>> {
         self.view()?.primary().filter(|node| node.addr().is_some())
     }
 
-    /// The full copies other than the primary, in order.
+    /// Iterates in order over the replicas that have a known address.
     pub fn replicas(&self) -> impl Iterator<Item = NodeView<'_>> {
         self.view().into_iter().flat_map(|shard| shard.replicas()).filter(|node| node.addr().is_some())
     }
 
-    /// The in-sync set, the primary first.
+    /// Iterates over the in-sync set, starting with the primary.
     pub fn in_sync(&self) -> impl Iterator<Item = NodeView<'_>> {
         self.view().into_iter().flat_map(|shard| shard.in_sync())
     }
 
-    /// As in the map.
+    /// Returns the map's generation.
     pub fn generation(&self) -> u64 {
         self.map.generation
     }
 
-    /// As in the map.
+    /// Returns the map's revision.
     pub fn revision(&self) -> Revision {
         self.map.revision
     }
 
-    /// Owned, as `GET /v1/route` answers.
+    /// Returns an owned route in the format of `GET /v1/route`.
     pub fn to_wire(&self, key: &str) -> Route {
         Route {
             key: key.to_owned(),

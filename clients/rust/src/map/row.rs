@@ -1,23 +1,23 @@
-//! A shard's row in 32 bytes, and the chunks that rows are kept in.
+//! The shard table of a map: one 32-byte row per shard, stored in copy-on-write chunks.
 //!
-//! A node is a small integer (its index among the map's [places](super::places)). The rows of [`CHUNK`] shards are copied
-//! together when one of them changes, and all others are shared with the map before the change.
+//! A row refers to a node by its index in the [node table](super::places). A change to a row copies its chunk of [`CHUNK`] rows.
+//! All other chunks stay shared with the previous map.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::ids::Epoch;
 
-/// Rows that change together: 32 KiB are copied for a change, and 1,000,000 shards need 977 pointers.
+/// Rows per chunk. A change copies 32 KiB, and 1,000,000 shards need 977 pointers.
 pub(super) const CHUNK: usize = 1_024;
 
-/// Copies that stand in the row itself: replication by 4 and one that moves.
+/// Copies that are stored inline in a row: enough for replication factor 4 plus a migration target.
 const INLINE: usize = 5;
 
-/// Copies that a row can count. Control nodes take a replication factor of at most 7.
+/// Maximum number of copies in a row. Control nodes accept a replication factor of at most 7.
 pub(super) const MAX_COPIES: usize = 255;
 
-/// A node that has a copy, and whether that copy is in sync, in one integer.
+/// One copy of a shard: its node's index and its in-sync flag, packed into one integer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Seat(u32);
 
@@ -26,7 +26,7 @@ impl Seat {
         Self(place << 1 | u32::from(in_sync))
     }
 
-    /// Index among the places.
+    /// Returns the node's index in the node table.
     pub(super) fn place(self) -> u32 {
         self.0 >> 1
     }
@@ -36,13 +36,13 @@ impl Seat {
     }
 }
 
-/// What a row says of its seats, besides who they are.
+/// The fields of a row other than its list of copies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) epoch: Epoch,
-    /// All seats: the primary, the replicas, then who is in sync without being either (the target of a move that ends).
+    /// Number of copies. They are ordered: primary, replicas, then other in-sync nodes (the target of a move that is finishing).
     pub(super) seats: u8,
-    /// The primary and the replicas.
+    /// Number of copies that are the primary or a replica.
     pub(super) full: u8,
     pub(super) has_primary: bool,
 }
@@ -68,23 +68,23 @@ impl Row {
     }
 }
 
-/// All rows. Cloning shares them.
+/// The shard table. Clones share memory.
 #[derive(Clone, Debug)]
 pub(super) struct Rows {
-    /// From a shard to its row it is one step that may miss the caches, and a table of 16 KB for 1,000,000 shards.
+    /// A lookup risks one cache miss, for the row. The table of chunks takes only 16 KB for 1,000,000 shards.
     chunks: Arc<[Arc<[Row]>]>,
-    /// The seats of rows that have more than [`INLINE`]: hardly any.
+    /// Overflow storage for the rare rows with more than [`INLINE`] copies.
     wide: Arc<BTreeMap<usize, Box<[Seat]>>>,
 }
 
 impl Rows {
-    /// `count` rows that nobody has said anything of.
+    /// Creates `count` empty rows.
     pub(super) fn new(count: usize) -> Self {
         let chunk = |at: usize| Arc::from(vec![Row::default(); CHUNK.min(count - at * CHUNK)]);
         Self { chunks: (0..count.div_ceil(CHUNK)).map(chunk).collect(), wide: Arc::default() }
     }
 
-    /// What a shard's row says.
+    /// Returns a shard's row.
     #[inline]
     pub(super) fn get(&self, shard: usize) -> Option<(Head, &[Seat])> {
         let row = self.chunks.get(shard / CHUNK)?.get(shard % CHUNK)?;
@@ -94,7 +94,7 @@ impl Rows {
         }
     }
 
-    /// Copies what is shared of the row's chunk; a shard that does not exist is let pass.
+    /// Replaces a row, first copying its chunk if that is shared. Ignores a shard that does not exist.
     pub(super) fn set(&mut self, shard: usize, head: Head, seats: &[Seat]) {
         let chunk = Arc::make_mut(&mut self.chunks).get_mut(shard / CHUNK);
         let Some(row) = chunk.and_then(|chunk| Arc::make_mut(chunk).get_mut(shard % CHUNK)) else { return };
@@ -112,7 +112,7 @@ impl Rows {
         }
     }
 
-    /// Bytes that they take, what the allocator adds apart.
+    /// Returns the size in bytes, excluding allocator overhead.
     pub(super) fn bytes(&self) -> usize {
         let counts = 2 * size_of::<usize>();
         let chunks: usize = self.chunks.iter().map(|chunk| size_of_val::<[Row]>(chunk) + counts).sum();
@@ -121,7 +121,7 @@ impl Rows {
         self.chunks.len() * size_of::<Arc<[Row]>>() + chunks + wide + nodes
     }
 
-    /// How many chunks `other` does not share.
+    /// Counts the chunks that are not shared with `other`.
     #[cfg(test)]
     pub(super) fn unshared(&self, other: &Self) -> usize {
         self.chunks.iter().zip(&*other.chunks).filter(|(a, b)| !Arc::ptr_eq(a, b)).count()
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_grows_wide_and_narrow_again_leaves_nothing_behind() {
+    fn overflow_storage_is_freed_when_row_shrinks() {
         let mut rows = Rows::new(CHUNK + 1);
         let seats: Vec<Seat> = (0..9).map(|place| Seat::new(place, place % 2 == 0)).collect();
         let head = |count: usize| Head { seats: u8::try_from(count).unwrap(), ..Head::default() };

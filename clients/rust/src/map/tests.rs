@@ -86,7 +86,7 @@ fn registered(id: &NodeId, at: &MapNode) -> WatchChange {
 }
 
 #[test]
-fn an_older_map_is_ignored_and_a_higher_generation_wins_over_revisions() {
+fn maps_are_ordered_by_generation_then_revision() {
     let cache = MapCache::new();
     assert!(cache.install(map(1, 10)));
     assert!(!cache.install(map(1, 9)));
@@ -117,10 +117,10 @@ fn a_change_moves_the_route_and_is_applied_once() {
 }
 
 #[test]
-fn a_route_borrows_what_it_says_and_has_an_owned_form() {
+fn route_borrows_from_the_map_and_has_an_owned_form() {
     let cache = MapCache::new();
     cache.install(map(1, 10));
-    // The types say it: names and addresses are borrowed from the map, not copied.
+    // The type annotations check that ids and addresses are borrowed from the map, not copied.
     let routed: Routed = cache.route("k").unwrap();
     let (id, addr): (&NodeId, Option<&str>) = {
         let primary = routed.primary().unwrap();
@@ -135,7 +135,7 @@ fn a_route_borrows_what_it_says_and_has_an_owned_form() {
 }
 
 #[test]
-fn a_change_of_an_unknown_kind_is_let_pass() {
+fn unknown_change_type_is_ignored() {
     let text = r#"{"revision":12,"changes":[{"type":"balloon","x":1},{"type":"node_removed","id":"d2"}]}"#;
     let event: WatchEvent = serde_json::from_str(text).unwrap();
     assert_eq!(event.changes[0], WatchChange::Other);
@@ -159,7 +159,7 @@ fn a_change_round_trips_with_its_type() {
 }
 
 #[test]
-fn a_change_of_one_shard_shares_all_other_chunks_with_the_map_before() {
+fn shard_change_copies_only_one_chunk() {
     let mut wire = map(1, 10);
     wire.num_shards = 10_000;
     wire.shards = vec![wire.shards[0].clone(); 10_000];
@@ -173,7 +173,7 @@ fn a_change_of_one_shard_shares_all_other_chunks_with_the_map_before() {
 }
 
 #[test]
-fn names_that_come_and_go_do_not_make_the_map_grow_for_ever() {
+fn node_churn_does_not_grow_the_map() {
     let cache = MapCache::new();
     cache.install(map(1, 10));
     for turn in 0..5_000_u64 {
@@ -188,7 +188,7 @@ fn names_that_come_and_go_do_not_make_the_map_grow_for_ever() {
 }
 
 #[test]
-fn a_reader_goes_on_while_whoever_changes_the_map_holds_its_lock() {
+fn reader_is_not_blocked_by_writer_locks() {
     let cache = MapCache::new();
     cache.install(map(1, 10));
     let changing = cache.inner.changing.lock().unwrap();
@@ -197,14 +197,14 @@ fn a_reader_goes_on_while_whoever_changes_the_map_holds_its_lock() {
     let read = std::thread::spawn(move || {
         (reader.route("k").unwrap().shard(), reader.get().unwrap().revision, reader.version().unwrap())
     });
-    // It would never end if it waited for either lock.
+    // The join would hang if the reader needed either lock.
     let (_, revision, version) = read.join().unwrap();
     assert_eq!((revision, version.revision), (Revision(10), Revision(10)));
     drop((changing, noting));
 }
 
 #[test]
-fn readers_see_every_map_whole_while_it_changes_under_them() {
+fn concurrent_readers_see_consistent_maps() {
     let cache = MapCache::new();
     cache.install(map(1, 10));
     let done = std::sync::atomic::AtomicBool::new(false);
@@ -230,7 +230,7 @@ fn readers_see_every_map_whole_while_it_changes_under_them() {
     });
 }
 
-/// One of few nodes, so that changes meet.
+/// Picks from a small set of nodes, so that changes collide.
 fn some_node() -> impl Strategy<Value = NodeId> {
     (0..9_u32).prop_map(|n| node(&format!("d{n}")))
 }
@@ -247,7 +247,7 @@ fn some_row() -> impl Strategy<Value = MapShard> {
             at += 1;
             picks >> at & 1 == 1
         });
-        // Somebody may be in sync without being a replica: the target of a move that ends.
+        // The target of a move that is finishing may be in sync without being a replica.
         let outside = picks & 1 == 1 && ids.len() > 1;
         let (mut replicas, mut primary) = (ids, None);
         if outside {

@@ -1,4 +1,4 @@
-//! A shard and a node of a map. They borrow from the map, so that reading copies and allocates nothing.
+//! Views of a shard and a node. They borrow from the map, so reading neither copies nor allocates.
 
 use super::places::{Place, Places};
 use super::row::{Head, Seat};
@@ -8,9 +8,9 @@ use crate::wire::{MapNode, NodeStatus, RouteNode};
 /// A shard of a map.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardView<'a> {
-    /// Its number.
+    /// The shard's id.
     pub id: ShardId,
-    /// Its epoch.
+    /// The shard's epoch.
     pub epoch: Epoch,
     places: &'a Places,
     head: Head,
@@ -23,21 +23,21 @@ impl<'a> ShardView<'a> {
         Self { id, epoch: head.epoch, places, head, seats }
     }
 
-    /// The node that takes its writes.
+    /// Returns the primary, which accepts the shard's writes.
     #[inline]
     pub fn primary(&self) -> Option<NodeView<'a>> {
         let seat = self.seats.first().filter(|_| self.head.has_primary)?;
         self.node(*seat)
     }
 
-    /// The full copies other than the primary, in order.
+    /// Iterates in order over the full copies other than the primary.
     pub fn replicas(&self) -> impl Iterator<Item = NodeView<'a>> + use<'a> {
         let (shard, full) = (*self, usize::from(self.head.full));
         let seats = &self.seats[usize::from(self.head.has_primary)..full];
         seats.iter().filter_map(move |seat| shard.node(*seat))
     }
 
-    /// The in-sync set, the primary first.
+    /// Iterates over the in-sync set, starting with the primary.
     pub fn in_sync(&self) -> impl Iterator<Item = NodeView<'a>> + use<'a> {
         let shard = *self;
         let seats = self.seats.iter().filter(|seat| seat.is_in_sync());
@@ -53,7 +53,7 @@ impl<'a> ShardView<'a> {
 /// A node of a map.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeView<'a> {
-    /// Its name.
+    /// The node's id.
     pub id: &'a NodeId,
     place: &'a Place,
 }
@@ -64,24 +64,24 @@ impl<'a> NodeView<'a> {
         Self { id: &place.id, place }
     }
 
-    /// `host:port` where it answers; none for a node that was deleted.
+    /// Returns the node's `host:port`, or `None` if the node was deleted.
     #[inline]
     pub fn addr(&self) -> Option<&'a str> {
         self.place.addr.as_deref()
     }
 
-    /// Its committed status; none for a node that was deleted.
+    /// Returns the node's committed status, or `None` if the node was deleted.
     #[inline]
     pub fn status(&self) -> Option<NodeStatus> {
         self.place.addr.as_ref().map(|_| self.place.status)
     }
 
-    /// Failure domain above racks.
+    /// Returns the node's zone: a failure domain that contains racks.
     pub fn zone(&self) -> Option<&'a str> {
         self.place.zone()
     }
 
-    /// Failure domain above nodes.
+    /// Returns the node's rack: a failure domain that contains nodes.
     pub fn rack(&self) -> Option<&'a str> {
         self.place.rack()
     }
@@ -92,7 +92,7 @@ impl<'a> NodeView<'a> {
         Some(MapNode { addr: self.addr()?.to_owned(), zone, rack, status: self.status()? })
     }
 
-    /// Owned, of a node that can be reached by its address.
+    /// Returns the owned wire form, or `None` if the node has no address.
     pub fn to_wire(&self) -> Option<RouteNode> {
         Some(RouteNode { id: self.id.clone(), addr: self.addr()?.to_owned() })
     }

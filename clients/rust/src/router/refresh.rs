@@ -1,4 +1,4 @@
-//! Requests for a newer map, one at a time on behalf of all callers that wait for it.
+//! Fetches a newer map on demand. All waiting callers share one request at a time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,34 +12,34 @@ use crate::ids::Revision;
 use crate::map::{MapCache, Way};
 use crate::watch::Reader;
 
-/// How long a control node may wait for a change before it answers, in milliseconds. The change that a data node acts upon is
-/// committed, so the answer comes at once unless the control node lags behind.
+/// The long-poll timeout, in milliseconds. A data node acts only on committed changes, so the response is immediate unless the
+/// control node is lagging.
 const WAIT_MS: u64 = 1_000;
 
-/// How long an event stream may take, in milliseconds, to deliver a change that a data node knows already.
+/// How long to wait for the event stream to deliver a change that a data node already knows, in milliseconds.
 const STREAM_GRACE_MS: u64 = 20;
 
-/// A stream works if it delivered an event within this time, in milliseconds. Control nodes send one every 5 s.
+/// A stream counts as healthy if it delivered an event within this many milliseconds. Control nodes send one every 5 s.
 const STREAM_WORKS_MS: u64 = 6_000;
 
 /// The callers that wait for a newer map.
 #[derive(Debug, Default)]
 pub(super) struct Demand {
-    /// How many wait for a map newer than each revision.
+    /// The number of waiting callers, by the revision that they have already seen.
     waiting: Mutex<BTreeMap<Option<Revision>, usize>>,
     /// Notified when another caller begins to wait.
     added: Notify,
 }
 
 impl Demand {
-    /// Registers a caller that waits for a newer map than `seen`, until the guard is dropped.
+    /// Registers a caller as waiting for a map newer than `seen`, until the guard is dropped.
     pub(super) fn register(&self, seen: Option<Revision>) -> Waiting<'_> {
         *self.waiting().entry(seen).or_insert(0) += 1;
         self.added.notify_one();
         Waiting { demand: self, seen }
     }
 
-    /// Whether a caller waits for a newer map than that of revision `held`.
+    /// Whether any caller is waiting for a map newer than revision `held`.
     fn exceeds(&self, held: Option<Revision>) -> bool {
         self.waiting().last_key_value().is_some_and(|(seen, _)| *seen >= held)
     }
@@ -49,7 +49,7 @@ impl Demand {
     }
 }
 
-/// A caller that waits.
+/// Unregisters a waiting caller when dropped.
 pub(super) struct Waiting<'a> {
     demand: &'a Demand,
     seen: Option<Revision>,
@@ -67,7 +67,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Reads newer maps while callers wait for them, one request after the other, until `shutdown`.
+/// Fetches newer maps, one request at a time, whenever callers are waiting. Runs until `shutdown`.
 pub(super) async fn refresh_on_demand(
     control: ControlClient,
     cache: MapCache,
@@ -119,7 +119,7 @@ impl Refresher {
         self.demand.exceeds(self.held())
     }
 
-    /// If the event stream works, gives it a moment to deliver the newer map.
+    /// If the event stream is healthy, waits briefly for it to deliver the newer map.
     async fn wait_for_stream(&self) {
         let freshness = self.cache.freshness();
         let lately = freshness.current_ms_ago.is_some_and(|ago| ago <= STREAM_WORKS_MS);

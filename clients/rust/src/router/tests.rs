@@ -8,7 +8,7 @@ use crate::control::scripted::{Request, Response, Scripted, problem};
 use crate::map::Way;
 use crate::watch::tests::{Streams, changes, map_at};
 
-/// A router whose stream has no events.
+/// Starts a router whose stream has no events.
 async fn router_at(node: &Scripted) -> Router {
     let mut options = ControlOptions::new(vec![node.addr.to_string()]);
     options.attempt_timeout_ms = 500;
@@ -23,7 +23,7 @@ fn polls_for_changes(node: &Scripted) -> usize {
     node.requests_for("/v1/watch").iter().filter(|request| !request.wants_stream()).count()
 }
 
-/// Answers maps, and opens streams that stay silent. `None` for a poll for changes.
+/// Serves the map, and opens streams that send nothing. Returns `None` for a long poll.
 fn silent_stream(streams: &Streams, request: &Request) -> Option<Response> {
     match request.path() {
         "/v1/map" => Some(Response::Json(200, map_at(1, 10))),
@@ -34,7 +34,7 @@ fn silent_stream(streams: &Streams, request: &Request) -> Option<Response> {
 }
 
 #[tokio::test]
-async fn many_who_were_refused_cause_one_request_and_are_all_woken_by_it() {
+async fn concurrent_refreshes_share_one_request() {
     let (release, released) = tokio::sync::watch::channel(false);
     let streams = Streams::default();
     let node = Scripted::start(move |request| {
@@ -63,7 +63,7 @@ async fn many_who_were_refused_cause_one_request_and_are_all_woken_by_it() {
 }
 
 #[tokio::test]
-async fn a_refresh_is_bounded_and_says_that_it_brought_nothing() {
+async fn refresh_times_out_and_returns_false() {
     let streams = Streams::default();
     let node =
         Scripted::start(move |request| silent_stream(&streams, request).unwrap_or(Response::Silence)).await;
@@ -73,7 +73,7 @@ async fn a_refresh_is_bounded_and_says_that_it_brought_nothing() {
 }
 
 #[tokio::test]
-async fn a_refresh_that_fails_is_tried_again_while_somebody_waits() {
+async fn failed_refresh_is_retried_while_a_caller_waits() {
     let count = AtomicU32::new(0);
     let streams = Streams::default();
     let node = Scripted::start(move |request| {
@@ -90,7 +90,7 @@ async fn a_refresh_that_fails_is_tried_again_while_somebody_waits() {
 }
 
 #[tokio::test]
-async fn no_request_is_sent_where_nobody_waits_for_a_newer_map() {
+async fn no_request_without_a_waiting_caller() {
     let streams = Streams::default();
     let node =
         Scripted::start(move |request| silent_stream(&streams, request).unwrap_or_else(|| changes(11))).await;

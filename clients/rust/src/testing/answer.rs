@@ -1,4 +1,4 @@
-//! The routing of requests, and their answers.
+//! Request routing and responses of the mock coordinator.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::control::{Body, Exchange, ExchangeError};
 use crate::ids::{MigrationId, NodeId, Revision, ShardId};
 use crate::wire::{MigrateRequest, ReportsResponse};
 
-/// A successful answer.
+/// A successful response.
 pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) kind: &'static str,
@@ -112,7 +112,7 @@ impl Exchange for Coordinator {
         if loses.is_some() {
             return Err(ExchangeError("lost, as the test wants it".to_owned()));
         }
-        // A long poll may have waited into a silence.
+        // The `silent` fault may have been set while a long poll was waiting.
         if self.inner.faults.borrow().silent {
             self.pass(&request.path).await?;
         }
@@ -136,7 +136,8 @@ fn respond(answer: Answer, revision: Revision) -> Result<http::Response<Body>, h
 }
 
 impl Coordinator {
-    /// Applies the faults on the way of a request. `Some` if it is to be lost; the value is whether it takes effect.
+    /// Applies the injected faults to a request. Returns `Some` if the request or its response is to be dropped. The value is
+    /// whether the request still takes effect.
     async fn pass(&self, path: &str) -> Result<Option<bool>, ExchangeError> {
         let mut faults = self.inner.faults.subscribe();
         let now = faults.borrow_and_update().clone();
@@ -144,7 +145,7 @@ impl Coordinator {
             tokio::time::sleep(now.delay).await;
         }
         if faults.borrow_and_update().silent {
-            // The client times out before, or sees the connection break.
+            // The client either times out first or sees the connection break.
             drop(faults.wait_for(|faults| !faults.silent).await);
             return Err(ExchangeError("silence, as the test wants it".to_owned()));
         }
@@ -156,7 +157,7 @@ impl Coordinator {
         Ok(loses)
     }
 
-    /// Answers a request. A write that is repeated under the same key gets the same answer again, even a refusal.
+    /// Handles a request. A write that is retried with the same idempotency key gets the original response, even an error.
     async fn answered(&self, request: &Request, key: Option<&str>) -> Result<Answer, Refusal> {
         if self.inner.faults.borrow().unavailable {
             return Err(Refusal::new(503, "no_leader", "as the test wants it"));
@@ -265,7 +266,7 @@ impl Coordinator {
     }
 }
 
-/// A list with all items on one page.
+/// Returns a list response with all items on one page.
 fn list<T: Serialize>(name: &str, all: &[T]) -> Result<Answer, Refusal> {
     let mut page = serde_json::Map::new();
     let all = serde_json::to_value(all).map_err(|error| Refusal::new(500, "internal", error.to_string()))?;

@@ -1,44 +1,44 @@
-//! Faults of the coordinator, and on the way to it.
+//! Injectable faults of the mock coordinator and of the network to it.
 
 use std::time::Duration;
 
-/// Requests that are lost.
+/// A rule that drops matching requests or their responses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lost {
-    /// A part of their path, such as `/reports`.
+    /// A substring of the request path, such as `/reports`.
     pub path: String,
-    /// How many more requests to lose.
+    /// How many more matching requests the rule applies to.
     pub left: u32,
-    /// The requests take effect, and only their answers are lost.
+    /// If true, the requests take effect, and only their responses are dropped.
     pub takes_effect: bool,
 }
 
-/// The faults. There are none by default.
+/// The injected faults. There are none by default.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
-    /// No request is answered while this is set, including long polls and watches. They wait, and then fail without having taken
-    /// effect.
+    /// While this is set, no request gets a response, including long polls and watches. Requests hang, and then fail without
+    /// taking effect.
     pub silent: bool,
-    /// Everything is answered with 503 `no_leader`.
+    /// Every request fails with 503 `no_leader`.
     pub unavailable: bool,
-    /// Each request waits so long before it takes effect.
+    /// The delay before each request takes effect.
     pub delay: Duration,
-    /// Requests to lose. The first entry that matches counts.
+    /// The drop rules. The first matching rule applies.
     pub lost: Vec<Lost>,
 }
 
 impl Faults {
-    /// Loses the next `count` requests whose path contains `path`: they take no effect.
+    /// Drops the next `count` requests whose path contains `path`. They don't take effect.
     pub fn lose_requests(&mut self, path: &str, count: u32) {
         self.lost.push(Lost { path: path.to_owned(), left: count, takes_effect: false });
     }
 
-    /// Loses the answers to the next `count` requests whose path contains `path`.
+    /// Drops the responses to the next `count` requests whose path contains `path`.
     pub fn lose_answers(&mut self, path: &str, count: u32) {
         self.lost.push(Lost { path: path.to_owned(), left: count, takes_effect: true });
     }
 
-    /// Whether a request to `path` is lost, and if so, whether it takes effect.
+    /// Applies the drop rules to a request for `path`. If one matches, returns whether the request still takes effect.
     pub(super) fn loses(&mut self, path: &str) -> Option<bool> {
         let lost = self.lost.iter_mut().find(|lost| lost.left > 0 && path.contains(&lost.path))?;
         lost.left -= 1;

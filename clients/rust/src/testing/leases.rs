@@ -1,4 +1,4 @@
-//! Registrations, heartbeats, leases, and which nodes are down (docs/design.md, "Leases").
+//! Registration, heartbeats, leases and node liveness (docs/internals/design.md, "Leases").
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::ids::{Incarnation, NodeId, Revision, ShardId};
 use crate::wire::{HeartbeatRequest, HeartbeatResponse, Phase, RegisterRequest, RegisterResponse};
 
 impl Rows {
-    /// The end of a lease that is granted now, as the coordinator counts it: 1.05 times the node's.
+    /// Returns when a lease granted now expires. The coordinator counts 1.05 times as long as the node.
     fn lease_end(&self) -> Instant {
         Instant::now() + Duration::from_millis(self.options.lease_ms.saturating_mul(105).div_ceil(100))
     }
@@ -50,7 +50,7 @@ impl Rows {
         Ok(())
     }
 
-    /// Takes in that the node restarted: raises the epochs of the shards that it leads, and puts back its migrations.
+    /// Handles a node's restart: increments the epochs of the shards where it is primary, and resets its migrations.
     fn restarted(&mut self, node: &NodeId) {
         for id in self.shard_ids() {
             let Ok(mut row) = self.row(id) else { continue };
@@ -93,7 +93,7 @@ impl Rows {
         })
     }
 
-    /// Takes in a heartbeat. It makes a node that is down alive, unless its assignments are outdated.
+    /// Handles a heartbeat. A node that is down becomes alive, unless its assignments are outdated.
     pub(super) fn heartbeat(
         &mut self,
         node: &NodeId,
@@ -106,6 +106,11 @@ impl Rows {
             let detail = format!("{node} runs as incarnation {}", row.incarnation);
             return Err(Refusal::new(409, "stale_incarnation", detail));
         }
+        if request.installed_revision > revision {
+            let detail =
+                format!("`installed_revision` is in the future, the cluster is at revision {revision}");
+            return Err(Refusal::new(422, "invalid", detail));
+        }
         if !request.partial {
             row.held.clear();
         }
@@ -117,13 +122,13 @@ impl Rows {
             row.down = false;
         }
         let grants = row.is_granted && !row.down;
-        // The lease of a node with outdated assignments runs out like a silent one's.
+        // A node with outdated assignments gets no extension, so its lease expires as if it sent no heartbeats.
         if grants && !is_behind {
             row.lease_until = lease_end;
         }
         let want_all = std::mem::take(&mut row.wants_all);
         Ok(HeartbeatResponse {
-            // A lease of 0 ms is none. The rest of the answer is still useful.
+            // 0 ms means no lease. The rest of the response is still useful.
             lease_ms: if grants { self.options.lease_ms } else { 0 },
             assigned_revision: row.assigned,
             generation: GENERATION,
@@ -132,7 +137,7 @@ impl Rows {
         })
     }
 
-    /// Stops granting leases to the node, and returns the end of its present one.
+    /// Stops granting leases to the node, and returns when its current lease expires.
     pub(super) fn stop_granting(&mut self, node: &NodeId) -> Option<Instant> {
         let row = self.nodes.get_mut(node)?;
         row.is_granted = false;

@@ -1,4 +1,4 @@
-//! Migrations and failovers (docs/design.md, "Ownership of shards"; docs/migration.md).
+//! Migrations and failovers (docs/internals/design.md, "Ownership of shards"; docs/concepts/migration.md).
 
 use super::refusal::Refusal;
 use super::rows::{MigrationRow, Rows, ShardRow, now};
@@ -65,7 +65,7 @@ impl Rows {
         Ok(id)
     }
 
-    /// The primary of a shard, if the shard can migrate now.
+    /// Returns the shard's primary, or an error if the shard can't be migrated now.
     fn migratable(&self, shard: ShardId, row: &ShardRow) -> Result<NodeId, Refusal> {
         if let Some(id) = row.migration {
             let detail = format!("shard {shard} has migration {id} already");
@@ -114,7 +114,7 @@ impl Rows {
         }
     }
 
-    /// Continues a migration whose target was taken into the in-sync set.
+    /// Advances a migration whose target has joined the in-sync set.
     pub(super) fn admitted(&mut self, row: &mut ShardRow, migration: MigrationRow) {
         if migration.kind == MigrationKind::Move && migration.from == row.primary {
             self.begin_hand_over(row, migration.id);
@@ -123,7 +123,7 @@ impl Rows {
         }
     }
 
-    /// Completes a hand-over if the target is in sync and alive. Otherwise the old primary goes on with a higher epoch.
+    /// Completes a hand-over if the target is in sync and alive. Otherwise the old primary continues with a higher epoch.
     pub(super) fn end_hand_over(&mut self, row: &mut ShardRow, migration: MigrationRow, why: &str) {
         match migration.to.clone().filter(|to| row.is_in_sync(to) && self.is_alive(to)) {
             Some(to) => self.promote(row, &to, "cut over"),
@@ -173,7 +173,7 @@ impl Rows {
         self.put_migration(MigrationRow { phase: Phase::Aborted, error: Some(why.to_owned()), ..migration });
     }
 
-    /// Puts a migration back to `preparing`, with the shard's epoch, since its two sides have to agree again.
+    /// Resets a migration to `preparing` at the shard's current epoch, since the primary and the target must prepare again.
     pub(super) fn put_back(&mut self, row: &ShardRow, migration: MigrationRow, why: &str) {
         if matches!(migration.phase, Phase::Preparing | Phase::Copying | Phase::Admitting) {
             self.put_migration(MigrationRow {
@@ -205,7 +205,7 @@ impl Rows {
         }
     }
 
-    /// Fails over from nodes that are down, and ends migrations to them.
+    /// Fails over the shards of nodes that are down, and aborts migrations to those nodes.
     pub(super) fn fail_over_all(&mut self) {
         for id in self.shard_ids() {
             let Ok(mut row) = self.row(id) else { continue };
@@ -236,7 +236,7 @@ impl Rows {
         }
     }
 
-    /// The next primary: an in-sync copy, preferably one that is alive, and then the migration's target.
+    /// Chooses the next primary among the in-sync copies. Prefers a live node first, and the migration's target second.
     pub(super) fn successor(&self, row: &ShardRow) -> Option<NodeId> {
         let target = self.active(row).and_then(|migration| migration.to);
         let others = row.in_sync.iter().filter(|node| !row.leads(node));
@@ -254,8 +254,8 @@ impl Rows {
         }
     }
 
-    /// Takes in the loss of a copy: it leaves the in-sync set and becomes a learner copy, and another copy takes over its
-    /// primaryship. If it was the last copy in sync, it stays, and the shard is marked as lost.
+    /// Handles a lost copy: it leaves the in-sync set and becomes a learner. If it was the primary, another copy is promoted. If
+    /// it was the last in-sync copy, it stays assigned, and the shard is marked as lost.
     pub(super) fn lose(&mut self, row: &mut ShardRow, node: &NodeId) {
         if row.leads(node) {
             let Some(successor) = self.successor(row) else {

@@ -37,7 +37,7 @@ impl Rows {
             let (addr, incarnation) = (at.registration.addr.clone(), at.incarnation);
             Some(CopyInfo { node: id.clone(), addr, incarnation, role: Self::role(row, id)?, down: at.down })
         };
-        // In sync and alive, and preferably not the primary.
+        // The source must be in sync and alive, and is preferably not the primary.
         let able = row.in_sync.iter().filter(|id| self.is_alive(id));
         let source = able.clone().find(|id| !row.leads(id)).or_else(|| able.clone().next());
         let migration = self.active(row).filter(|migration| migration.phase != Phase::Queued);
@@ -94,7 +94,7 @@ impl Rows {
         history.is_some_and(|history| history.0.values().any(|(_, at)| *at > since))
     }
 
-    /// The node's assignments. With `since`, only those that changed after it.
+    /// Returns the node's assignments. With `since`, returns only those that changed after that revision.
     pub(super) fn assignments_answer(
         &self,
         node: &NodeId,

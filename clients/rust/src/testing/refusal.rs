@@ -1,8 +1,8 @@
-//! Refusals of requests.
+//! Error responses of the mock coordinator.
 
 use crate::wire::Problem;
 
-/// Why a request was refused. A refused request has changed nothing.
+/// Why a request was rejected. A rejected request changes nothing.
 #[derive(Clone, Debug)]
 pub(super) struct Refusal {
     pub(super) status: u16,

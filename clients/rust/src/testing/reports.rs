@@ -1,4 +1,4 @@
-//! Reports of nodes. Each is accepted or refused on its own, and a refused one changes nothing.
+//! Handles the reports of data nodes. Each is accepted or rejected independently, and a rejected one changes nothing.
 
 use super::Taken;
 use super::refusal::Refusal;
@@ -52,7 +52,7 @@ impl Rows {
             if !Self::holds(&row, node) {
                 return refused("conflict", "the node has no copy");
             }
-            // The copy of a founding shard is just created anew.
+            // If the shard is still being initialized, the node simply creates the copy again.
             let is_known = row.lost && row.leads(node);
             if !row.founding && !is_known {
                 self.lose(&mut row, node);
@@ -79,7 +79,7 @@ impl Rows {
         Ok(())
     }
 
-    /// The migration that the report names, in the phase that it names.
+    /// Returns the active migration if it matches the report's migration id, epoch and phase.
     fn migration_of(&self, row: &ShardRow, report: &Report) -> Result<MigrationRow, Refusal> {
         let named = self.active(row).filter(|migration| report.migration == Some(migration.id));
         match named {

@@ -1,4 +1,4 @@
-//! The state of the coordinator as rows, and the revisions of its changes.
+//! The state of the mock coordinator, and the revisions of its changes.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::wire::{
 /// The cluster's generation. It never changes, since nothing is ever restored.
 pub(super) const GENERATION: u64 = 1;
 
-/// The rows as watchers saw them last, without soft state. Each has the revision of its last change.
+/// The rows as last published to watchers, without soft state. Each has the revision of its last change.
 #[derive(Default)]
 pub(super) struct Views {
     pub(super) shards: BTreeMap<ShardId, Shard>,
@@ -28,7 +28,7 @@ pub(super) fn now() -> Time {
     Time::from_timestamp_millis(ms).unwrap_or_default()
 }
 
-/// The assignments of a node by shard, each with the revision of its last change. `None`: the shard is no longer assigned.
+/// A node's assignments by shard, each with the revision of its last change. `None` marks a shard that is no longer assigned.
 #[derive(Debug, Default)]
 pub(super) struct NodeHistory(pub(super) BTreeMap<ShardId, (Option<Assignment>, Revision)>);
 
@@ -37,12 +37,12 @@ pub(super) struct NodeRow {
     pub(super) registration: RegisterRequest,
     pub(super) incarnation: Incarnation,
     pub(super) down: bool,
-    /// The revision that grants name: the last one that took a primaryship from the node, or began to.
+    /// The `assigned_revision` of lease grants: the last revision that revoked a primary role of the node, or began to.
     pub(super) assigned: Revision,
     pub(super) installed: Revision,
     pub(super) held: BTreeMap<ShardId, HeldShard>,
     pub(super) wants_all: bool,
-    /// The end of its lease, as the coordinator counts it.
+    /// When the node's lease expires, as the coordinator counts it.
     pub(super) lease_until: Instant,
     pub(super) is_granted: bool,
     pub(super) heard_at: Option<Time>,
@@ -55,7 +55,7 @@ pub(super) struct ShardRow {
     pub(super) replicas: Vec<NodeId>,
     pub(super) learners: Vec<NodeId>,
     pub(super) retiring: Vec<(NodeId, Epoch)>,
-    /// Ascending.
+    /// Sorted by node id.
     pub(super) in_sync: Vec<NodeId>,
     pub(super) version: u64,
     pub(super) founding: bool,
@@ -81,7 +81,7 @@ pub(super) struct MigrationRow {
     pub(super) updated_at: Time,
 }
 
-/// The answer to a write, for its repetitions.
+/// The stored response to a write, which is replayed for retries.
 #[derive(Clone)]
 pub(super) struct Answered {
     /// Method, path and body.
@@ -95,7 +95,7 @@ pub(super) struct Rows {
     pub(super) revision: Revision,
     pub(super) nodes: BTreeMap<NodeId, NodeRow>,
     pub(super) shards: Vec<ShardRow>,
-    /// By id, from 1.
+    /// Ordered by id, which starts at 1.
     pub(super) migrations: Vec<MigrationRow>,
     pub(super) views: Views,
     pub(super) histories: BTreeMap<NodeId, NodeHistory>,
@@ -126,7 +126,7 @@ impl Rows {
         rows
     }
 
-    /// Lets `f` change the rows. If that changed anything that clients or nodes see, the revision rises.
+    /// Lets `f` change the rows. Increments the revision only if clients or nodes can see the change.
     pub(super) fn commit<T>(&mut self, f: impl FnOnce(&mut Self) -> T) -> T {
         let before = self.revision;
         self.revision = Revision(before.0 + 1);
@@ -134,7 +134,7 @@ impl Rows {
         let result = f(self);
         let event = self.refresh();
         let moved = self.note_assignments();
-        // A revision that grants name has to be published.
+        // A revision that lease grants refer to must be published.
         let named = named != self.nodes.values().map(|row| row.assigned).collect::<Vec<_>>();
         if event.changes.is_empty() && !moved && !named {
             self.revision = before;
@@ -154,7 +154,7 @@ impl Rows {
         self.shards.get(shard.0 as usize).cloned().ok_or_else(missing)
     }
 
-    /// The row at that epoch.
+    /// Returns the shard's row, or `stale_epoch` if its epoch is not `epoch`.
     pub(super) fn row_at(&self, shard: ShardId, epoch: Epoch) -> Result<ShardRow, Refusal> {
         let row = self.row(shard)?;
         if row.epoch == epoch {
@@ -191,7 +191,7 @@ impl Rows {
         }
     }
 
-    /// Makes further grants to `node` count only once it has installed this change.
+    /// Makes further lease grants to `node` valid only once it has installed this revision.
     pub(super) fn take_primaryship_from(&mut self, node: &NodeId) {
         let revision = self.revision;
         if let Some(row) = self.nodes.get_mut(node) {
@@ -236,7 +236,7 @@ impl ShardRow {
         self.primary.as_ref() == Some(node)
     }
 
-    /// Sets the members, and raises the version if they differ.
+    /// Sets the in-sync set, and increments its version if it changed.
     pub(super) fn set_in_sync(&mut self, mut members: Vec<NodeId>) {
         members.sort();
         if members != self.in_sync {

@@ -1,4 +1,4 @@
-//! The coordinator, tested by what data nodes and clients do with it.
+//! Tests the mock coordinator through the data nodes and clients that use it.
 
 mod nodes;
 
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 const SHARD: ShardId = ShardId(0);
 
 #[tokio::test(start_paused = true)]
-async fn copies_keep_what_they_acknowledged_through_a_migration_and_a_failover() {
+async fn acknowledged_writes_survive_migration_and_failover() {
     let mut cluster = Cluster::start(3).await;
     for n in 0..50 {
         cluster.write(&format!("k{n}")).await;
@@ -61,7 +61,7 @@ async fn copies_keep_what_they_acknowledged_through_a_migration_and_a_failover()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_copy_is_made_anew_by_a_migration() {
+async fn migration_rebuilds_a_lost_copy() {
     let mut cluster = Cluster::start(3).await;
     cluster.write("k").await;
     cluster.kill(2);
@@ -78,7 +78,7 @@ async fn a_lost_copy_is_made_anew_by_a_migration() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_a_silence_leases_run_out_and_they_come_back_after_it() {
+async fn leases_expire_during_an_outage_and_are_renewed_after_it() {
     let cluster = Cluster::start(2).await;
     cluster.write("before").await;
     cluster.coordinator.fault(|faults| faults.silent = true);
@@ -91,7 +91,7 @@ async fn in_a_silence_leases_run_out_and_they_come_back_after_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_requests_and_lost_answers_change_nothing_in_the_end() {
+async fn migration_survives_dropped_requests_and_responses() {
     let cluster = Cluster::start(3).await;
     cluster.coordinator.fault(|faults| {
         faults.lose_answers("/reports", 3);
@@ -105,7 +105,7 @@ async fn lost_requests_and_lost_answers_change_nothing_in_the_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_that_is_forgotten_registers_again() {
+async fn node_with_stale_incarnation_registers_again() {
     let cluster = Cluster::start(2).await;
     let epoch = cluster.coordinator.shard(SHARD).unwrap().epoch;
     cluster.coordinator.forget_run(&name(1));
@@ -127,7 +127,7 @@ async fn register(coordinator: &Coordinator, n: u64, store_id: &str) -> Result<(
     client.send::<crate::wire::RegisterResponse>(&call).await.map(drop)
 }
 
-/// Two nodes that nobody runs; the shards are opened by hand.
+/// Registers two nodes without running them, and assigns the shards.
 async fn by_hand() -> Coordinator {
     let coordinator = Coordinator::new(CoordinatorOptions::default());
     register(&coordinator, 1, "s1").await.unwrap();
@@ -137,7 +137,7 @@ async fn by_hand() -> Coordinator {
 }
 
 #[tokio::test(start_paused = true)]
-async fn assignments_are_sent_as_deltas_and_below_a_compaction_as_a_whole() {
+async fn assignments_are_deltas_until_compacted() {
     let coordinator = by_hand().await;
     let client = coordinator.client().unwrap();
     let ask = async |since| -> Result<AssignmentsResponse, ControlError> {
@@ -184,7 +184,7 @@ async fn a_router_follows_the_watch() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_possible_is_refused_and_changes_nothing() {
+async fn invalid_request_is_rejected_and_changes_nothing() {
     let cluster = Cluster::start(3).await;
     let (coordinator, client) = (&cluster.coordinator, cluster.coordinator.client().unwrap());
     let revision = || coordinator.shard(SHARD).unwrap().revision;
@@ -207,7 +207,7 @@ async fn what_is_not_possible_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_repeated_under_its_key_takes_effect_once() {
+async fn retried_write_takes_effect_once() {
     let coordinator = by_hand().await;
     let client = coordinator.client().unwrap();
     let call = ControlClient::registration(&name(1), &registration("s1")).unwrap();

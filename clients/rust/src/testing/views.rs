@@ -1,4 +1,4 @@
-//! The rows as clients see them, and the events of their changes for watchers.
+//! The client-facing views of the rows, and the watch events for their changes.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::wire::{
     NodeStatus, Shard, ShardMap, ShardStatus, WatchChange, WatchEvent,
 };
 
-/// Renews a view. If it has changed apart from its revision, the new one gets the revision `at`, and is returned.
+/// Recomputes a view. If anything but its revision changed, stores and returns it with the revision `at`.
 fn renew<K: Ord, V: Clone + PartialEq>(
     held: &mut BTreeMap<K, V>,
     key: K,
@@ -28,7 +28,7 @@ fn renew<K: Ord, V: Clone + PartialEq>(
 }
 
 impl Rows {
-    /// Renews all views, and returns the changes as an event for watchers.
+    /// Recomputes all views, and returns the changes as a watch event.
     pub(super) fn refresh(&mut self) -> WatchEvent {
         let (mut views, at) = (std::mem::take(&mut self.views), self.revision);
         let mut changes = Vec::new();
@@ -169,7 +169,7 @@ impl Rows {
         }
     }
 
-    /// The cluster with one control node, the leader. `at` is the address that the client used.
+    /// Returns a cluster view with a single control node as the leader. `at` is the address that the client used.
     pub(super) fn cluster(&self, at: &str) -> ClusterView {
         let url = format!("http://{at}");
         let id = NodeId::new("n1").ok();

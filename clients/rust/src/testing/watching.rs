@@ -1,4 +1,4 @@
-//! The long poll of assignments, and the watch.
+//! The mock coordinator's long poll for assignments, and its watch stream.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::control::{Body, ExchangeError};
 use crate::ids::{NodeId, Revision};
 use crate::wire::WatchBookmark;
 
-/// The interval of bookmarks on a watch without changes.
+/// The interval between bookmarks on an idle watch.
 const BOOKMARK: Duration = Duration::from_millis(500);
 
 /// The state of a watch.
@@ -36,7 +36,7 @@ impl Coordinator {
             let too_old = delta.is_some_and(|since| since < rows.compacted);
             since == Revision(0) || too_old || !rows.nodes.contains_key(node) || rows.has_news(node, since)
         });
-        // After the wait the answer has no changes.
+        // On a timeout, the response has no changes.
         if tokio::time::timeout(wait, news).await.is_err() {
             tracing::trace!(%node, "no news");
         }
@@ -74,7 +74,7 @@ impl Watching {
         let mut text = String::new();
         match self.sent {
             None => text = event("snapshot", rows.revision, &rows.map()),
-            // Changes since then were dropped, so the client has to begin anew.
+            // The changes since then were compacted, so the client must start over.
             Some(sent) if sent < rows.compacted => return None,
             Some(sent) => {
                 for change in rows.events.iter().filter(|event| event.revision > sent) {

@@ -1,14 +1,14 @@
-//! Reads that bring the map up to date without a stream.
+//! Updates the cached map by polling, without a stream.
 
 use crate::control::{Changed, ControlClient, ControlError};
 use crate::map::{MapCache, MapVersion, Way};
 
-/// What a control node offers, as a read shows.
+/// What a read showed that the control node supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Found {
     /// The changes since a revision.
     Changes,
-    /// Only the whole map, which was read.
+    /// Only the whole map, which has been loaded.
     Map,
 }
 
@@ -16,7 +16,7 @@ pub(crate) enum Found {
 pub(crate) struct Reader {
     control: ControlClient,
     cache: MapCache,
-    /// The version and `ETag` of the map that was last read whole.
+    /// The version and `ETag` of the last map that was loaded in full.
     tag: Option<(MapVersion, String)>,
 }
 
@@ -25,7 +25,7 @@ impl Reader {
         Self { control, cache, tag: None }
     }
 
-    /// Reads the map, unless the cache has the newest one.
+    /// Loads the whole map. The request is conditional if the cached map's `ETag` is known.
     pub(crate) async fn read_map(&mut self) -> Result<(), ControlError> {
         let held = self.cache.version();
         let tag = self.tag.as_ref().filter(|(version, _)| Some(*version) == held);
@@ -44,8 +44,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Reads the changes since the held map, and waits for some if there are none. Reads the whole map if a control node offers
-    /// no changes. `turn` selects the control node to try first.
+    /// Fetches the changes since the cached revision, waiting up to `wait_ms` for one. Loads the whole map if the control node
+    /// can't return changes. `turn` selects the control node to try first.
     pub(crate) async fn catch_up(&mut self, wait_ms: u64, turn: usize) -> Result<Found, ControlError> {
         let Some(held) = self.cache.version() else {
             return self.read_map().await.map(|()| Found::Map);
@@ -70,7 +70,8 @@ pub(super) fn is_compacted(error: &ControlError) -> bool {
     error.status() == Some(410)
 }
 
-/// Whether the control node, or a proxy before it, offers no changes. An answer that is not JSON comes from a proxy.
+/// Whether the control node, or a proxy in front of it, doesn't support long polls. A response that is not JSON comes from a
+/// proxy.
 fn is_not_offered(error: &ControlError) -> bool {
     match error {
         ControlError::Malformed { .. } => true,

@@ -1,16 +1,16 @@
-//! A parser for event streams (WHATWG HTML, section 9.2), for the part of the format that control nodes use.
+//! A parser for server-sent events (WHATWG HTML, section 9.2). It supports the subset that control nodes use.
 
-/// The longest line, in bytes. The data of a snapshot is one line.
+/// Maximum length of a line, in bytes. A whole map snapshot is one line.
 const MAX_LINE_BYTES: usize = 256 << 20;
 
 /// One event of a stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Event {
-    /// `event:`, or `message`.
+    /// The `event:` field, or `message` if it is absent.
     pub name: String,
-    /// `data:` lines, joined by line feeds.
+    /// The `data:` lines, joined by line feeds.
     pub data: String,
-    /// `id:`, if it had one.
+    /// The `id:` field, if present.
     pub id: Option<String>,
 }
 
@@ -20,7 +20,7 @@ pub enum EventError {
     /// A line is too long.
     #[error("a line of more than {MAX_LINE_BYTES} bytes")]
     TooLong,
-    /// Not UTF-8.
+    /// A line is not valid UTF-8.
     #[error("a line that is no UTF-8")]
     NotText,
 }
@@ -34,10 +34,10 @@ pub struct EventReader {
 }
 
 impl EventReader {
-    /// Takes the next bytes, and returns the events that they complete.
+    /// Consumes the next bytes, and returns the events that they complete.
     ///
     /// # Errors
-    /// `EventError`. The reader can't be used any more then.
+    /// `EventError`. The reader must not be used after an error.
     pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<Event>, EventError> {
         let scanned = self.rest.len();
         self.rest.extend_from_slice(bytes);
@@ -80,7 +80,7 @@ impl EventReader {
                 self.event.data.push_str(value);
                 self.has_data = true;
             }
-            // Comments (an empty field) keep the connection alive; the standard says to ignore all others.
+            // A comment (empty field name) is only a keep-alive. The standard says to ignore unknown fields.
             _ => {}
         }
     }
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_out_whole_wherever_the_bytes_are_cut() {
+    fn events_parse_at_any_chunk_boundary() {
         let text = ": hello\n\nevent: change\nid: 7\ndata: {\"a\":\ndata: 1}\n\nevent: bookmark\r\ndata: {}\r\n\r\nevent: none\n\n";
         let whole = EventReader::default().push(text.as_bytes()).unwrap();
         assert_eq!(whole.len(), 2);

@@ -93,7 +93,7 @@ fn take_event(event: &Event, cache: &MapCache) -> Result<(), serde_json::Error> 
         // A newer control node may send other events.
         _ => return Ok(()),
     };
-    // An event of an older revision than the held one does not show that the held map is current.
+    // An event older than the cached map does not confirm that the map is current.
     if cache.version().is_some_and(|held| held.revision <= revision) {
         cache.note_current(Way::Stream);
     }

@@ -10,7 +10,7 @@ use crate::control::scripted::{Request, Response, Scripted, problem};
 use crate::ids::Revision;
 use crate::map::Freshness;
 
-/// A whole map as a control node writes it.
+/// Returns a whole map as a control node would send it.
 pub(crate) fn map_at(generation: u64, revision: u64) -> String {
     format!(
         r#"{{"generation":{generation},"revision":{revision},"cluster_id":"c","key_hash":"xxh64","shard_hash":"jump","num_shards":1,
@@ -19,7 +19,7 @@ pub(crate) fn map_at(generation: u64, revision: u64) -> String {
     )
 }
 
-/// A change of the only shard, whose epoch it makes the revision.
+/// Returns a change event that sets the only shard's epoch to `revision`.
 pub(crate) fn change(revision: u64) -> String {
     format!(
         r#"{{"revision":{revision},"changes":[{{"type":"shard","id":0,"epoch":{revision},"primary":"d1","replicas":[],
@@ -126,7 +126,7 @@ impl Followed {
 }
 
 #[tokio::test]
-async fn a_stream_is_resumed_where_it_broke_off_and_shows_how_fresh_the_map_is() {
+async fn broken_stream_resumes_and_updates_freshness() {
     let streams = Streams::default();
     let feed = streams.clone();
     let node = Scripted::start(move |request| match request.path() {
@@ -155,7 +155,7 @@ async fn a_stream_is_resumed_where_it_broke_off_and_shows_how_fresh_the_map_is()
 }
 
 #[tokio::test]
-async fn where_streams_can_not_be_opened_the_map_is_followed_by_long_polls() {
+async fn falls_back_to_long_polls_without_streams() {
     let (change_now, changed) = tokio::sync::watch::channel(false);
     let node = Scripted::start(move |request| match request.path() {
         "/v1/map" => Response::Json(200, map_at(1, 10)),
@@ -184,7 +184,7 @@ async fn where_streams_can_not_be_opened_the_map_is_followed_by_long_polls() {
 }
 
 #[tokio::test]
-async fn streams_that_a_proxy_holds_back_are_given_up() {
+async fn buffered_streams_trigger_the_fallback() {
     let streams = Streams::default();
     let feed = streams.clone();
     let node = Scripted::start(move |request| match request.path() {
@@ -202,7 +202,7 @@ async fn streams_that_a_proxy_holds_back_are_given_up() {
 }
 
 #[tokio::test]
-async fn streams_that_break_again_and_again_are_given_up_though_they_have_events() {
+async fn short_lived_streams_trigger_the_fallback() {
     let node = Scripted::start(move |request| match request.path() {
         "/v1/map" => Response::Json(200, map_at(1, 10)),
         "/v1/watch" if request.wants_stream() => {
@@ -223,7 +223,7 @@ async fn streams_that_break_again_and_again_are_given_up_though_they_have_events
 }
 
 #[tokio::test]
-async fn where_there_are_no_long_polls_either_the_map_is_polled_by_its_tag() {
+async fn falls_back_to_conditional_polling_without_long_polls() {
     for status in [400, 404, 501] {
         let revision = Arc::new(AtomicU32::new(10));
         let now = revision.clone();
@@ -252,7 +252,7 @@ async fn where_there_are_no_long_polls_either_the_map_is_polled_by_its_tag() {
 }
 
 #[tokio::test]
-async fn it_comes_back_to_streams_when_they_work_again() {
+async fn returns_to_streams_when_they_work_again() {
     let (streams, work) = (Streams::default(), Arc::new(AtomicBool::new(false)));
     let (feed, works) = (streams.clone(), work.clone());
     let node = Scripted::start(move |request| match request.path() {
@@ -273,7 +273,7 @@ async fn it_comes_back_to_streams_when_they_work_again() {
 }
 
 #[tokio::test]
-async fn streams_are_not_blamed_while_no_control_node_answers() {
+async fn outage_does_not_trigger_the_fallback() {
     let (streams, up) = (Streams::default(), Arc::new(AtomicBool::new(true)));
     let (feed, is_up) = (streams.clone(), up.clone());
     let node = Scripted::start(move |request| match request.path() {
@@ -297,7 +297,7 @@ async fn streams_are_not_blamed_while_no_control_node_answers() {
 }
 
 #[tokio::test]
-async fn a_compacted_revision_makes_the_map_be_read_whole_also_that_of_a_restored_cluster() {
+async fn compacted_revision_reloads_the_map_after_a_restore() {
     let restored = Arc::new(AtomicBool::new(false));
     let (streams, is_restored) = (Streams::default(), restored.clone());
     let feed = streams.clone();
@@ -320,7 +320,7 @@ async fn a_compacted_revision_makes_the_map_be_read_whole_also_that_of_a_restore
 }
 
 #[tokio::test]
-async fn an_event_that_can_not_be_read_is_left_behind_by_reading_the_map() {
+async fn malformed_event_reloads_the_map() {
     let streams = Streams::default();
     let (feed, revision) = (streams.clone(), Arc::new(AtomicU32::new(10)));
     let now = revision.clone();

@@ -3,52 +3,52 @@ use serde::{Deserialize, Serialize};
 use super::MigrationKind;
 use crate::ids::{NodeId, Revision, ShardId, Thousandths};
 
-/// How copies are placed.
+/// The algorithm that assigns shard copies to nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Strategy {
-    /// Quotas and fewest moves.
+    /// Fills per-node quotas with as few moves as possible.
     #[default]
     Balanced,
-    /// Points on libketama's ring.
+    /// Consistent hashing on a libketama ring.
     Ketama,
-    /// Jump hash over the sorted nodes.
+    /// Jump consistent hash over the sorted list of nodes.
     Jump,
 }
 
-/// `GET` and `PUT /v1/rebalance/policy`.
+/// The rebalance policy: the body of `GET` and `PUT /v1/rebalance/policy`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RebalancePolicy {
-    /// Whether the cluster balances by itself.
+    /// Whether the cluster rebalances automatically.
     pub enabled: bool,
-    /// Active at once, cluster-wide.
+    /// Maximum number of concurrent migrations in the cluster.
     pub max_migrations: u32,
-    /// Active at once into one node.
+    /// Maximum number of concurrent migrations into one node.
     pub max_in_per_node: u32,
-    /// Active at once out of one node.
+    /// Maximum number of concurrent migrations out of one node.
     pub max_out_per_node: u32,
-    /// Copying speed of the cluster; 0: unlimited.
+    /// Cluster-wide limit on the copy rate, in bytes per second. 0 means unlimited.
     pub max_bytes_per_s: u64,
-    /// Fullest over mean at which balancing starts.
+    /// Balancing starts at this ratio of the fullest node to the mean.
     pub start_imbalance: Thousandths,
-    /// Fullest over mean at which balancing stops.
+    /// Balancing stops at this ratio of the fullest node to the mean.
     pub stop_imbalance: Thousandths,
-    /// How long a node is down before its copies are rebuilt.
+    /// How long a node must be down before its copies are rebuilt on other nodes.
     pub down_grace_ms: u64,
-    /// A phase before handing_over without progress for so long is aborted.
+    /// A migration is aborted if a phase before `handing_over` makes no progress for this long.
     pub phase_timeout_ms: u64,
-    /// Share of nodes gone at once that looks like a partition.
+    /// If this fraction of the nodes fails at once, the cluster suspects a network partition.
     pub mass_failure_share: Thousandths,
-    /// How long rebuilding is held then.
+    /// How long the rebuilding of copies is delayed after such a mass failure.
     pub mass_failure_hold_ms: u64,
-    /// Load over mean from which a shard is hot.
+    /// A shard is hot if its load is at least this multiple of the mean.
     pub hot_factor: Thousandths,
-    /// Share of its disk, or of capacity_bytes, above which a node takes no copy.
+    /// A node receives no new copies while it uses more than this fraction of its disk or of its `capacity_bytes`.
     pub disk_watermark: Thousandths,
-    /// How copies are placed.
+    /// The placement algorithm.
     pub strategy: Strategy,
 }
 
@@ -73,18 +73,18 @@ impl Default for RebalancePolicy {
     }
 }
 
-/// `POST /v1/rebalance`.
+/// The request body of `POST /v1/rebalance`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceRequest {
-    /// Shows the plan and starts nothing.
+    /// Returns the plan without starting any migration.
     #[serde(default)]
     pub dry_run: bool,
-    /// At most so many moves.
+    /// Maximum number of moves in the plan.
     #[serde(default)]
     pub max_moves: Option<u32>,
-    /// Instead of the policy's.
+    /// Overrides the policy's strategy for this request.
     #[serde(default)]
     pub strategy: Option<Strategy>,
 }
@@ -93,69 +93,70 @@ pub struct RebalanceRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Move {
-    /// The shard.
+    /// The shard to change.
     pub shard: ShardId,
-    /// What is done.
+    /// The kind of migration.
     pub kind: MigrationKind,
-    /// Who gives.
+    /// The source node, which gives up the copy or the primary role.
     pub from: Option<NodeId>,
-    /// Who takes.
+    /// The target node, which receives the copy or the primary role.
     pub to: Option<NodeId>,
     /// Bytes to copy, as far as known.
     pub bytes: u64,
-    /// Why, in a sentence.
+    /// A human-readable reason for the move.
     pub reason: String,
 }
 
-/// How even the copies lie.
+/// How evenly the copies are distributed over the nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Balance {
-    /// Copies a capacity of the fullest node over the mean.
+    /// Ratio of the fullest node to the mean, in copies per unit of capacity.
     pub imbalance: Thousandths,
-    /// Copies of the fullest node.
+    /// Number of copies on the fullest node.
     pub max_copies: u64,
-    /// Copies of the emptiest node.
+    /// Number of copies on the emptiest node.
     pub min_copies: u64,
 }
 
-/// What a plan can't place, and why.
+/// A shard that the planner can't place, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Infeasible {
-    /// The shard.
+    /// The shard's id.
     pub shard: ShardId,
-    /// The reason's stable code.
+    /// A stable, machine-readable code for the reason.
     pub code: String,
-    /// The reason in a sentence.
+    /// A human-readable reason.
     pub detail: String,
 }
 
-/// `POST /v1/rebalance`'s answer.
+/// The response of `POST /v1/rebalance`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Plan {
-    /// The state that it was computed from.
+    /// The revision that the plan was computed from.
     pub base_revision: Revision,
-    /// In the order of execution.
+    /// The moves, in execution order.
     pub moves: Vec<Move>,
-    /// As it is.
+    /// The current balance.
     pub before: Balance,
-    /// As it will be.
+    /// The balance after all moves.
     pub after: Balance,
-    /// No plan can do with fewer moves.
+    /// A lower bound on the number of moves that any plan needs.
     pub lower_bound_moves: u64,
-    /// Left as it is.
+    /// The shards that can't be placed. The plan leaves them unchanged.
     pub infeasible: Vec<Infeasible>,
 }
 
-/// `GET /v1/hotspots`: what carries more load than its share, the hottest first. All of it is soft.
+/// The response of `GET /v1/hotspots`: shards and nodes with more than their share of the load, hottest first. Load data is not
+/// replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Hotspots {
-    /// Shards from the policy's `hot_factor` on.
+    /// Shards whose factor is at least the policy's `hot_factor`.
     pub shards: Vec<HotShard>,
-    /// Nodes from the policy's `start_imbalance` on.
+    /// Nodes whose factor is at least the policy's `start_imbalance`.
     pub nodes: Vec<HotNode>,
 }
 
@@ -163,15 +164,15 @@ pub struct Hotspots {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HotShard {
-    /// The shard.
+    /// The shard's id.
     pub id: ShardId,
-    /// Its primary.
+    /// The shard's primary.
     pub primary: Option<NodeId>,
-    /// Reads and writes a second at its primary, of each the lower of two averages.
+    /// Reads plus writes per second at the primary. Each rate is the lower of two averages.
     pub load: Thousandths,
-    /// Over the mean of all shards.
+    /// Ratio of the load to the mean of all shards.
     pub factor: Thousandths,
-    /// What is done about it, or what can be.
+    /// What the cluster is doing about the load, or what an operator can do.
     pub advice: String,
 }
 
@@ -179,31 +180,31 @@ pub struct HotShard {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HotNode {
-    /// The node.
+    /// The node's id.
     pub id: NodeId,
-    /// Reads of its primaries and writes of all its copies, a second.
+    /// Reads per second of the node's primaries, plus writes per second of all its copies.
     pub load: Thousandths,
-    /// Over the mean of all nodes, by capacity.
+    /// Ratio of the load to the mean of all nodes, weighted by capacity.
     pub factor: Thousandths,
-    /// What is done about it, or what can be.
+    /// What the cluster is doing about the load, or what an operator can do.
     pub advice: String,
 }
 
-/// `POST /v1/nodes/{id}/drain`.
+/// The request body of `POST /v1/nodes/{id}/drain`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DrainRequest {
-    /// Says whether it could finish, and starts nothing.
+    /// Checks whether the drain could finish, without starting it.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// `POST /v1/nodes/{id}/maintenance`.
+/// The request body of `POST /v1/nodes/{id}/maintenance`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct MaintenanceRequest {
-    /// How long the node is expected to be away.
+    /// How long the node is expected to be unavailable.
     pub duration_ms: u64,
 }

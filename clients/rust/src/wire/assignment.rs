@@ -1,20 +1,20 @@
 use serde::{Deserialize, Serialize};
 
-use super::{MigrationKind, Phase};
+use super::{MigrationKind, Phase, lenient};
 use crate::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
 
-/// What a node is for one shard.
+/// The role of a node's copy of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Takes writes, answers linearizable reads.
+    /// Accepts writes and serves linearizable reads.
     Primary,
-    /// A full copy.
+    /// A full copy that is not the primary.
     Replica,
-    /// A copy that is being filled.
+    /// A new copy that is still being filled.
     Learner,
-    /// A copy to delete.
+    /// A copy that the node must delete.
     Retiring,
 }
 
@@ -22,15 +22,15 @@ pub enum Role {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CopyInfo {
-    /// Its node.
+    /// The node that stores the copy.
     pub node: NodeId,
     /// The node's address.
     pub addr: String,
-    /// The node's run.
+    /// The node's current incarnation.
     pub incarnation: Incarnation,
-    /// What it is.
+    /// The copy's role.
     pub role: Role,
-    /// Committed down.
+    /// Whether the cluster has declared the node down.
     pub down: bool,
 }
 
@@ -38,9 +38,9 @@ pub struct CopyInfo {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeAddr {
-    /// Its name.
+    /// The node's id.
     pub node: NodeId,
-    /// Its address.
+    /// The node's address.
     pub addr: String,
 }
 
@@ -48,57 +48,58 @@ pub struct NodeAddr {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AssignedMigration {
-    /// Its id, to be named in reports.
+    /// The migration's id. Reports about the migration must include it.
     pub id: MigrationId,
-    /// Its phase.
+    /// The current phase.
     pub phase: Phase,
-    /// What it does.
+    /// The kind of migration.
     pub kind: MigrationKind,
-    /// In-sync copy to pull chunks from.
+    /// The in-sync copy that the target pulls chunks from.
     pub source: Option<NodeAddr>,
-    /// Copy to fill, or that takes the primaryship.
+    /// The copy that is being filled, or that receives the primary role.
     pub target: Option<NodeAddr>,
 }
 
-/// One shard of a node.
+/// A node's assignment for one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Assignment {
-    /// The shard.
+    /// The shard's id.
     pub shard: ShardId,
-    /// Its epoch.
+    /// The shard's epoch.
     pub epoch: Epoch,
-    /// From the first assignment until the primary's first accepted in-sync set.
+    /// Whether the shard is being initialized. True from its first assignment until the cluster accepts the primary's first
+    /// in-sync set.
     pub founding: bool,
-    /// What this node is.
+    /// The role of this node's copy.
     pub role: Role,
     /// Version of `in_sync`.
     pub in_sync_version: u64,
-    /// The in-sync set.
+    /// The nodes whose copies have every acknowledged write.
     pub in_sync: Vec<NodeId>,
-    /// All copies but retiring ones; for a retiring row that of this node is in it too.
+    /// All copies except retiring ones. This node's own copy is listed even if it is retiring.
     pub copies: Vec<CopyInfo>,
-    /// The active migration.
+    /// The shard's active migration, if any.
     pub migration: Option<AssignedMigration>,
 }
 
-/// `GET /v1/nodes/{id}/assignments`.
+/// The response of `GET /v1/nodes/{id}/assignments`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AssignmentsResponse {
-    /// Ignored when lower than one that is held.
+    /// The cluster's generation. A node must ignore the response if it has seen a higher one.
     pub generation: u64,
-    /// What to name as `since` next, and as `installed_revision` once in force.
+    /// The node sends this as `since` in its next request, and as `installed_revision` once it has installed the assignments.
     pub revision: Revision,
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
-    /// Its current run; another one than the asker's: register again.
+    /// The node's current incarnation. If it differs from the caller's, the caller must register again.
     pub incarnation: Incarnation,
-    /// `assignments` is the whole set.
+    /// Whether `assignments` is the complete set, rather than the changes.
     pub full: bool,
-    /// Ascending by shard.
+    /// The assignments, sorted by shard id.
     pub assignments: Vec<Assignment>,
-    /// With `full: false`: shards that went.
+    /// If `full` is false: the shards that are no longer assigned to the node.
     pub removed: Vec<ShardId>,
 }
 
@@ -106,9 +107,9 @@ pub struct AssignmentsResponse {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct InSyncMember {
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
-    /// Its run, as the primary knows it.
+    /// The node's incarnation, as known to the primary.
     pub incarnation: Incarnation,
 }
 
@@ -116,54 +117,54 @@ pub struct InSyncMember {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct InSyncProposal {
-    /// The version that the primary saw.
+    /// The `in_sync_version` that the proposal is based on.
     pub if_version: u64,
-    /// The whole set, the primary included.
+    /// The complete new set, including the primary.
     pub members: Vec<InSyncMember>,
 }
 
-/// What a node says of one shard.
+/// A data node's report about one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Report {
-    /// The shard.
+    /// The shard's id.
     pub shard: ShardId,
-    /// The epoch that the node knows.
+    /// The shard's epoch, as known to the node.
     pub epoch: Epoch,
-    /// The migration that this is about.
+    /// The migration that the report refers to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<MigrationId>,
-    /// The phase that this is about.
+    /// The migration phase that the report refers to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<Phase>,
-    /// The node's part of the phase is done.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether the node has finished its part of the phase.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
     pub done: bool,
-    /// Soft: bytes copied.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Bytes copied so far. Not replicated.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::optional_count")]
     pub bytes_done: Option<u64>,
-    /// Soft: bytes to copy.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Total bytes to copy. Not replicated.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::optional_count")]
     pub bytes_total: Option<u64>,
-    /// Number of the copy's last write.
+    /// Sequence number of the copy's last write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<u64>,
-    /// `gap` and `no_answer` put the migration back to preparing; others (`damaged_chunks`) abort it.
+    /// An error code. `gap` and `no_answer` reset the migration to `preparing`. Any other, such as `damaged_chunks`, aborts it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// The retiring copy is deleted.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether the node has deleted its retiring copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
     pub retired: bool,
-    /// The copy is missing or unreadable.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether the copy is missing or unreadable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
     pub lost: bool,
-    /// The primary's in-sync set.
+    /// A new in-sync set, proposed by the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_sync_set: Option<InSyncProposal>,
 }
 
 impl Report {
-    /// A report that says nothing yet of `shard`.
+    /// Creates an empty report for `shard`.
     pub fn new(shard: ShardId, epoch: Epoch) -> Self {
         Self {
             shard,
@@ -182,33 +183,33 @@ impl Report {
     }
 }
 
-/// `POST /v1/nodes/{id}/reports`.
+/// The request body of `POST /v1/nodes/{id}/reports`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReportsRequest {
-    /// From the registration.
+    /// The incarnation that the node received at registration.
     pub incarnation: Incarnation,
-    /// Each taken or refused alone.
+    /// The reports. Each is accepted or rejected independently.
     pub reports: Vec<Report>,
 }
 
-/// Answer to one report.
+/// The result of one report.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReportResult {
-    /// Committed (of bytes alone: taken).
+    /// Whether the report was committed. A report with only byte counts is accepted without a commit.
     pub accepted: bool,
-    /// `stale_epoch`, `stale_phase`, `stale_incarnation`, `stale_version`, or another code.
+    /// Why the report was rejected: `stale_epoch`, `stale_phase`, `stale_incarnation`, `stale_version`, or another code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
 }
 
-/// Answer to reports, in their order.
+/// The response of `POST /v1/nodes/{id}/reports`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReportsResponse {
-    /// Of the map.
+    /// The revision of the shard map.
     pub revision: Revision,
-    /// In order.
+    /// One result per report, in request order.
     pub results: Vec<ReportResult>,
 }

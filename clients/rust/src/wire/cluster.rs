@@ -1,16 +1,19 @@
+mod recovery;
+
+pub use recovery::*;
 use serde::{Deserialize, Serialize};
 
 use super::Time;
 use crate::ids::{NodeId, Revision, ShardId};
 
-/// A control node's place in the Raft cluster.
+/// A control node's role in the Raft cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum MemberRole {
-    /// Votes.
+    /// Votes in elections and counts toward the quorum.
     Voter,
-    /// Only follows.
+    /// Replicates the log but does not vote.
     Learner,
 }
 
@@ -18,19 +21,19 @@ pub enum MemberRole {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Member {
-    /// Its name.
+    /// The node's id.
     pub id: NodeId,
-    /// The random id of its data directory (53 bits).
+    /// The Raft id: a random 53-bit number that identifies the node's data directory.
     pub raft_id: u64,
-    /// Its place.
+    /// The node's Raft role.
     pub role: MemberRole,
-    /// Where clients reach it.
+    /// The URL for client requests.
     pub client_url: String,
-    /// Where control nodes reach it.
+    /// The URL for traffic from other control nodes.
     pub peer_url: String,
-    /// Soft: the last log index known to be on it.
+    /// The highest log index known to be replicated to the node. Only the leader tracks it, so it may be null.
     pub matched: Option<u64>,
-    /// Soft: time since the leader's last contact with it.
+    /// Time since the leader's last contact with the node. Only the leader tracks it, so it may be null.
     pub last_contact_ms: Option<u64>,
 }
 
@@ -38,138 +41,139 @@ pub struct Member {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LeaderInfo {
-    /// Its name.
+    /// The leader's id.
     pub id: NodeId,
-    /// Where clients reach it.
+    /// The leader's URL for client requests.
     pub url: String,
 }
 
-/// `GET /v1/cluster`.
+/// The response of `GET /v1/cluster`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ClusterView {
-    /// The cluster's.
+    /// The cluster's id.
     pub cluster_id: String,
-    /// Raised by a restore.
+    /// The cluster's generation, which increases with each restore from a backup.
     pub generation: u64,
-    /// Of this control node's build.
+    /// The software version of the responding control node.
     pub version: String,
-    /// None while there is none.
+    /// The current leader, or null if there is none.
     pub leader: Option<LeaderInfo>,
-    /// Raft's.
+    /// The current Raft term.
     pub term: u64,
-    /// Published.
+    /// The latest published revision.
     pub revision: Revision,
     /// All control nodes.
     pub members: Vec<Member>,
-    /// Fixed at bootstrap.
+    /// The number of shards, fixed at bootstrap.
     pub num_shards: u32,
-    /// Copies wanted of each shard.
+    /// The desired number of copies of each shard.
     pub replication_factor: u32,
-    /// Length of a data node's lease.
+    /// Duration of a data node's lease.
     pub lease_ms: u64,
-    /// It was restored from a backup and serves nothing until `POST /v1/cluster/resume`.
+    /// True after a restore from a backup. The cluster then serves nothing until `POST /v1/cluster/resume`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub suspended: bool,
-    /// With `?state_hash=true`: a hash of this control node's replicated rows, equal on all at equal revision.
+    /// A hash of this control node's replicated state, included with `?state_hash=true`. Control nodes at the same revision have
+    /// the same hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_hash: Option<String>,
 }
 
-/// The worst that holds of the cluster.
+/// The cluster's overall health. If several values apply, the worst is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum HealthStatus {
-    /// All shards active, all nodes alive.
+    /// All shards are active and all nodes are alive.
     Healthy,
-    /// Everything answers, something is missing.
+    /// The cluster is fully available, but something is missing, such as a node or a copy.
     Degraded,
-    /// Some shard, or the control cluster, does not answer.
+    /// At least one shard, or the control cluster, is unavailable.
     Unavailable,
 }
 
 /// Why the cluster is not healthy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthReason {
-    /// Stable.
+    /// A stable, machine-readable code.
     pub code: String,
-    /// A sentence.
+    /// A human-readable description.
     pub detail: String,
 }
 
-/// Shards by status; each counts once.
+/// Number of shards by status. Each shard is counted under one status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ShardCounts {
-    /// All.
+    /// All shards.
     pub total: u64,
-    /// All copies in sync.
+    /// Shards with all copies in sync.
     pub active: u64,
-    /// Copies missing.
+    /// Shards with too few in-sync copies.
     pub degraded: u64,
-    /// Moving.
+    /// Shards with an active migration.
     pub migrating: u64,
-    /// Without a live in-sync copy.
+    /// Shards without a live in-sync copy.
     pub unavailable: u64,
-    /// Not opened yet.
+    /// Shards that are not initialized yet.
     pub unassigned: u64,
 }
 
-/// `GET /v1/health`.
+/// The response of `GET /v1/health`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// The worst that holds.
+    /// The overall status.
     pub status: HealthStatus,
-    /// Why, worst first. A healthy cluster may have notices.
+    /// The reasons for the status, worst first. A healthy cluster may still have notices.
     pub reasons: Vec<HealthReason>,
-    /// Data nodes alive.
+    /// Number of data nodes that are alive.
     pub healthy_nodes: u64,
-    /// Data nodes registered.
+    /// Number of registered data nodes.
     pub total_nodes: u64,
-    /// Shards by status.
+    /// Number of shards by status.
     pub shards: ShardCounts,
-    /// The leading control node.
+    /// The id of the Raft leader.
     pub leader: Option<NodeId>,
     /// How many more control nodes may fail before writes stop.
     pub failures_tolerated: u64,
 }
 
-/// `POST /v1/members`.
+/// The request body of `POST /v1/members`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddMemberRequest {
-    /// Its name.
+    /// The new control node's id.
     pub id: NodeId,
-    /// Where clients reach it: `http://host:port`. Its identity is checked there before it is added.
+    /// The node's URL for client requests: `http://host:port`. The cluster checks the node's identity there before adding it.
     pub client_url: String,
-    /// Where control nodes reach it.
+    /// The node's URL for traffic from other control nodes.
     pub peer_url: String,
-    /// The control node that it replaces.
+    /// The existing control node that the new one replaces.
     #[serde(default)]
     pub replaces: Option<NodeId>,
-    /// Is never promoted.
+    /// If true, the node stays a learner and is never promoted to voter.
     #[serde(default)]
     pub learner_only: bool,
 }
 
-/// `POST /v1/leader/transfer`.
+/// The request body of `POST /v1/leader/transfer`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TransferRequest {
-    /// Absent: the voter that is furthest.
+    /// The new leader. Defaults to the most up-to-date voter.
     #[serde(default)]
     pub to: Option<NodeId>,
 }
 
-/// `POST /v1/cluster/resume`.
+/// The request body of `POST /v1/cluster/resume`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ResumeRequest {
-    /// Returns the expected result without a change.
+    /// Returns the expected result without changing anything.
     #[serde(default)]
     pub dry_run: bool,
     /// Data nodes that will not come back. The cluster resumes without their reports.
@@ -180,52 +184,52 @@ pub struct ResumeRequest {
     pub accept_data_loss: bool,
 }
 
-/// Answer to `POST /v1/cluster/resume`. A repeat under the same `Idempotency-Key` has the same revision, and empty lists, since
-/// these are not stored.
+/// The response of `POST /v1/cluster/resume`. A retry with the same `Idempotency-Key` returns the same revision, but empty lists,
+/// because the lists are not stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ResumeResponse {
-    /// Whether the cluster still serves nothing.
+    /// Whether the cluster is still suspended.
     pub suspended: bool,
-    /// Of the restored cluster.
+    /// The generation of the restored cluster.
     pub generation: u64,
-    /// Of the map.
+    /// The revision of the shard map.
     pub revision: Revision,
     /// Data nodes that have reported their copies since the restore.
     pub heard: Vec<NodeId>,
     /// Data nodes of the restored state that have not reported and are not in `without`. They may have copies.
     pub missing: Vec<NodeId>,
-    /// Number of shards that get the most complete copy as their primary.
+    /// Number of shards whose most complete copy becomes the primary.
     pub led: u64,
     /// The first 100 shards without a complete copy.
     pub unheld: Vec<ShardId>,
-    /// Number of all shards without a complete copy.
+    /// Total number of shards without a complete copy.
     pub unheld_total: u64,
 }
 
-/// Something that happened.
+/// An entry in the cluster's event log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Event {
-    /// Of the command.
+    /// The revision of the command that caused the event.
     pub revision: Revision,
-    /// Counts the events of one command, from 0.
+    /// The event's index among the events of that command, from 0.
     pub seq: u32,
-    /// Log time.
+    /// The time that the leader stamped on the command.
     pub at: Time,
-    /// Stable, such as `node_down`.
+    /// A stable code for the type of event, such as `node_down`.
     pub kind: String,
-    /// The node that it is about.
+    /// The affected node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// The shard that it is about.
+    /// The affected shard.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard: Option<ShardId>,
-    /// The migration that it is about.
+    /// The affected migration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<crate::ids::MigrationId>,
-    /// A sentence.
+    /// A human-readable description.
     pub detail: String,
-    /// Who asked: `coordinator`, `node:<id>`, `token:<name>`, `control:<id>` or `client`.
+    /// Who caused the event: `coordinator`, `node:<id>`, `token:<name>`, `control:<id>` or `client`.
     pub actor: String,
 }

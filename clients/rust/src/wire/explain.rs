@@ -3,85 +3,85 @@ use serde::{Deserialize, Serialize};
 use super::{MigrationKind, Move, Phase, Role};
 use crate::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 
-/// `GET /v1/shards/{id}/explain`: why each copy is where it is, and for every node why it may or may not take one.
+/// The response of `GET /v1/shards/{id}/explain`: why each copy is on its node, and whether each node is eligible for a copy.
 ///
-/// Codes are stable and stand in docs/placement.md; details are for people.
+/// The `code` fields are stable and are listed in docs/concepts/placement.md. The `detail` fields are human-readable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Explanation {
-    /// The shard.
+    /// The shard's id.
     pub shard: ShardId,
-    /// Its epoch.
+    /// The shard's epoch.
     pub epoch: Epoch,
-    /// The state that this was computed from.
+    /// The revision that the explanation was computed from.
     pub revision: Revision,
-    /// Whether the sizes that data nodes report were considered. False in a stale answer of a follower.
+    /// Whether the explanation accounts for the sizes that data nodes report. False for a stale read from a follower.
     pub from_leader: bool,
-    /// All of this in some sentences.
+    /// A human-readable summary.
     pub summary: String,
-    /// The primary first, then replicas, copies that are being filled, copies that are being deleted.
+    /// The shard's copies, in the order primary, replicas, learners, retiring copies.
     pub copies: Vec<CopyExplained>,
-    /// Every registered data node, ascending.
+    /// All registered data nodes, sorted by id.
     pub nodes: Vec<NodeExplained>,
     /// The shard's migration, if it has one.
     pub pending: Option<PendingMigration>,
-    /// What the coordinator's own plan does with this shard now, one after the other.
+    /// The moves that the coordinator currently plans for this shard, in order.
     pub next: Vec<Move>,
-    /// Why it does not move (further): all that keeps a move from being planned, or a planned one from starting.
+    /// Everything that prevents a further move from being planned, or a planned move from starting.
     pub waits: Vec<Reason>,
 }
 
-/// Why something is so.
+/// A reason, as a code and as text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Reason {
-    /// Stable.
+    /// A stable, machine-readable code.
     pub code: String,
-    /// For people.
+    /// A human-readable description.
     pub detail: String,
 }
 
-/// Why a copy is there, and whether it stays.
+/// Why a copy is on its node, and whether it will stay there.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CopyExplained {
-    /// Where.
+    /// The node that stores the copy.
     pub node: NodeId,
-    /// What it is.
+    /// The copy's role.
     pub role: Role,
-    /// Whether it has every acknowledged write.
+    /// Whether the copy has every acknowledged write.
     pub in_sync: bool,
-    /// How it came there.
+    /// How the copy was placed on the node.
     pub origin: Origin,
-    /// Whether it stays: a stable code.
+    /// A stable code for whether the copy will stay.
     pub code: String,
-    /// The same for people.
+    /// A human-readable form of `code`.
     pub detail: String,
 }
 
-/// How a copy came to its node.
+/// How a copy was placed on its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Origin {
-    /// The migration that brought it, if there is one that is still kept.
+    /// The migration that created the copy, if there was one and its record is still retained.
     pub migration: Option<MigrationId>,
-    /// For people.
+    /// A human-readable description.
     pub detail: String,
 }
 
-/// Why a node may or may not take a copy.
+/// Whether a node is eligible for a copy of the shard, and why.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeExplained {
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
-    /// Whether the rules let it take a copy of this shard, wanted there or not.
+    /// Whether the placement rules allow a copy of this shard on the node. The planner may still prefer another node.
     pub may_take: bool,
-    /// Of which copies it may take the place.
+    /// The nodes whose copy this node could replace.
     pub in_place_of: Vec<NodeId>,
-    /// A stable code.
+    /// A stable, machine-readable code for the reason.
     pub code: String,
-    /// The same for people.
+    /// A human-readable form of `code`.
     pub detail: String,
 }
 
@@ -89,18 +89,18 @@ pub struct NodeExplained {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PendingMigration {
-    /// Its number.
+    /// The migration's id.
     pub id: MigrationId,
-    /// How far it is.
+    /// The current phase.
     pub phase: Phase,
-    /// What it does.
+    /// The kind of migration.
     pub kind: MigrationKind,
-    /// Who gives.
+    /// The source node, which gives up the copy or the primary role.
     pub from: Option<NodeId>,
-    /// Who takes.
+    /// The target node, which receives the copy or the primary role.
     pub to: Option<NodeId>,
-    /// Why it was started.
+    /// Why the migration was started.
     pub reason: String,
-    /// Why it was put back last.
+    /// Why the migration was last reset to an earlier phase.
     pub error: Option<String>,
 }

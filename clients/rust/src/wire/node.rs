@@ -2,35 +2,35 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::Time;
+use super::{Time, lenient};
 use crate::ids::{Epoch, Incarnation, NodeId, Revision, ShardId, Thousandths};
 
-/// What the operator intends for a data node.
+/// The scheduling state that the operator has requested for a data node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Intent {
-    /// May take copies.
+    /// The node may receive copies.
     #[default]
     Schedulable,
-    /// Is being emptied.
+    /// The node's copies are being moved to other nodes.
     Draining,
-    /// Is empty, and stays so.
+    /// The node has no copies and receives none.
     Drained,
-    /// Is expected to be away: copies are not rebuilt meanwhile, primaries are handed over.
+    /// The node is expected to be unavailable. Its primary roles are handed over, but its copies are not rebuilt.
     Maintenance,
 }
 
-/// Status of a data node: the committed verdict, or the leader's suspicion.
+/// Liveness of a data node. `alive` and `down` are committed; `suspect` is only the leader's observation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum NodeStatus {
-    /// Its lease runs, or is assumed to.
+    /// The node's lease is valid, or is assumed to be.
     Alive,
-    /// Heartbeats are late; soft, seen by the leader only.
+    /// The node's heartbeats are late. This status is not replicated, so only the leader knows it.
     Suspect,
-    /// Committed: its lease ran out.
+    /// The node's lease has expired, and the cluster has declared it down.
     Down,
 }
 
@@ -38,133 +38,136 @@ pub enum NodeStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Node {
-    /// Its name.
+    /// The node's id.
     pub id: NodeId,
-    /// `host:port` where it answers.
+    /// The `host:port` at which the node serves requests.
     pub addr: String,
-    /// Its data directory's random id.
+    /// The random id of the node's data directory.
     pub store_id: String,
-    /// Failure domain above racks.
+    /// The node's zone: a failure domain that contains racks.
     pub zone: Option<String>,
-    /// Failure domain above nodes.
+    /// The node's rack: a failure domain that contains nodes.
     pub rack: Option<String>,
-    /// Free text of the operator's.
+    /// Arbitrary labels, set by the operator.
     pub labels: BTreeMap<String, String>,
-    /// Share of copies relative to other nodes.
+    /// The node's weight: its share of copies relative to other nodes.
     pub capacity: Thousandths,
-    /// Bytes that it may hold.
+    /// Maximum number of bytes that the node may store.
     pub capacity_bytes: Option<u64>,
-    /// `suspect` only where the leader says so.
+    /// The node's liveness. `suspect` appears only in responses that include the leader's observations.
     pub status: NodeStatus,
-    /// The operator's wish.
+    /// The scheduling state that the operator has requested.
     pub intent: Intent,
-    /// Its run.
+    /// Identifies the current run of the node's process.
     pub incarnation: Incarnation,
-    /// Shards of which it holds a copy or is to hold one (primary, replica, learner copy), ascending.
+    /// The shards assigned to the node as primary, replica or learner, in ascending order.
     pub shards: Vec<ShardId>,
-    /// How many of them it leads.
+    /// Number of shards for which the node is the primary.
     pub primaries: u64,
-    /// Soft: bytes of all copies that it reported.
+    /// Total size of the copies that the node has reported. Not replicated, so it may be null.
     pub size_bytes: Option<u64>,
-    /// Soft: time of the last heartbeat that reached the leader.
+    /// When the leader last received a heartbeat from the node. Not replicated, so it may be null.
     pub last_heartbeat: Option<Time>,
-    /// Soft: whether it is alive according to gossip, with its registered store. If so while its status is `down`, it reaches
-    /// other nodes but not the leader, and its copies are not rebuilt for now.
+    /// Whether gossip reports the node as alive with its registered store. Not replicated, so it may be null. If this is true
+    /// while the status is `down`, the node reaches other nodes but not the leader, and the rebuilding of its copies is delayed.
     #[serde(default)]
     pub heard_by_gossip: Option<bool>,
-    /// Of the row.
+    /// The revision of the last change to this record.
     pub revision: Revision,
 }
 
-/// `PUT /v1/nodes/{id}`.
+/// The request body of `PUT /v1/nodes/{id}`, which registers a data node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RegisterRequest {
-    /// `host:port` where the node answers.
+    /// The `host:port` at which the node serves requests.
     pub addr: String,
-    /// Random, written with the data directory; 1 to 64 characters of the alphabet of node ids.
+    /// A random id, created with the data directory. 1 to 64 of the characters that node ids allow.
     pub store_id: String,
-    /// Failure domain above racks.
+    /// The node's zone: a failure domain that contains racks.
     #[serde(default)]
     pub zone: Option<String>,
-    /// Failure domain above nodes.
+    /// The node's rack: a failure domain that contains nodes.
     #[serde(default)]
     pub rack: Option<String>,
-    /// Free text.
+    /// Arbitrary labels.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// Share of copies relative to other nodes; absent keeps what the node has, else 1.
+    /// The node's weight: its share of copies relative to other nodes. Defaults to the node's current value, or 1 for a new node.
     #[serde(default)]
     pub capacity: Option<Thousandths>,
-    /// Bytes that it may hold.
+    /// Maximum number of bytes that the node may store.
     #[serde(default)]
     pub capacity_bytes: Option<u64>,
-    /// Lets another store take the name although in-sync last copies are lost with the old one.
+    /// Allows a new store to register under this node id even if the old store has the last in-sync copy of a shard. That data is
+    /// lost.
     #[serde(default)]
     pub accept_data_loss: bool,
 }
 
-/// Answer to a registration.
+/// The response to a registration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RegisterResponse {
-    /// The node's row.
+    /// The node's record.
     pub node: Node,
-    /// To be sent with heartbeats and reports.
+    /// The node's new incarnation. The node must send it with its heartbeats and reports.
     pub incarnation: Incarnation,
     /// How long a granted lease lasts.
     pub lease_ms: u64,
     /// How often to send heartbeats.
     pub heartbeat_interval_ms: u64,
-    /// Raised by a restore; lower ones are refused by data nodes.
+    /// The cluster's generation, which increases with each restore. A data node must reject a lower one than it has seen.
     pub generation: u64,
-    /// Of the map.
+    /// The revision of the shard map.
     pub revision: Revision,
-    /// Grants count once assignments of this revision are installed.
+    /// A lease grant is valid only once the node has installed the assignments of this revision.
     pub assigned_revision: Revision,
 }
 
-/// One copy held, in a heartbeat.
+/// A shard copy that a node lists in its heartbeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HeldShard {
-    /// The shard.
+    /// The shard's id.
     pub id: ShardId,
     /// Epoch of the copy's last write.
     pub epoch: Epoch,
-    /// Number of the copy's last write; 0 for none.
+    /// Sequence number of the copy's last write, or 0 if there is none.
     pub position: u64,
-    /// Bytes on disk.
-    #[serde(default)]
+    /// Size of the copy on disk.
+    #[serde(default, deserialize_with = "lenient::count")]
     pub size_bytes: u64,
-    /// Vectors held.
-    #[serde(default)]
+    /// Number of vectors in the copy.
+    #[serde(default, deserialize_with = "lenient::count")]
     pub vectors: u64,
-    /// Reads per second since the last heartbeat.
-    #[serde(default)]
+    /// Reads per second since the last heartbeat, rounded to three decimal places.
+    #[serde(default, deserialize_with = "lenient::rate")]
+    #[cfg_attr(feature = "schema", schemars(with = "f64"))]
     pub reads_per_s: Thousandths,
-    /// Writes per second since the last heartbeat.
-    #[serde(default)]
+    /// Writes per second since the last heartbeat, rounded to three decimal places.
+    #[serde(default, deserialize_with = "lenient::rate")]
+    #[cfg_attr(feature = "schema", schemars(with = "f64"))]
     pub writes_per_s: Thousandths,
-    /// The copy is being filled: its content may be any mixture, and `position` is 0.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether the copy is being filled. If so, its content may be inconsistent, and `position` is 0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
     pub filling: bool,
-    /// It is to lead, and its epoch is not on disk yet.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether the copy is assigned as primary but has not persisted its new epoch yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
     pub begins: bool,
 }
 
-/// `POST /v1/nodes/{id}/heartbeat`.
+/// The request body of `POST /v1/nodes/{id}/heartbeat`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeartbeatRequest {
-    /// From the registration.
+    /// The incarnation that the node received at registration.
     pub incarnation: Incarnation,
-    /// Revision of the assignments that are in force.
+    /// The revision of the assignments that the node has installed.
     pub installed_revision: Revision,
-    /// `shards` are only those that changed.
+    /// Whether `shards` lists only the copies that changed.
     #[serde(default)]
     pub partial: bool,
-    /// All copies held, assigned or not.
+    /// The copies that the node stores, whether or not they are assigned to it.
     #[serde(default)]
     pub shards: Vec<HeldShard>,
     /// Free bytes of the data directory's file system.
@@ -172,37 +175,37 @@ pub struct HeartbeatRequest {
     pub disk_free_bytes: Option<u64>,
 }
 
-/// Answer to a heartbeat.
+/// The response to a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HeartbeatResponse {
-    /// The lease's length, counted by the node from when it sent the heartbeat.
+    /// Duration of the lease. The node counts it from when it sent the heartbeat.
     pub lease_ms: u64,
-    /// The grant counts once assignments of this revision are installed.
+    /// The lease grant is valid only once the node has installed the assignments of this revision.
     pub assigned_revision: Revision,
-    /// As in the registration.
+    /// The cluster's generation. A data node must reject a lower one than it has seen.
     pub generation: u64,
-    /// Of the map.
+    /// The revision of the shard map.
     pub revision: Revision,
-    /// The next heartbeat is to list all copies.
+    /// If true, the next heartbeat must list all copies.
     pub want_all: bool,
 }
 
-/// `PATCH /v1/nodes/{id}`: absent fields stay. An empty `zone` or `rack` clears it; `labels` replaces all of them.
+/// The request body of `PATCH /v1/nodes/{id}`. Absent fields are left unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PatchNodeRequest {
-    /// Share of copies.
+    /// The node's weight: its share of copies relative to other nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capacity: Option<Thousandths>,
-    /// Failure domain above racks.
+    /// The node's zone: a failure domain that contains racks. An empty string clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Failure domain above nodes.
+    /// The node's rack: a failure domain that contains nodes. An empty string clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rack: Option<String>,
-    /// Free text.
+    /// Arbitrary labels. They replace all existing labels.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub labels: Option<BTreeMap<String, String>>,
 }

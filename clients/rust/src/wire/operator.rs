@@ -1,6 +1,6 @@
-//! What operators read: health with remedies, the status of the whole cluster, and all fields of nodes and events.
+//! Responses for operators: health with remedies, cluster status, and nodes and events with all their fields.
 //!
-//! These types may gain fields. The shorter types of [`super`] read the same answers.
+//! These types may gain fields. The smaller types in [`super`] deserialize the same responses.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,25 +8,25 @@ use super::security::CertificateEnd;
 use super::{Event, HealthStatus, Member, Node, ShardCounts, Time};
 use crate::ids::{NodeId, Revision, ShardId};
 
-/// Something that is wrong, and what to do about it.
+/// A health problem and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Finding {
-    /// Stable, such as `nodes_down`.
+    /// A stable, machine-readable code, such as `nodes_down`.
     pub code: String,
-    /// What is wrong.
+    /// A human-readable description of the problem.
     pub detail: String,
-    /// What it makes of the cluster's status. `healthy` marks a notice.
+    /// The cluster status that this problem causes. `healthy` marks a notice.
     #[serde(default = "degraded")]
     pub status: HealthStatus,
-    /// The nodes that it is about.
+    /// The affected nodes.
     #[serde(default)]
     pub nodes: Vec<NodeId>,
     /// When to run the remedy, and what it does.
     #[serde(default)]
     pub advice: String,
-    /// A shell command. Empty while an older build leads.
+    /// A shell command that addresses the problem. Empty if the leader runs an older version.
     #[serde(default)]
     pub remedy: String,
 }
@@ -36,29 +36,29 @@ fn degraded() -> HealthStatus {
 }
 
 impl Finding {
-    /// One without nodes and remedy.
+    /// Creates a finding without nodes, advice or remedy.
     pub fn new(status: HealthStatus, code: &str, detail: String) -> Self {
         let (nodes, advice, remedy) = Default::default();
         Self { code: code.to_owned(), detail, status, nodes, advice, remedy }
     }
 }
 
-/// `GET /v1/health`.
+/// The response of `GET /v1/health`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct HealthReport {
-    /// The worst status of the reasons.
+    /// The worst status among the reasons.
     pub status: HealthStatus,
-    /// The worst first. A healthy cluster may have notices.
+    /// The reasons for the status, worst first. A healthy cluster may still have notices.
     pub reasons: Vec<Finding>,
-    /// Data nodes alive.
+    /// Number of data nodes that are alive.
     pub healthy_nodes: u64,
-    /// Data nodes registered.
+    /// Number of registered data nodes.
     pub total_nodes: u64,
-    /// Shards by status.
+    /// Number of shards by status.
     pub shards: ShardCounts,
-    /// The leading control node.
+    /// The id of the Raft leader.
     pub leader: Option<NodeId>,
     /// How many more control nodes may fail before writes stop.
     pub failures_tolerated: u64,
@@ -78,7 +78,7 @@ impl Default for HealthReport {
     }
 }
 
-/// Keeps the order of the reasons, and the status. A reason that is there already is left out.
+/// Keeps the reasons sorted, updates the status, and skips duplicates.
 impl Extend<Finding> for HealthReport {
     fn extend<I: IntoIterator<Item = Finding>>(&mut self, findings: I) {
         for finding in findings {
@@ -91,56 +91,56 @@ impl Extend<Finding> for HealthReport {
     }
 }
 
-/// `GET /v1/status`. It is answered without a leader, too.
+/// The response of `GET /v1/status`. The endpoint also works without a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct ClusterStatus {
-    /// Null until the cluster is founded.
+    /// The cluster's id. Null until the cluster is bootstrapped.
     pub cluster_id: Option<String>,
-    /// Of the state.
+    /// The revision of the state that the response describes.
     pub revision: Revision,
-    /// The control node that made this answer.
+    /// The control node that produced this response.
     pub answered_by: String,
-    /// Whether a leader has confirmed the state. If not, it is what that control node knew last.
+    /// Whether a leader has confirmed the state. If false, the response shows the control node's last known state.
     pub from_leader: bool,
-    /// When this answer was made.
+    /// When this response was produced.
     pub now: Time,
     /// When the state last changed.
     pub changed_at: Option<Time>,
-    /// Fixed when the cluster is founded.
+    /// The number of shards, fixed at bootstrap.
     pub num_shards: u32,
-    /// Copies wanted of each shard.
+    /// The desired number of copies of each shard.
     pub replication_factor: u32,
     /// Whether automatic migrations are paused.
     pub paused: bool,
-    /// With the reasons that each control node has about itself.
+    /// The cluster's health, including the problems that each control node reports about itself.
     pub health: HealthReport,
-    /// The last whole backup that a control node has sent since its start.
+    /// When a control node last sent a complete backup. Each control node remembers this only until it restarts.
     pub last_backup_at: Option<Time>,
-    /// All members, whether they answer or not.
+    /// All members, including those that did not respond.
     pub control_nodes: Vec<ControlNode>,
-    /// What moves.
+    /// A summary of the running and queued migrations.
     pub moving: Moving,
 }
 
-/// A control node, asked just now.
+/// The status of a control node, queried for this request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct ControlNode {
-    /// As in `GET /v1/members`.
+    /// The fields of `GET /v1/members`.
     #[serde(flatten)]
     pub member: Member,
-    /// Whether it is the leader.
+    /// Whether the node is the leader.
     pub leads: bool,
-    /// Whether it has answered.
+    /// Whether the node responded.
     pub answers: bool,
-    /// Of its build; null for one that does not say.
+    /// The node's software version, or null if it did not report one.
     pub version: Option<String>,
-    /// Log entries that it lacks.
+    /// Number of log entries that the node is behind.
     pub lag_entries: Option<u64>,
-    /// Empty without security.
+    /// When the node's certificates expire. Empty if security is off.
     pub certificates: Vec<CertificateEnd>,
 }
 
@@ -157,16 +157,16 @@ impl From<Member> for ControlNode {
     }
 }
 
-/// The migrations that run or are queued.
+/// A summary of the running and queued migrations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Moving {
-    /// Their number.
+    /// Number of migrations.
     pub migrations: u64,
-    /// What they have yet to copy.
+    /// Bytes that remain to be copied.
     pub bytes_left: Option<u64>,
-    /// The expected time for that.
+    /// Estimated time to copy the remaining bytes.
     pub eta_ms: Option<u64>,
 }
 
@@ -175,15 +175,15 @@ pub struct Moving {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct NodeDetails {
-    /// The fields that watches have, too.
+    /// The fields that watch events also include.
     #[serde(flatten)]
     pub node: Node,
-    /// Soft: its disk and load.
+    /// The node's disk usage and load. Not replicated.
     #[serde(flatten)]
     pub usage: Usage,
-    /// When its maintenance ends by itself.
+    /// When the node's maintenance expires.
     pub maintenance_until: Option<Time>,
-    /// Soft: how far it is, while its intent is `draining`.
+    /// The progress of the drain, while the node's intent is `draining`. Not replicated.
     pub drain: Option<DrainProgress>,
 }
 
@@ -193,51 +193,51 @@ impl From<Node> for NodeDetails {
     }
 }
 
-/// The disk and load of a data node, as it last reported them.
+/// The disk usage and load of a data node, as it last reported them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Usage {
-    /// The size of its file system, without blocks that are reserved for others.
+    /// Size of the node's file system, excluding reserved blocks.
     pub disk_total_bytes: Option<u64>,
-    /// What is free of that.
+    /// Free bytes of the node's file system.
     pub disk_free_bytes: Option<u64>,
-    /// Of all its copies.
+    /// Reads per second, summed over the node's copies.
     pub reads_per_s: Option<u64>,
-    /// Of all its copies.
+    /// Writes per second, summed over the node's copies.
     pub writes_per_s: Option<u64>,
 }
 
-/// How far a drain is.
+/// The progress of a drain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct DrainProgress {
-    /// Null if its event is no longer kept.
+    /// When the drain started. Null if that event is no longer retained.
     pub started_at: Option<Time>,
-    /// Copies on the node at the start.
+    /// Number of copies on the node when the drain started.
     pub copies_total: u64,
-    /// Copies on it now.
+    /// Number of copies still on the node.
     pub copies_left: u64,
-    /// The size of the copies that have moved, and of those that are left.
+    /// Total size of the moved and the remaining copies.
     pub bytes_total: u64,
-    /// Bytes yet to be copied.
+    /// Bytes that remain to be copied.
     pub bytes_left: u64,
-    /// The expected time left; null until something has moved, and while it is stalled.
+    /// Estimated time remaining. Null until something has moved, and while the drain is stalled.
     pub eta_ms: Option<u64>,
-    /// Whether it stands still. Waiting for a slot or for the budget of bytes does not count.
+    /// Whether the drain is stalled. Waiting for a migration slot or for the rate limit does not count as stalled.
     pub stalled: bool,
-    /// The first shards that stand still.
+    /// The first few blocked shards.
     pub blocked: Vec<BlockedShard>,
 }
 
-/// A shard that does not leave a draining node.
+/// A shard that can't be moved off a draining node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BlockedShard {
-    /// The shard.
+    /// The shard's id.
     pub shard: ShardId,
-    /// Why not.
+    /// Why the shard can't be moved.
     pub detail: String,
 }
 
@@ -246,13 +246,13 @@ pub struct BlockedShard {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct EventDetails {
-    /// What happened.
+    /// The basic fields of the event.
     #[serde(flatten)]
     pub event: Event,
     /// The IP address that the actor's request came from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// What changed.
+    /// The fields that the event changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<FieldChange>,
 }
@@ -263,33 +263,33 @@ impl From<Event> for EventDetails {
     }
 }
 
-/// A field before and after an event. An empty text stands for no value.
+/// A field's value before and after an event. An empty string means no value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct FieldChange {
-    /// Such as `rack`, or `labels.tier`.
+    /// The field's name, such as `rack` or `labels.tier`.
     pub field: String,
-    /// Before.
+    /// The value before the event.
     pub old: String,
-    /// After.
+    /// The value after the event.
     pub new: String,
 }
 
-/// `GET /v1/debug`: what one process knows of itself.
+/// The response of `GET /v1/debug`: diagnostics of one process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct DebugReport {
-    /// Of the library that it was built with.
+    /// The version of the library that the process was built with.
     pub version: String,
-    /// Lines of text for people. They name files with secrets, and have no secrets.
+    /// The settings, as human-readable lines. They include the paths of secret files, but no secrets.
     pub settings: Vec<String>,
-    /// The last lines of its log.
+    /// The last lines of the process's log.
     pub log: Vec<String>,
 }
 
 impl DebugReport {
-    /// The report of this build.
+    /// Creates a report with this build's version.
     pub fn new(settings: &str, log: Vec<String>) -> Self {
         let settings = settings.lines().map(str::to_owned).collect();
         Self { version: env!("CARGO_PKG_VERSION").to_owned(), settings, log }

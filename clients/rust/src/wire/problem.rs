@@ -1,24 +1,24 @@
 use serde::{Deserialize, Serialize};
 
-/// An error answer (RFC 9457), sent as `application/problem+json`.
+/// An error response (RFC 9457), sent as `application/problem+json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Problem {
     /// `urn:ruvector-cluster:problem:` followed by the code.
     pub r#type: String,
-    /// The code in words.
+    /// A human-readable form of the code.
     pub title: String,
-    /// The HTTP status, again.
+    /// The HTTP status code of the response.
     pub status: u16,
     /// What was wrong with this request, and what to do.
     pub detail: String,
-    /// The stable code that programs branch on, such as `not_found` or `stale_epoch`.
+    /// A stable, machine-readable code, such as `not_found` or `stale_epoch`.
     pub code: String,
     /// Whether the same request may succeed later, unchanged.
     pub retryable: bool,
-    /// Where the leader is, when the answer depends on it.
+    /// The leader's URL, if the response depends on the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_url: Option<String>,
-    /// The id under which this request stands in the log.
+    /// The id of this request in the server's log.
     pub request_id: String,
 }

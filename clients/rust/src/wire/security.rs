@@ -1,4 +1,4 @@
-//! Tokens, certificates, and the state of security (docs/security.md).
+//! Tokens, certificates, and the state of security (docs/operating/security.md).
 
 use ruvector_cluster_security::{Credentials, Validity};
 pub use ruvector_cluster_security::{Digest, Refused, Role, Roster, Stage, TokenRecord, Trust};
@@ -7,28 +7,34 @@ use serde::{Deserialize, Serialize};
 use super::Time;
 use crate::ids::NodeId;
 
-/// In answers to heartbeats. When its value changes, the data node asks for the roster.
+/// A header of heartbeat responses. When its value changes, the data node fetches the roster.
 pub const SECURITY_VERSION: http::HeaderName = http::HeaderName::from_static("x-security-version");
 
-/// Most callers that a node reports as refused.
+/// The value of `WWW-Authenticate` in every 401 response. RFC 6750, section 3, requires a parameter.
+pub const CHALLENGE: &str = r#"Bearer realm="ruvector-cluster""#;
+
+/// Clock skew above this is reported. It is half of the one day of skew that certificates tolerate.
+pub const MAX_SKEW_MS: u64 = 12 * 3_600_000;
+
+/// Maximum number of denied callers in a node's report.
 const MAX_REFUSED: usize = 32;
 
-/// `POST /v1/tokens`. The client draws the token, and sends only its hash.
+/// The request body of `POST /v1/tokens`. The client generates the token and sends only its hash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateTokenRequest {
-    /// 1 to 64 of `A-Z a-z 0-9 . _ -`.
+    /// The token's name: 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
     #[cfg_attr(
         feature = "schema",
         schemars(length(max = 64), regex(pattern = r"^\.*[A-Za-z0-9_-][A-Za-z0-9._-]*$"))
     )]
     pub name: String,
-    /// What its holder may do.
+    /// The role that the token grants.
     pub role: Role,
     /// The SHA-256 of the token's text.
     pub sha256: Digest,
-    /// How long it lasts, by the leader's time of day. Absent: until it is revoked.
+    /// The token's lifetime, measured by the leader's wall clock. If absent, the token is valid until it is revoked.
     #[serde(default)]
     pub expires_in_ms: Option<u64>,
 }
@@ -37,26 +43,26 @@ pub struct CreateTokenRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokenInfo {
-    /// Its name.
+    /// The token's name.
     pub name: String,
-    /// What its holder may do.
+    /// The role that the token grants.
     pub role: Role,
-    /// Its end.
+    /// When the token expires.
     pub expires_at: Option<Time>,
 }
 
-/// `POST /v1/security/enforce`.
+/// The request body of `POST /v1/security/enforce`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct EnforceRequest {
-    /// Stops enforcing.
+    /// Turns enforcement off.
     pub off: bool,
-    /// Enforces although somebody would be refused.
+    /// Turns enforcement on even if that would lock out a caller.
     pub anyway: bool,
 }
 
-/// `POST /v1/nodes/{id}/certificate`.
+/// The request body of `POST /v1/nodes/{id}/certificate`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CertificateRequest {
@@ -64,39 +70,42 @@ pub struct CertificateRequest {
     pub public_key_pem: String,
 }
 
-/// The end of a certificate that a node uses.
+/// The expiry of a certificate that a node uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CertificateEnd {
-    /// `node`, `ca`, or `own` for that of `--tls-cert`.
+    /// Which certificate: `node`, `ca`, or `own` for the one given by `--tls-cert`.
     pub kind: String,
-    /// Its end.
+    /// When the certificate expires.
     pub expires_at: Time,
 }
 
-/// A node's security, as the node reports it. Also the body of `POST /v1/nodes/{id}/roster`.
+/// A node's report of its security state. Also the request body of `POST /v1/nodes/{id}/roster`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct SecurityReport {
-    /// How far it has followed rotations.
+    /// The rotation stage that the node has reached.
     pub stage: Stage,
-    /// The hash of the public key of the CA that has signed its certificate.
+    /// The hash of the public key of the CA that signed the node's certificate.
     pub ca_sha256: Digest,
-    /// The revision of its roster.
+    /// The revision of the node's roster.
     pub roster_revision: u64,
-    /// Whether it refuses what it denies.
+    /// Whether the node rejects requests that fail authorization.
     pub enforced: bool,
-    /// Its certificates.
+    /// When the node's certificates expire.
     pub certificates: Vec<CertificateEnd>,
-    /// What is wrong with its files.
+    /// A problem with the node's security files, if any.
     pub fault: Option<String>,
-    /// Callers that it has denied within the last minute.
+    /// The callers that the node denied within the last minute.
     pub refused: Vec<Refused>,
+    /// The node's wall-clock time when it made this report, in milliseconds since the Unix epoch. Version 0.1.0 does not send it.
+    #[serde(default)]
+    pub clock_ms: Option<u64>,
 }
 
 impl SecurityReport {
-    /// The report of a node with these credentials, and no fault. `ca` is the validity of the CA, for nodes that hold it.
+    /// Creates a report from these credentials, without a fault. `ca` is the CA's validity period, if the node holds the CA.
     pub fn new(credentials: &Credentials, stage: Stage, ca_sha256: Digest, ca: Option<Validity>) -> Self {
         let end = |(kind, validity): (&str, Option<Validity>)| {
             let expires_at = Time::from_timestamp_millis(validity?.until_ms.try_into().ok()?)?;
@@ -113,17 +122,18 @@ impl SecurityReport {
             certificates: certificates.into_iter().filter_map(end).collect(),
             fault: None,
             refused: credentials.audit().recent().into_iter().take(MAX_REFUSED).collect(),
+            clock_ms: None,
         }
     }
 }
 
-/// Answer to `POST /v1/nodes/{id}/roster`.
+/// The response of `POST /v1/nodes/{id}/roster`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RosterResponse {
-    /// The roster, unless the node has it.
+    /// The current roster, or null if the node already has it.
     pub roster: Option<Roster>,
-    /// The CA has changed: the node is to renew its certificate.
+    /// Whether the node must renew its certificate because the CA has changed.
     pub renew: bool,
 }
 
@@ -131,28 +141,28 @@ pub struct RosterResponse {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeSecurityStatus {
-    /// Its name.
+    /// The node's id.
     pub id: NodeId,
     /// `control` or `data`.
     pub kind: String,
-    /// Its report.
+    /// The node's report.
     pub report: Option<SecurityReport>,
-    /// Why there is none, with the remedy.
+    /// If there is no report: the reason and the remedy.
     pub missing: Option<String>,
 }
 
-/// `GET /v1/security`.
+/// The response of `GET /v1/security`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SecurityStatus {
     /// The cluster's trust id.
     pub trust: Trust,
-    /// The CA that signs on the leader, for access files.
+    /// The certificate of the CA that the leader signs with. Access files include it.
     pub ca_pem: String,
-    /// Whether denied requests are refused.
+    /// Whether requests that fail authorization are rejected.
     pub enforced: bool,
     /// All control nodes, then all data nodes.
     pub nodes: Vec<NodeSecurityStatus>,
-    /// Nodes without a report, and callers that were denied within the last minute. A sentence each.
+    /// One sentence for each node without a report, and for each caller that was denied within the last minute.
     pub findings: Vec<String>,
 }

@@ -1,3 +1,5 @@
+mod checkpoint;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
@@ -6,18 +8,20 @@ use super::{NodeStatus, Time};
 use crate::hashing::{KEY_HASH, SHARD_HASH};
 use crate::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 
-/// Status of a shard. If several apply, it is the worst.
+pub use checkpoint::*;
+
+/// Status of a shard. If several values apply, the worst is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ShardStatus {
-    /// Has no opened primary yet.
+    /// No primary has initialized the shard yet.
     Unassigned,
-    /// All copies in sync on alive nodes.
+    /// All copies are in sync and on live nodes.
     Active,
-    /// Fewer than replication_factor copies in sync on alive nodes.
+    /// Fewer than `replication_factor` copies are in sync and on live nodes.
     Degraded,
-    /// Has a migration, and all its copies.
+    /// The shard has all its copies and an active migration.
     Migrating,
     /// No in-sync copy that could be primary is alive.
     Unavailable,
@@ -27,27 +31,27 @@ pub enum ShardStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Shard {
-    /// Its number.
+    /// The shard's id.
     pub id: ShardId,
-    /// Its epoch.
+    /// The shard's epoch, which increases whenever the primary changes or restarts.
     pub epoch: Epoch,
-    /// Who takes its writes.
+    /// The node that accepts the shard's writes.
     pub primary: Option<NodeId>,
-    /// Full copies other than the primary, in order.
+    /// The nodes with a full copy, except the primary, in order.
     pub replicas: Vec<NodeId>,
-    /// Copies that are being filled.
+    /// The nodes whose copy is still being filled.
     pub learners: Vec<NodeId>,
-    /// The primary and all other copies with every acknowledged write.
+    /// The nodes whose copies have every acknowledged write, including the primary.
     pub in_sync: Vec<NodeId>,
-    /// Raised with every change of `in_sync`.
+    /// Increases with every change of `in_sync`.
     pub in_sync_version: u64,
-    /// Derived from the above and the nodes' verdicts.
+    /// The status, derived from the other fields and from the nodes' liveness.
     pub status: ShardStatus,
-    /// Soft: bytes of the primary's copy.
+    /// Size of the primary's copy. Not replicated, so it may be null.
     pub size_bytes: Option<u64>,
-    /// Soft: vectors of the primary's copy.
+    /// Number of vectors in the primary's copy. Not replicated, so it may be null.
     pub vectors: Option<u64>,
-    /// Of the row.
+    /// The revision of the last change to this record.
     pub revision: Revision,
 }
 
@@ -55,33 +59,33 @@ pub struct Shard {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RouteNode {
-    /// Its name.
+    /// The node's id.
     pub id: NodeId,
-    /// Its address.
+    /// The node's address.
     pub addr: String,
 }
 
-/// `GET /v1/route`.
+/// The response of `GET /v1/route`: the shard and the nodes for a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Route {
-    /// The key asked for.
+    /// The requested key.
     pub key: String,
-    /// Its shard.
+    /// The key's shard.
     pub shard: ShardId,
     /// The shard's epoch.
     pub epoch: Epoch,
-    /// Who takes its writes.
+    /// The node that accepts the shard's writes.
     pub primary: Option<RouteNode>,
-    /// Other full copies.
+    /// The other nodes with a full copy.
     pub replicas: Vec<RouteNode>,
-    /// As in the map.
+    /// The generation of the shard map.
     pub generation: u64,
-    /// As in the map.
+    /// The revision of the shard map.
     pub revision: Revision,
 }
 
-/// `POST /v1/route`.
+/// The request body of `POST /v1/route`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -90,13 +94,13 @@ pub struct RouteRequest {
     pub keys: Vec<String>,
 }
 
-/// Answer to `POST /v1/route`, in the keys' order.
+/// The response of `POST /v1/route`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RouteResponse {
-    /// Of the map.
+    /// The revision of the shard map.
     pub revision: Revision,
-    /// In order.
+    /// One route per key, in request order.
     pub routes: Vec<Route>,
 }
 
@@ -104,27 +108,27 @@ pub struct RouteResponse {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MapNode {
-    /// Its address.
+    /// The node's address.
     pub addr: String,
-    /// Failure domain above racks.
+    /// The node's zone: a failure domain that contains racks.
     pub zone: Option<String>,
-    /// Failure domain above nodes.
+    /// The node's rack: a failure domain that contains nodes.
     pub rack: Option<String>,
     /// `alive` or `down`.
     pub status: NodeStatus,
 }
 
-/// A shard in the map; its id is its place.
+/// A shard in the map. Its id is its index in `shards`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MapShard {
-    /// Its epoch.
+    /// The shard's epoch.
     pub epoch: Epoch,
-    /// Who takes its writes.
+    /// The node that accepts the shard's writes.
     pub primary: Option<NodeId>,
-    /// Other full copies.
+    /// The other nodes with a full copy.
     pub replicas: Vec<NodeId>,
-    /// The in-sync set.
+    /// The nodes whose copies have every acknowledged write.
     pub in_sync: Vec<NodeId>,
 }
 
@@ -136,8 +140,8 @@ fn our_shard_hash<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, 
     only(deserializer, SHARD_HASH)
 }
 
-/// Refuses a hash function other than `ours`. A client that routes by another one than the cluster would ask the wrong nodes, and
-/// never notice.
+/// Rejects any hash function other than `ours`. A client that hashed differently from the cluster would silently route to the
+/// wrong nodes.
 fn only<'de, D: Deserializer<'de>>(deserializer: D, ours: &str) -> Result<String, D::Error> {
     let named = String::deserialize(deserializer)?;
     if named == ours {
@@ -147,30 +151,30 @@ fn only<'de, D: Deserializer<'de>>(deserializer: D, ours: &str) -> Result<String
     Err(serde::de::Error::custom(why))
 }
 
-/// `GET /v1/map`.
+/// The shard map: the response of `GET /v1/map`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ShardMap {
-    /// Raised by a restore. A map of a lower (generation, revision) than the one held is ignored.
+    /// Increases with each restore. A client must ignore a map with a lower (generation, revision) than its cached one.
     pub generation: u64,
     /// The published revision.
     pub revision: Revision,
-    /// The cluster's.
+    /// The cluster's id.
     pub cluster_id: String,
-    /// [`KEY_HASH`]: a map that names another one is not understood.
+    /// The function that hashes a key: `xxh64`. A client must reject a map that names a function it doesn't know.
     #[serde(deserialize_with = "our_key_hash")]
     pub key_hash: String,
-    /// [`SHARD_HASH`]: a map that names another one is not understood.
+    /// The function that maps a hash to a shard: `jump`. A client must reject a map that names a function it doesn't know.
     #[serde(deserialize_with = "our_shard_hash")]
     pub shard_hash: String,
-    /// Fixed at bootstrap.
+    /// The number of shards, fixed at bootstrap.
     pub num_shards: u32,
-    /// Copies wanted of each shard.
+    /// The desired number of copies of each shard.
     pub replication_factor: u32,
     /// All registered data nodes.
     #[cfg_attr(feature = "schema", schemars(with = "BTreeMap<String, MapNode>"))]
     pub nodes: BTreeMap<NodeId, MapNode>,
-    /// By shard id.
+    /// All shards, indexed by shard id.
     pub shards: Vec<MapShard>,
 }
 
@@ -179,39 +183,39 @@ pub struct ShardMap {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum MigrationKind {
-    /// A copy goes from one node to another, with its primaryship if it has it.
+    /// Moves a copy to another node. If the copy is the primary, the role moves with it.
     Move,
-    /// Primaryship goes to an in-sync copy.
+    /// Transfers the primary role to an in-sync copy.
     Promote,
-    /// One copy more.
+    /// Adds a copy.
     Add,
-    /// One copy less.
+    /// Removes a copy.
     Remove,
 }
 
-/// Phase of a migration (docs/migration.md, "The phases").
+/// Phase of a migration (docs/concepts/migration.md, "The phases").
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// Waits for a slot.
+    /// The migration is waiting for a free slot.
     Queued,
-    /// Target makes an empty copy; the primary begins to forward writes to it.
+    /// The target creates an empty copy, and the primary starts forwarding writes to it.
     Preparing,
-    /// Target pulls what it lacks.
+    /// The target pulls the data that it lacks.
     Copying,
-    /// Every write waits for the target; the primary proposes the in-sync set with it.
+    /// Every write waits for the target, and the primary proposes an in-sync set that includes the target.
     Admitting,
     /// The old primary's lease for the shard is no longer extended.
     HandingOver,
-    /// Ended well.
+    /// The migration completed successfully.
     Done,
-    /// Ended without effect.
+    /// The migration ended without effect.
     Aborted,
 }
 
 impl Phase {
-    /// As JSON has it.
+    /// Returns the name that is used in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Self::Queued => "queued",
@@ -237,63 +241,63 @@ impl Phase {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Migration {
-    /// Counted from 1.
+    /// The migration's id, counted from 1.
     pub id: MigrationId,
-    /// The shard that moves.
+    /// The shard that is migrated.
     pub shard: ShardId,
-    /// What it does.
+    /// The kind of migration.
     pub kind: MigrationKind,
-    /// Who gives the copy or the primaryship.
+    /// The source node, which gives up the copy or the primary role.
     pub from: Option<NodeId>,
-    /// Who takes it.
+    /// The target node, which receives the copy or the primary role.
     pub to: Option<NodeId>,
-    /// The shard's epoch that the migration works under.
+    /// The shard epoch that the migration runs under.
     pub epoch: Epoch,
-    /// How far it is.
+    /// The current phase.
     pub phase: Phase,
-    /// Why it was started.
+    /// Why the migration was started.
     pub reason: String,
-    /// Soft: bytes copied.
+    /// Bytes copied so far. Not replicated, so it may be null.
     pub bytes_done: Option<u64>,
-    /// Soft: bytes to copy.
+    /// Total bytes to copy. Not replicated, so it may be null.
     pub bytes_total: Option<u64>,
-    /// Soft: expected time to the end of copying.
+    /// Estimated time until copying ends. Not replicated, so it may be null.
     pub eta_ms: Option<u64>,
-    /// Why it was aborted, or was last put back.
+    /// Why the migration was aborted, or was last reset to an earlier phase.
     pub error: Option<String>,
-    /// Log time.
+    /// When the migration was created, as stamped by the leader.
     pub created_at: Time,
-    /// Log time.
+    /// When the migration last changed, as stamped by the leader.
     pub updated_at: Time,
-    /// Of the row.
+    /// The revision of the last change to this record.
     pub revision: Revision,
 }
 
-/// `POST /v1/migrations`.
+/// The request body of `POST /v1/migrations`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct MigrateRequest {
-    /// The shard.
+    /// The shard to migrate.
     pub shard: ShardId,
-    /// Who takes the copy.
+    /// The target node, which receives the copy.
     pub to: NodeId,
-    /// Who gives it; absent: the primary.
+    /// The source node, which gives up its copy. Defaults to the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<NodeId>,
-    /// Refused when the epoch is another.
+    /// If set, the request is rejected unless the shard has this epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_epoch: Option<Epoch>,
 }
 
-/// `POST /v1/shards/{id}/force-primary`.
+/// The request body of `POST /v1/shards/{id}/force-primary`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ForcePrimaryRequest {
-    /// Who becomes primary, alone in sync.
+    /// The node that becomes the primary and the only in-sync copy.
     pub node: NodeId,
-    /// Must be true: writes that only other copies have are given up.
+    /// Must be true. Writes that only other copies have are lost.
     pub accept_data_loss: bool,
 }
 
@@ -302,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_map_that_is_hashed_otherwise_is_not_understood() {
+    fn map_with_unknown_hash_function_is_rejected() {
         let map = |key_hash, shard_hash| {
             format!(
                 r#"{{"generation":1,"revision":1,"cluster_id":"c","key_hash":"{key_hash}","shard_hash":"{shard_hash}",

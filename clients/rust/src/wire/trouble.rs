@@ -1,14 +1,13 @@
-//! What a data node reports of trouble with each heartbeat: copies whose store fails, other data nodes that it can't reach, and
-//! at last that it stops.
+//! Problems that a data node reports in its heartbeats: copies with storage errors, unreachable peers, and its own shutdown.
 //!
-//! Absent while there is none, and in heartbeats of older builds. Older control nodes ignore it.
+//! The field is absent if there is no problem, and in heartbeats of older versions. Older control nodes ignore it.
 
 use serde::{Deserialize, Serialize};
 
-use super::{HeartbeatRequest, HeldShard};
+use super::{HeartbeatRequest, HeldShard, lenient};
 use crate::ids::{Incarnation, NodeId, Revision, ShardId};
 
-/// `POST /v1/nodes/{id}/heartbeat`, with the node's troubles.
+/// The request body of `POST /v1/nodes/{id}/heartbeat`, including the node's problems.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// As in [`HeartbeatRequest`].
@@ -24,20 +23,20 @@ pub struct Heartbeat {
     /// As in [`HeartbeatRequest`].
     #[serde(default)]
     pub disk_free_bytes: Option<u64>,
-    /// All that holds now.
+    /// All of the node's current problems.
     #[serde(default, skip_serializing_if = "Trouble::is_none")]
     pub trouble: Trouble,
 }
 
 impl Heartbeat {
-    /// A heartbeat with the troubles of its sender.
+    /// Combines a heartbeat with its sender's problems.
     #[must_use]
     pub fn new(request: HeartbeatRequest, trouble: Trouble) -> Self {
         let HeartbeatRequest { incarnation, installed_revision, partial, shards, disk_free_bytes } = request;
         Self { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble }
     }
 
-    /// The heartbeat and the troubles apart.
+    /// Splits this into the heartbeat and the problems.
     #[must_use]
     pub fn split(self) -> (HeartbeatRequest, Trouble) {
         let Self { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble } = self;
@@ -45,29 +44,41 @@ impl Heartbeat {
     }
 }
 
-/// `POST /v1/nodes/{id}/heartbeat` with all its fields. It may gain more.
+/// The request body of `POST /v1/nodes/{id}/heartbeat`, with all fields. Later versions may add more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct FullHeartbeat {
-    /// From the registration.
+    /// The incarnation that the node received at registration.
     incarnation: Incarnation,
-    /// Revision of the assignments that are in force.
+    /// The revision of the assignments that the node has installed.
     installed_revision: Revision,
-    /// `shards` are only those that changed.
-    #[serde(default)]
+    /// Whether `shards` lists only the copies that changed.
+    #[serde(default, deserialize_with = "lenient::or_default")]
     partial: bool,
-    /// All copies held, assigned or not.
-    #[serde(default)]
-    shards: Vec<HeldShard>,
-    /// Free bytes of the data directory's file system.
-    disk_free_bytes: Option<u64>,
-    /// Its used and free bytes together.
+    /// The copies that the node stores, whether or not they are assigned to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    shards: Option<Vec<HeldShard>>,
+    /// Free bytes of the data directory's file system.
+    #[serde(default, deserialize_with = "lenient::optional_count")]
+    disk_free_bytes: Option<u64>,
+    /// Used plus free bytes of the data directory's file system.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::optional_count")]
     pub disk_total_bytes: Option<u64>,
-    /// All that is wrong now.
-    #[serde(default, skip_serializing_if = "Trouble::is_none")]
+    /// The node's incarnation, once the node has persisted it. Later registrations of this store receive it in `checkpoints`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_incarnation: Option<Incarnation>,
+    /// All of the node's current problems.
+    #[serde(default, skip_serializing_if = "Trouble::is_none", deserialize_with = "lenient::or_default")]
     trouble: Trouble,
+}
+
+impl FullHeartbeat {
+    /// Whether the field `shards` is present, even if empty.
+    #[must_use]
+    pub fn lists_copies(&self) -> bool {
+        self.shards.is_some()
+    }
 }
 
 impl From<Heartbeat> for FullHeartbeat {
@@ -78,9 +89,10 @@ impl From<Heartbeat> for FullHeartbeat {
             incarnation,
             installed_revision,
             partial,
-            shards,
+            shards: Some(shards),
             disk_free_bytes,
             disk_total_bytes: None,
+            stored_incarnation: None,
             trouble,
         }
     }
@@ -91,45 +103,46 @@ impl From<FullHeartbeat> for Heartbeat {
         let FullHeartbeat {
             incarnation, installed_revision, partial, shards, disk_free_bytes, trouble, ..
         } = full;
+        let shards = shards.unwrap_or_default();
         Self { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble }
     }
 }
 
-/// What is wrong at a data node, all of it each time: what is no longer listed is over.
+/// A data node's current problems. Each heartbeat lists all of them, so a problem that is no longer listed is resolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Trouble {
-    /// Copies here that can't be written or read, ascending by shard.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// The node's copies that can't be written or read, sorted by shard id.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
     pub failing: Vec<FailingCopy>,
-    /// Other data nodes that this one can't reach at the address that they registered, ascending.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// The data nodes that this node can't reach at their registered address, sorted by id.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
     pub unreachable: Vec<UnreachableNode>,
-    /// This run of the node has ended its lease by itself, and answers nothing under it any more: others may take over at once.
-    /// Said last; who takes it in grants no lease in answer. An older control node grants one, and waits until that is over.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Set in the node's last heartbeat: this incarnation has released its lease and stopped serving, so other nodes may take
+    /// over immediately. The response grants no lease. An older control node still grants one, and waits for it to expire.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
     pub stopped: bool,
 }
 
 impl Trouble {
-    /// Whether there is none.
+    /// Whether there are no problems.
     #[must_use]
     pub fn is_none(&self) -> bool {
         self.failing.is_empty() && self.unreachable.is_empty() && !self.stopped
     }
 }
 
-/// A copy whose store fails.
+/// A copy with a storage error.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct FailingCopy {
-    /// The shard.
+    /// The shard's id.
     pub shard: ShardId,
-    /// What programs branch on.
+    /// The machine-readable cause.
     pub cause: CopyFault,
-    /// What the store said, for people; at most 256 bytes.
-    #[serde(default)]
+    /// The store's error message, at most 256 bytes.
+    #[serde(default, deserialize_with = "lenient::or_default")]
     pub detail: String,
 }
 
@@ -139,24 +152,24 @@ pub struct FailingCopy {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum CopyFault {
-    /// Its file system has no room.
+    /// The file system is full.
     DiskFull,
-    /// The process may not open more files.
+    /// The process has reached its limit of open files.
     OpenFiles,
-    /// Anything else, or a cause that this build does not know.
+    /// Any other storage error, or a cause that this version does not know.
     #[serde(other)]
     Store,
 }
 
-/// A data node that does not answer as itself.
+/// A data node that does not respond at its address, or whose address is served by another node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct UnreachableNode {
-    /// Which.
+    /// The unreachable node's id.
     pub node: NodeId,
     /// The address that was tried.
     pub addr: String,
-    /// What came of it, for people: `connection refused`, `no answer`, `answered by another node`.
-    #[serde(default)]
+    /// A human-readable result of the attempt, such as `connection refused`, `no answer` or `answered by another node`.
+    #[serde(default, deserialize_with = "lenient::or_default")]
     pub detail: String,
 }

@@ -3,54 +3,54 @@ use serde::{Deserialize, Serialize};
 use super::{Migration, Node, Shard};
 use crate::ids::{NodeId, Revision};
 
-/// One change in a `change` event of `GET /v1/watch`: `type` beside the fields of what changed, as it was at that revision.
-/// Soft fields are null.
+/// One change in a `change` event of `GET /v1/watch`. It has a `type` field, and the fields of the changed object at that
+/// revision. Fields that are not replicated are null.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case", tag = "type")]
 pub enum WatchChange {
-    /// A shard, as it is now.
+    /// A shard changed. The event has its new state.
     Shard(Shard),
-    /// A data node registered, or changed.
+    /// A data node registered or changed.
     Node(Node),
     /// A data node was deleted.
     NodeRemoved {
-        /// Its name.
+        /// The node's id.
         id: NodeId,
     },
-    /// A migration started, went on or ended.
+    /// A migration started, advanced or ended.
     Migration(Migration),
-    /// The rebalance policy, or whether it is paused, was set.
+    /// The rebalance policy was set, or rebalancing was paused or resumed.
     Policy {
-        /// Of the policy.
+        /// The revision of the policy.
         revision: Revision,
     },
-    /// From a newer control node; to be ignored.
+    /// A type of change that only newer control nodes know. Clients must ignore it.
     #[serde(other)]
     Other,
 }
 
-/// Data of a `change` event: all that one log entry changed.
+/// The data of a `change` event: all changes of one log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct WatchEvent {
-    /// The event's id.
+    /// The revision of the changes, which is also the event's id.
     pub revision: Revision,
-    /// In the order of their making.
+    /// The changes, in the order in which they were applied.
     pub changes: Vec<WatchChange>,
 }
 
-/// Answer of `GET /v1/watch` to a long poll (`Accept: application/json`).
+/// The response of `GET /v1/watch` to a long poll (`Accept: application/json`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct WatchResponse {
-    /// All changes up to here are in `events`. The next request continues from it.
+    /// `events` has all changes up to this revision. The next request continues from it.
     pub revision: Revision,
-    /// In order; there may be more after `revision`.
+    /// The events, in order. More may exist after `revision`.
     pub events: Vec<WatchEvent>,
 }
 
-/// Data of a `bookmark` event: the stream has sent all changes up to this revision.
+/// The data of a `bookmark` event: the stream has sent all changes up to this revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchBookmark {
     /// The event's id.

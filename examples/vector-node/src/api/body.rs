@@ -1,29 +1,31 @@
-//! Bodies of requests: received within the node's limits, and understood as JSON.
+//! Receives request bodies within the node's limits, decodes them, and parses them as JSON.
 //!
-//! A field that this build does not know is no error, since newer clients may send more. The answer names it, so that a misspelt one is
+//! An unknown field is not an error, because newer clients may send more fields. The response lists it, so that typos are
 //! noticed.
 
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, Method, header};
 use axum::middleware::Next;
 use axum::response::Response;
+use ruvector_cluster_client::node::PEER_PATH;
 use ruvector_cluster_client::security::Need;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_ignored::Path;
 use serde_path_to_error::Track;
 
+use super::batch::id_at;
 use super::{ApiError, App};
 
-/// A longer body is understood on a thread for calls that block: everything else on this one would wait.
+/// Longer bodies are parsed on a blocking thread, so that they don't stall the async runtime.
 const SHORT_BYTES: usize = 64 << 10;
-/// Most unknown fields that an answer names.
+/// Maximum number of unknown fields listed in a response.
 const MAX_NAMED: usize = 16;
-/// The longest name of one, in bytes.
+/// Maximum length of a listed field name.
 const MAX_NAME_BYTES: usize = 128;
 
-/// An answer, and the fields of its request that were ignored.
+/// A response, with the fields of the request that were ignored.
 #[derive(Serialize)]
 pub(super) struct Answer<T> {
     #[serde(flatten)]
@@ -32,7 +34,7 @@ pub(super) struct Answer<T> {
     pub(super) ignored: Vec<String>,
 }
 
-/// Reads the body before anything is made of the request, and counts it until the request is answered.
+/// Middleware that reads the body before the handler runs, and counts it against the node's limits until the response.
 pub(super) async fn receive(
     State(app): State<App>,
     request: Request,
@@ -40,16 +42,20 @@ pub(super) async fn receive(
 ) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
     let received = match parts.uri.path() {
-        // Anybody may ask, so it gets no room for a body.
+        // Probes are unauthenticated, so they get no memory for a body.
         "/livez" | "/readyz" => return Ok(next.run(Request::from_parts(parts, Body::empty())).await),
         "/v1/search" => app.node.receive_from(Need::Reader, &parts, body.into_data_stream()).await?,
         "/v1/debug" => app.node.receive_from(Need::Admin, &parts, body.into_data_stream()).await?,
         _ => app.node.receive(&parts, body.into_data_stream()).await?,
     };
+    // Other nodes send plain JSON.
+    let is_from_client = parts.method == Method::POST && !parts.uri.path().starts_with(PEER_PATH);
+    let received =
+        if is_from_client { app.node.decode_json(&parts.headers, received).await? } else { received };
     Ok(next.run(Request::from_parts(parts, Body::from(received.clone()))).await)
 }
 
-/// What `take` makes of a JSON body, and the fields that were ignored.
+/// Parses a JSON body and passes it to `take`. Returns the result and the ignored fields.
 ///
 /// # Errors
 /// 400 naming the field that is wrong, and those of `take`.
@@ -63,7 +69,10 @@ where
     U: Send + 'static,
 {
     if !is_json(headers) {
-        return Err(ApiError::malformed("the request needs `Content-Type: application/json`".to_owned()));
+        let given = headers.get(header::CONTENT_TYPE).map_or("none".to_owned(), |given| format!("{given:?}"));
+        let detail =
+            format!("the request needs `Content-Type: application/json`, but has {given}; nothing was done");
+        return Err(ApiError::malformed(detail));
     }
     let is_short = body.len() <= SHORT_BYTES;
     let work = move || {
@@ -93,16 +102,21 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<(T, Vec<String>), ApiError>
     let (mut json, mut track) = (serde_json::Deserializer::from_slice(body), Track::new());
     let tracked = serde_path_to_error::Deserializer::new(&mut json, &mut track);
     let parsed = serde_ignored::deserialize(tracked, name);
-    let malformed = |error: serde_json::Error| match error.classify() {
-        serde_json::error::Category::Data => format!("field `{}`: {error}", track.path()),
-        _ => format!("the body is not JSON: {error}"),
-    };
-    let request = parsed.map_err(|error| ApiError::malformed(malformed(error)))?;
-    json.end().map_err(|error| ApiError::malformed(format!("the body is not JSON: {error}")))?;
+    let request = parsed.and_then(|request| json.end().map(|()| request)).map_err(|error| {
+        let path = track.path().to_string();
+        let id = id_at(body, &path).map(|id| format!(" {id}")).unwrap_or_default();
+        let why = match (error.is_data(), path == ".") {
+            (true, true) => "the body does not fit".to_owned(),
+            (true, false) => format!("field `{path}`{id}"),
+            (false, true) => "the body is not JSON".to_owned(),
+            (false, false) => format!("the body is not JSON, in field `{path}`{id}"),
+        };
+        ApiError::malformed(format!("{why}: {error}; nothing was done"))
+    })?;
     Ok((request, ignored))
 }
 
-/// As `points[0].metdata`.
+/// Formats a path as `points[0].metdata`.
 fn name_of(path: &Path<'_>) -> String {
     let mut name = match path {
         Path::Root => String::new(),

@@ -61,9 +61,9 @@ fn search_is_exact_over_fresh_overwritten_and_deleted_points() {
     }
 }
 
-/// The square of its distance overflowed, became `null` between nodes, and no search that met it was answered.
+/// A squared distance that overflows must not become `null` between nodes, which would fail every search that meets it.
 #[test]
-fn vectors_beyond_the_range_of_a_distance_are_ranked_last_by_how_far_they_are() {
+fn vectors_with_overflowing_distance_are_ranked_last_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -87,14 +87,14 @@ fn vectors_beyond_the_range_of_a_distance_are_ranked_last_by_how_far_they_are() 
 }
 
 #[test]
-fn a_distance_that_an_older_node_could_not_write_is_the_largest() {
+fn null_score_from_older_node_becomes_max() {
     let told: Vec<Found> =
         serde_json::from_str(r#"[{"id":"a","score":1.5},{"id":"b","score":null}]"#).unwrap();
     assert_eq!((told[0].score, told[1].score), (1.5, f32::MAX));
 }
 
 #[test]
-fn rows_have_their_stamps_sizes_and_metadata_also_after_a_crash() {
+fn stamps_sizes_and_metadata_survive_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -113,4 +113,37 @@ fn rows_have_their_stamps_sizes_and_metadata_also_after_a_crash() {
     let store = open(dir.path());
     assert_eq!(store.read_chunk(None, None, u64::MAX).unwrap().writes, before);
     assert_eq!(store.size(), size);
+}
+
+/// Version 0.1.0 accepts the first of these rows, so it can exist on disk.
+#[test]
+fn unreadable_rows_fail_no_search_and_can_be_replaced_or_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.create().unwrap();
+    let reserved = r#"{"page":{"$serde_json::private::RawValue":"text","title":"t"}}"#;
+    let odd = [
+        ("reserved", value::encode(&[1.0, 0.0, 0.0], reserved).unwrap()),
+        ("not json", value::encode(&[2.0, 0.0, 0.0], "{").unwrap()),
+        ("other dimensions", value::encode(&[0.0], "").unwrap()),
+        ("no point", Value::from_static(b"?")),
+    ];
+    let writes = (1..)
+        .zip(&odd)
+        .map(|(n, (key, value))| Write { value: Some(value.clone()), ..write(1, n, key, None) });
+    store.append(&writes.chain([write(1, 5, "plain", Some(3.0))]).collect::<Vec<_>>()).unwrap();
+    let check = |store: &Kept<Vectors>| {
+        assert_eq!(ids(&search(store, 9)), ["reserved", "not json", "plain"]);
+        for (key, value) in &odd {
+            assert_eq!(store.get(key).unwrap().as_ref(), Some(value), "{key}");
+        }
+    };
+    check(&store);
+    store.tend(Idle::Yes).unwrap();
+    check(&store);
+    drop(store);
+    let store = open(dir.path());
+    check(&store);
+    store.append(&[write(1, 6, "no point", Some(0.5)), write(1, 7, "reserved", None)]).unwrap();
+    assert_eq!(ids(&search(&store, 9)), ["no point", "not json", "plain"]);
 }

@@ -1,4 +1,4 @@
-//! The in-memory coordinator behind HTTP: nodes in this test are whole processes that know it by its address.
+//! Serves the in-memory coordinator over HTTP, because the nodes in these tests know it only by its address.
 
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use ruvector_cluster_client::wire::AssignmentsResponse;
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The largest request that is taken, as of a control node.
+/// The maximum request size, the same as on a control node.
 const MAX_BODY_BYTES: usize = 16 << 20;
 
 pub(crate) struct Coordinator {
@@ -43,7 +43,7 @@ impl Coordinator {
         Self { inner, sources_at, addr, _server: AbortOnDropHandle::new(server) }
     }
 
-    /// From now on targets are told that what they copy from is at `addr`.
+    /// Rewrites the source address of all migrations in later assignments to `addr`.
     pub(crate) fn place_sources_at(&self, addr: String) {
         *self.sources_at.lock().unwrap() = Some(addr);
     }

@@ -1,13 +1,12 @@
-//! Many vectors deleted with one request.
+//! Tests of batch deletes.
 
 use serde_json::json;
 
 use super::*;
 
-/// Deletes took one id a request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_of_ids_is_deleted_through_any_node_with_one_request() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_for_load().await;
     cluster.write("d1", (0..1_000).map(point).collect()).await;
     let ids = |numbers: std::ops::Range<usize>| numbers.map(|n| point(n).id).collect::<Vec<_>>();
     let answer = cluster.post("d2", "/v1/delete", &json!({ "ids": ids(0..990) })).await;
@@ -17,7 +16,7 @@ async fn a_batch_of_ids_is_deleted_through_any_node_with_one_request() {
         assert_eq!(cluster.read(node, &path_of(7)).await, None);
         assert_eq!(cluster.read(node, &path_of(990)).await, Some(point(990)));
     }
-    // One that is not there is no error, as with a single delete.
+    // As with a single delete, an id that does not exist is not an error.
     let answer = cluster.post("d3", "/v1/delete", &json!({"ids": ["none", point(990).id, "none"]})).await;
     assert_eq!(answer, (200, json!({"deleted": 3})));
     assert_eq!(cluster.read("d1", &path_of(990)).await, None);
@@ -29,7 +28,7 @@ async fn a_batch_of_ids_is_deleted_through_any_node_with_one_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_batch_of_ids_that_is_not_possible_is_refused_and_deletes_nothing() {
+async fn invalid_batch_is_rejected_and_deletes_nothing() {
     let cluster = Cluster::start().await;
     cluster.write("d1", vec![point(0)]).await;
     let kept = point(0).id;

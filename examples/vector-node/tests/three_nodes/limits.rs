@@ -1,4 +1,4 @@
-//! What a data node refuses, how a client learns of it, and that nothing else suffers.
+//! Tests a data node's limits: what it rejects, what the client sees, and that other requests are unaffected.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ use super::*;
 const MIB: usize = 1 << 20;
 const MAX_VALUE_BYTES: usize = ruvector_cluster_client::node::MAX_VALUE_BYTES;
 
-/// A client as simple as they come: it sends all of its request, then reads the answer.
+/// A minimal client that sends its whole request before it reads the response.
 fn send_then_read(addr: &str, path: &str, body: &[u8]) -> String {
     let mut stream = begin(addr, path, body.len());
     stream.write_all(body).unwrap();
@@ -29,7 +29,7 @@ fn begin(addr: &str, path: &str, length: usize) -> TcpStream {
     stream
 }
 
-/// So many ids of one shard.
+/// Returns `count` ids of one shard.
 fn ids_of(shard: u32, count: usize) -> Vec<String> {
     let all = (0..).map(|n| format!("large{n}"));
     all.filter(|id| shard_of_key(id, SHARDS as u32).0 == shard).take(count).collect()
@@ -41,9 +41,15 @@ fn large(id: &str, bytes: usize) -> IdPoint {
 }
 
 impl Cluster {
-    /// With the leases that nodes have by default: what takes the processors for long must not take them away.
-    async fn start_for_load() -> Self {
-        Self::start_with(CoordinatorOptions { lease_ms: 4_000, ..CoordinatorOptions::default() }).await
+    /// Starts a cluster with the production lease and heartbeat interval. CPU-heavy requests must not let that lease expire. An attempt
+    /// at a heartbeat times out after half an interval.
+    pub(crate) async fn start_for_load() -> Self {
+        Self::start_with(CoordinatorOptions {
+            lease_ms: 4_000,
+            heartbeat_interval_ms: 1_000,
+            ..Default::default()
+        })
+        .await
     }
 
     fn epochs(&self) -> Vec<u64> {
@@ -52,7 +58,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_body_that_is_too_large_is_answered_with_the_limit_to_a_client_that_sends_it_all() {
+async fn oversized_body_gets_413_after_it_is_fully_sent() {
     let cluster = Cluster::start().await;
     let addr = cluster.nodes["d1"].addr.clone();
     for path in ["/v1/vectors", "/v1/search", "/peer/v1/shards/0/writes", "/peer/v1/shards/0/messages"] {
@@ -69,7 +75,7 @@ async fn a_body_that_is_too_large_is_answered_with_the_limit_to_a_client_that_se
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_bodies_beyond_the_room_are_refused_until_there_is_room_and_small_requests_are_not() {
+async fn large_bodies_over_memory_budget_get_429_and_small_ones_pass() {
     let cluster = Cluster::start().await;
     let addr = cluster.nodes["d1"].addr.clone();
     let held: Vec<TcpStream> = (0..2).map(|_| begin(&addr, "/v1/vectors", 64 * MIB)).collect();
@@ -77,7 +83,7 @@ async fn large_bodies_beyond_the_room_are_refused_until_there_is_room_and_small_
         let (addr, body) = (addr.clone(), json!({ "points": [large("a", 4 * MIB)] }).to_string());
         tokio::task::spawn_blocking(move || send_then_read(&addr, "/v1/vectors", body.as_bytes()))
     };
-    // What the two have announced is counted once their heads were read.
+    // The two announced lengths count against the budget only once their headers have been read.
     let refused = loop {
         let answer = write().await.unwrap();
         if !answer.starts_with("HTTP/1.1 200 ") {
@@ -92,9 +98,9 @@ async fn large_bodies_beyond_the_room_are_refused_until_there_is_room_and_small_
     while !write().await.unwrap().starts_with("HTTP/1.1 200 ") {}
 }
 
-/// One large value took its shard out of service on every node until they were restarted.
+/// One large value must not take its shard out of service.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_point_that_is_too_large_is_refused_by_every_node_and_its_shard_goes_on() {
+async fn oversized_point_is_rejected_and_shard_keeps_serving() {
     let cluster = Cluster::start().await;
     let ids = ids_of(0, 2);
     cluster.write("d1", vec![large(&ids[0], 1)]).await;
@@ -126,7 +132,7 @@ async fn a_batch_of_large_points_of_one_shard_passes_through_any_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fields_that_are_not_known_are_named_and_what_was_accepted_stays_accepted() {
+async fn unknown_fields_are_accepted_and_listed() {
     let cluster = Cluster::start().await;
     let vector = point(0).vector;
     let misspelt = json!({"points": [{"id": "a", "vector": vector, "metdata": {"price": 5}}, {"id": "b", "vector": vector}],
@@ -149,9 +155,9 @@ async fn fields_that_are_not_known_are_named_and_what_was_accepted_stays_accepte
     assert_eq!(cluster.post("d1", "/v1/vectors", &known).await, (200, json!({"written": 1})));
 }
 
-/// Every search that met such a vector at another node failed after ten seconds.
+/// Covers searches that meet an extreme vector on another node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_vector_that_can_be_stored_breaks_a_search_of_any_node() {
+async fn extreme_vectors_do_not_break_search_on_any_node() {
     let cluster = Cluster::start().await;
     let at = |id: &str, x: f32| IdPoint { id: id.to_owned(), vector: vec![x; DIMENSIONS], metadata: None };
     let far = (0..8).map(|n| at(&format!("far{n}"), if n % 2 == 0 { f32::MAX } else { -1e25 }));
@@ -168,7 +174,7 @@ async fn no_vector_that_can_be_stored_breaks_a_search_of_any_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_searches_than_a_cluster_manages_are_refused_and_take_nothing_from_anybody_else() {
+async fn excess_searches_are_shed_without_affecting_other_requests() {
     const SEARCHERS: usize = 300;
     let cluster = Cluster::start_for_load().await;
     cluster.write("d1", (0..4_000).map(point).collect()).await;
@@ -205,7 +211,7 @@ async fn more_searches_than_a_cluster_manages_are_refused_and_take_nothing_from_
     assert!(cluster.has_lost_nothing());
 }
 
-/// The binary under a limit of open files; ended when dropped.
+/// The binary, run with a limit on open files. Killed when dropped.
 struct Limited {
     process: std::process::Child,
     log: std::path::PathBuf,
@@ -213,7 +219,7 @@ struct Limited {
 }
 
 impl Limited {
-    /// `limits` as `ulimit` takes them.
+    /// `limits` are arguments for `ulimit`.
     fn start(limits: &str, coordinator: &Coordinator, dir: &Path) -> Self {
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
         let (log, data) = (dir.join("log"), dir.join("data"));
@@ -252,7 +258,7 @@ impl Drop for Limited {
     }
 }
 
-/// Under systemd and Docker a process begins with 1,024, which some hundred shards use up.
+/// Under systemd and Docker the soft limit starts at 1,024, which a few hundred shards exhaust.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_may_open_as_many_files_as_the_system_allows() {
     let (coordinator, dir) =
@@ -266,7 +272,7 @@ async fn a_node_may_open_as_many_files_as_the_system_allows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_may_open_few_files_takes_no_shard_beyond_them_and_says_what_to_do() {
+async fn node_at_open_file_limit_takes_no_more_shards_and_logs_remedy() {
     const MANY: u32 = 100;
     let options =
         CoordinatorOptions { num_shards: MANY, replication_factor: 1, lease_ms: 4_000, ..Default::default() };
@@ -291,7 +297,7 @@ async fn a_node_that_may_open_few_files_takes_no_shard_beyond_them_and_says_what
             .error_for_status()?;
         Ok(())
     };
-    // At the moment of the shortage the first copies are still being made, and new connections may be closed.
+    // When the shortage is logged, the first copies are still being created, and new connections may be closed.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     while let Err(error) = serves_what_it_holds().await {
         assert!(tokio::time::Instant::now() < deadline, "{error}: {}", node.log());
@@ -299,7 +305,7 @@ async fn a_node_that_may_open_few_files_takes_no_shard_beyond_them_and_says_what
     }
 }
 
-/// Idle connections took all files: the node could neither create a copy nor accept another client.
+/// Idle connections must not use up the descriptors needed to create a copy or accept another client.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_leave_files_for_copies_and_lock_nobody_out() {
     let options =
@@ -316,7 +322,7 @@ async fn idle_connections_leave_files_for_copies_and_lock_nobody_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_request_of_a_foreign_page_or_for_another_node_is_refused_and_its_client_reads_why() {
+async fn long_foreign_or_misdirected_request_gets_a_readable_rejection() {
     let (coordinator, dir) =
         (Coordinator::start(CoordinatorOptions::default()).await, tempfile::tempdir().unwrap());
     let node = Limited::start("-S -n 256", &coordinator, dir.path());
@@ -325,7 +331,7 @@ async fn a_long_request_of_a_foreign_page_or_for_another_node_is_refused_and_its
         ("origin: http://evil.example.com", 403, "foreign_page"),
         ("x-node-id: d2", 421, "misdirected"),
         ("x-cluster-id: another", 421, "misdirected"),
-        // The node's own page gets as far as the body, which is no JSON.
+        // A same-origin request gets as far as the body, which is not JSON.
         (&format!("origin: http://{}", node.addr), 400, "malformed"),
     ] {
         let (mut stream, body) = (TcpStream::connect(&node.addr).unwrap(), "x".repeat(16 * MIB));

@@ -1,8 +1,9 @@
-//! Three whole data nodes, each in a runtime of its own, under a control node whose decisions the test makes.
+//! Three complete data nodes, each in its own runtime, under a coordinator that the test controls.
 #![allow(clippy::unwrap_used, reason = "a test's helpers panic as its tests do")]
 
 mod coordinator;
 mod deletes;
+mod input;
 mod limits;
 
 use std::collections::BTreeMap;
@@ -34,7 +35,7 @@ fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
 }
 
-/// A node; dropping it is a crash.
+/// A node. Dropping it simulates a crash.
 struct Process {
     runtime: Option<Runtime>,
     shutdown: CancellationToken,
@@ -80,9 +81,10 @@ impl Process {
         self.kill();
     }
 
-    /// Ends it wherever it is, and waits until address and directory are free.
+    /// Kills the node, and waits until its address and directory are free.
     fn kill(&mut self) {
-        // On a thread of its own, since this one drives another runtime. Waits for connections, which hold the directory.
+        // Use a separate thread, since this one drives another runtime. The shutdown waits for connections, which hold the
+        // directory.
         if let Some(runtime) = self.runtime.take() {
             std::thread::spawn(move || runtime.shutdown_timeout(Duration::from_secs(5))).join().unwrap();
         }
@@ -110,7 +112,7 @@ impl Cluster {
     }
 
     async fn start_with(options: CoordinatorOptions) -> Self {
-        // RUST_LOG tells what the nodes say; other tests of this process may have set it up already.
+        // RUST_LOG controls the nodes' logs. Another test in this process may have installed the subscriber already.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         tracing_subscriber::fmt().with_env_filter(filter).try_init().unwrap_or_default();
         let options = CoordinatorOptions { num_shards: SHARDS as u32, ..options };
@@ -186,7 +188,7 @@ impl Cluster {
         self.coordinator.shard(ShardId(shard as u32)).unwrap()
     }
 
-    /// Moves a copy, or the primaryship to one that is there, and waits for the end.
+    /// Moves a copy, or hands the primary role to an existing one, and waits until that is done.
     async fn migrate(&self, shard: usize, to: &NodeId, from: Option<&NodeId>) {
         let migration = self.coordinator.migrate(ShardId(shard as u32), to, from).unwrap();
         let ended = self.coordinator.until_ended(migration).await;
@@ -282,7 +284,7 @@ async fn malformed_requests_are_refused_with_a_problem() {
     assert_eq!(stale.json::<serde_json::Value>().await.unwrap()["code"], "stale_epoch");
 }
 
-/// Writers and readers that never pause; every answer but success is a failure.
+/// Continuous writers and readers. Any response other than 200 counts as a failure.
 struct Load {
     stop: Arc<AtomicBool>,
     written: Arc<AtomicU64>,
@@ -317,7 +319,7 @@ impl Load {
         Self { stop, written, tasks }
     }
 
-    /// How many points were written, and what failed.
+    /// Stops the load, and returns the number of points written and the failures.
     async fn end(self) -> (usize, Vec<String>) {
         self.stop.store(true, Ordering::SeqCst);
         let mut failures = Vec::new();
@@ -372,7 +374,7 @@ async fn a_copy_moves_under_load_and_the_old_one_is_deleted() {
     assert!(led.shards.iter().any(|shard| shard.id.0 == 0 && shard.role == Some(Role::Primary)), "{led:?}");
 }
 
-/// Passes connections on to `to`, counts the bytes that come back, and holds them back once they are `most`.
+/// Proxies connections to `to`, counts the response bytes, and stalls once they reach `most`.
 async fn counting_proxy(to: String, most: watch::Receiver<u64>) -> (String, Arc<AtomicU64>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (addr, count) = (listener.local_addr().unwrap().to_string(), Arc::new(AtomicU64::new(0)));
@@ -403,9 +405,9 @@ async fn counting_proxy(to: String, most: watch::Receiver<u64>) -> (String, Arc<
     (addr, count)
 }
 
-/// A filling transferred everything again whenever it was interrupted.
+/// An interrupted transfer must not send everything again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_target_that_restarts_in_the_middle_of_copying_is_sent_little_again() {
+async fn transfer_resumes_after_target_restart() {
     const POINTS: usize = 1_280;
     const POINT_BYTES: usize = 8 << 10;
     let mut cluster = Cluster::start().await;
@@ -420,7 +422,7 @@ async fn a_target_that_restarts_in_the_middle_of_copying_is_sent_little_again() 
     }
     let row = cluster.shard(0);
     let to = NODES.into_iter().find(|node| !row.in_sync.contains(&id(node))).unwrap();
-    // Copies are read from a replica where one is in sync; another node would refuse what is meant for it.
+    // Transfers read from an in-sync replica if there is one. Any other node would reject requests addressed to it.
     let source = cluster.nodes[row.replicas[0].as_str()].addr.clone();
     let whole = (POINTS * POINT_BYTES * 4 / 3) as u64;
     let (release, most) = watch::channel(whole * 3 / 4);
@@ -443,7 +445,7 @@ async fn a_target_that_restarts_in_the_middle_of_copying_is_sent_little_again() 
     let ended = cluster.coordinator.until_ended(migration).await;
     assert_eq!(ended.phase, Phase::Done, "{ended:?}");
     let sent = sent.load(Ordering::SeqCst);
-    // Up to three chunks of ten were under way. All of the first six again would be 1.6 times as much as there is.
+    // Up to three of ten chunks were in flight. Resending the first six would make the total 1.6 times the shard.
     assert!((whole..whole * 14 / 10).contains(&sent), "{sent} bytes for {whole}");
     println!("{sent} bytes were sent for {whole}, restarted after {copied} of {POINTS} points");
     cluster.migrate(0, &id(to), None).await;
@@ -451,7 +453,7 @@ async fn a_target_that_restarts_in_the_middle_of_copying_is_sent_little_again() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_survives_a_crash_and_the_node_comes_back() {
+async fn acknowledged_writes_survive_a_crash_and_node_rejoins() {
     let mut cluster = Cluster::start().await;
     cluster.write("d2", (0..300).map(point).collect()).await;
     cluster.fail_over("d1").await;
@@ -469,7 +471,7 @@ async fn what_was_acknowledged_survives_a_crash_and_the_node_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_nodes_stop_and_start_again_with_what_they_had() {
+async fn data_survives_restart_of_all_nodes() {
     let mut cluster = Cluster::start().await;
     cluster.write("d1", (0..150).map(point).collect()).await;
     for node in ["d1", "d2", "d3"] {

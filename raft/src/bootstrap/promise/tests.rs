@@ -5,7 +5,7 @@ use ruvector_cluster_storage::{MemRows, OpenOptions, SimDisk, Storage};
 
 use super::*;
 
-/// The node with raft id 3.
+/// Opens the bootstrap state of the node with Raft id 3.
 async fn fresh(disk: &SimDisk) -> (Founding, Storage) {
     let options = OpenOptions { raft_id: Some(3), ..OpenOptions::new("n3") };
     let storage = Storage::open(Arc::new(disk.clone()), Arc::new(MemRows::new()), options).await.unwrap();
@@ -39,7 +39,7 @@ fn release_for(cluster_id: &str, rival: Option<u64>) -> ReleaseRequest {
 }
 
 #[tokio::test]
-async fn a_promise_binds_to_one_proposal_across_a_crash_until_it_is_released() {
+async fn promise_survives_crash_until_released() {
     let disk = SimDisk::new();
     let (founding, storage) = fresh(&disk).await;
     founding.promise(proposal(1, "a")).await.unwrap();
@@ -54,9 +54,9 @@ async fn a_promise_binds_to_one_proposal_across_a_crash_until_it_is_released() {
     assert!(matches!(refused, Err(PromiseError::Member(bound)) if bound == "c"));
 }
 
-/// It was bound to the older one then, and did not know the newer one when that started.
+/// Otherwise the node would hold the older promise, and not recognize the newer cluster when it starts.
 #[tokio::test]
-async fn an_older_proposal_that_comes_late_does_not_replace_the_newer_one() {
+async fn late_older_proposal_does_not_replace_newer() {
     let (founding, _storage) = fresh(&SimDisk::new()).await;
     founding.promise(proposal(1, "newer")).await.unwrap();
     assert!(matches!(founding.promise(proposal(1, "older")).await, Err(PromiseError::Promised(1))));
@@ -64,7 +64,7 @@ async fn an_older_proposal_that_comes_late_does_not_replace_the_newer_one() {
 }
 
 #[tokio::test]
-async fn flags_that_disagree_are_refused_and_named() {
+async fn conflicting_flags_are_rejected_and_named() {
     let (founding, _storage) = fresh(&SimDisk::new()).await;
     let other = Proposal { settings: Opaque(Bytes::from_static(b"65")), ..proposal(1, "a") };
     let refused = founding.promise(other).await.unwrap_err();
@@ -73,13 +73,13 @@ async fn flags_that_disagree_are_refused_and_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proposer_that_is_promised_to_another_never_starts_what_it_gave_up() {
+async fn withdrawn_proposal_never_starts() {
     let (founding, _storage) = fresh(&SimDisk::new()).await;
     let own = founding.draft(members(&[4])).await.unwrap();
     assert!(!founding.give_up(&release_for(&own.cluster_id, None)).await, "it may still start");
     founding.promise(proposal(1, "a")).await.unwrap();
     assert!(founding.give_up(&release_for(&own.cluster_id, None)).await);
-    // Released itself, it still holds promises under the old cluster id.
+    // This node is released, but other nodes may still hold promises to its old cluster id.
     founding.release(&release_for("a", None)).await;
     let late = founding.promise(own.clone()).await.unwrap_err();
     assert!(matches!(late, PromiseError::GivenUp), "{late}");
@@ -90,7 +90,7 @@ async fn a_proposer_that_is_promised_to_another_never_starts_what_it_gave_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_proposers_that_wait_for_each_other_the_higher_one_gives_way() {
+async fn deadlocked_proposer_with_higher_id_backs_off() {
     let (founding, _storage) = fresh(&SimDisk::new()).await;
     let first = founding.draft(members(&[5])).await.unwrap();
     assert!(!founding.give_up(&release_for(&first.cluster_id, Some(4))).await);
@@ -110,9 +110,9 @@ async fn of_two_proposers_that_wait_for_each_other_the_higher_one_gives_way() {
     assert!(founding.give_up(&release_for(&first.cluster_id, None)).await);
 }
 
-/// A proposer answered that its proposal had started: it had started another one under the same id, without this node.
+/// If the cluster id were reused with other members, the proposer would never release the node that it dropped.
 #[tokio::test]
-async fn who_is_no_longer_proposed_is_released() {
+async fn node_dropped_from_proposal_is_released() {
     let (founding, _storage) = fresh(&SimDisk::new()).await;
     let first = founding.draft(members(&[5])).await.unwrap();
     let second = founding.draft(members(&[4])).await.unwrap();
@@ -123,9 +123,8 @@ async fn who_is_no_longer_proposed_is_released() {
     assert!(founding.give_up(&release_for(&first.cluster_id, None)).await);
 }
 
-/// It kept them for ever.
 #[tokio::test]
-async fn a_proposer_that_joins_a_cluster_releases_the_nodes_that_it_held() {
+async fn proposer_that_joins_cluster_releases_promises() {
     let (founding, _storage) = fresh(&SimDisk::new()).await;
     let own = founding.draft(members(&[5])).await.unwrap();
     assert_eq!(founding.begin_joining().await, None);
@@ -134,9 +133,9 @@ async fn a_proposer_that_joins_a_cluster_releases_the_nodes_that_it_held() {
     assert!(!founding.give_up(&release_for("z", None)).await);
 }
 
-/// Two clusters had a common member.
+/// Otherwise two clusters could share a member.
 #[tokio::test]
-async fn nobody_joins_a_cluster_while_promised_or_promises_itself_while_joining() {
+async fn joining_and_promising_are_mutually_exclusive() {
     let (founding, _storage) = fresh(&SimDisk::new()).await;
     founding.promise(proposal(1, "a")).await.unwrap();
     assert_eq!(founding.begin_joining().await.unwrap().cluster_id, "a");
@@ -149,7 +148,7 @@ async fn nobody_joins_a_cluster_while_promised_or_promises_itself_while_joining(
 }
 
 #[tokio::test]
-async fn a_proposer_lets_a_member_go_that_found_a_running_cluster() {
+async fn proposer_releases_node_that_found_running_cluster() {
     let (founding, _storage) = fresh(&SimDisk::new()).await;
     let own = founding.draft(members(&[5])).await.unwrap();
     assert!(founding.give_up(&ReleaseRequest { joining: true, ..release_for(&own.cluster_id, None) }).await);
@@ -157,7 +156,7 @@ async fn a_proposer_lets_a_member_go_that_found_a_running_cluster() {
 }
 
 #[tokio::test]
-async fn a_released_node_promises_itself_to_the_one_that_asked_in_vain() {
+async fn released_node_can_promise_to_refused_proposer() {
     let (founding, _storage) = fresh(&SimDisk::new()).await;
     founding.promise(proposal(2, "b")).await.unwrap();
     assert!(founding.promise(proposal(1, "a")).await.is_err());
@@ -170,7 +169,7 @@ async fn a_released_node_promises_itself_to_the_one_that_asked_in_vain() {
 }
 
 #[tokio::test]
-async fn a_proposer_that_crashed_before_it_was_bound_gave_its_proposal_up() {
+async fn crash_before_binding_withdraws_proposal() {
     let disk = SimDisk::new();
     let (founding, storage) = fresh(&disk).await;
     let earlier = founding.draft(members(&[5])).await.unwrap();

@@ -1,4 +1,4 @@
-//! A cluster of small key-value machines, each on a disk of its own that outlives crashes.
+//! A test cluster of key-value state machines. Each node has its own disk, which survives crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -41,19 +41,19 @@ pub(super) struct Member {
     pub(super) node: Option<Node>,
 }
 
-/// Nodes by number, from 0. Their client ports are fictitious; seeds find the peer port 1,000 above.
+/// Nodes indexed from 0. Their client ports are unused: discovery finds each peer port at the client port + 1,000.
 pub(super) struct Cluster {
     wires: Wires,
     base_port: u16,
     pub(super) size: usize,
     pub(super) members: BTreeMap<usize, Member>,
     pub(super) adjust: fn(usize, &mut NodeConfig),
-    /// Nodes that are on real files, in these directories.
+    /// The data directories of the nodes that use real files.
     pub(super) real: BTreeMap<usize, PathBuf>,
     pub(super) segment_bytes: u64,
-    /// Nodes that have another peer address than at first.
+    /// The nodes whose peer address has changed.
     pub(super) moved: BTreeSet<usize>,
-    /// By chance where there is none.
+    /// Chooses each node's Raft id. `None` generates a random one.
     pub(super) raft_id: fn(usize) -> Option<u64>,
 }
 
@@ -79,9 +79,9 @@ impl Cluster {
         Self::new(Wires::Memory(MemoryNetwork::new()), 7_000, size)
     }
 
-    /// Over sockets: a run of free ports is found and held until each node binds its own.
+    /// Creates a cluster on real sockets. Reserves a range of free ports until each node binds its own.
     pub(super) fn over_http(size: usize) -> Self {
-        // No two clusters of this process try the same ports: a crashed node's must stay free for it.
+        // Each cluster in this process tries different ports, because a crashed node's port must stay free for its restart.
         static NEXT: std::sync::atomic::AtomicU16 = std::sync::atomic::AtomicU16::new(9_000);
         for _ in 0..500 {
             let base = NEXT.fetch_add(37, std::sync::atomic::Ordering::SeqCst);
@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     fn new(wires: Wires, base_port: u16, size: usize) -> Self {
-        // A simulated disk holds its files in memory, more than once.
+        // Keep segments small: a simulated disk holds several copies of each file in memory.
         let segment_bytes = 256 << 10;
         Self {
             wires,
@@ -153,7 +153,7 @@ impl Cluster {
             command_version: 1,
             version_in_force: Arc::new(|| 1),
             max_voters: 5,
-            // Tests share two cores with others; what is measured elsewhere is not repeated here.
+            // Generous timeouts, because tests share CPU cores. Timing is measured elsewhere.
             timing: Timing {
                 heartbeat_ms: 50,
                 election_min_ms: 300,
@@ -168,7 +168,7 @@ impl Cluster {
         config
     }
 
-    /// Starts a node on its disk as it is, or on a new one.
+    /// Starts a node on its existing disk, or on a new one.
     pub(super) async fn start(&mut self, at: usize) {
         let storage = self.open(at).await.unwrap();
         self.start_on(at, storage).await.unwrap();
@@ -219,7 +219,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts all in this order.
+    /// Starts the given nodes in order.
     pub(super) async fn start_all(&mut self, order: &[usize]) {
         for at in order {
             self.start(*at).await;
@@ -234,7 +234,7 @@ impl Cluster {
         self.members.iter().filter_map(|(at, member)| Some((*at, member.node.as_ref()?)))
     }
 
-    /// Loses what was not synced, as a power failure does.
+    /// Crashes a node and loses its unsynced data, as in a power failure.
     pub(super) fn crash(&mut self, at: usize, seed: u64) {
         let member = self.members.get_mut(&at).unwrap();
         member.node.take().unwrap().abort();
@@ -242,7 +242,7 @@ impl Cluster {
         member.rows = member.rows.lose_power(seed);
     }
 
-    /// Ends it in order.
+    /// Shuts a node down gracefully.
     pub(super) async fn stop(&mut self, at: usize) {
         let node = self.members.get_mut(&at).unwrap().node.take().unwrap();
         node.shutdown().await;
@@ -250,7 +250,7 @@ impl Cluster {
         member.disk = member.disk.kill();
     }
 
-    /// The node that leads, once one does.
+    /// Waits for a leader, and returns its index.
     pub(super) async fn leader(&self) -> usize {
         let begun = Instant::now();
         loop {
@@ -277,7 +277,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Whether a count is reached; prints the state of the nodes where it is not.
+    /// Returns whether `count` has reached `target`. Prints the state of the nodes if not.
     pub(super) fn reached(&self, count: &std::sync::atomic::AtomicU64, target: u64) -> bool {
         let now = count.load(std::sync::atomic::Ordering::SeqCst);
         if now < target {
@@ -286,7 +286,7 @@ impl Cluster {
         now >= target
     }
 
-    /// Proposes through the current leader until it is committed. An unknown outcome is tried again: sets are repeatable.
+    /// Proposes a write through the current leader until it commits. Retries an unknown outcome, since the write is idempotent.
     pub(super) async fn put(&self, key: &str, value: &str) -> Committed {
         let command = Bytes::from(format!("{key}={value}"));
         let begun = Instant::now();
@@ -301,13 +301,13 @@ impl Cluster {
         }
     }
 
-    /// A linearizable read on this node.
+    /// Performs a linearizable read on node `at`.
     pub(super) async fn get(&self, at: usize, key: &str) -> Option<String> {
         self.node(at).read_index().await.unwrap_or_else(|error| panic!("{error}: {:?}", self.describe()));
         self.members[&at].view.get(key).map(|value| String::from_utf8(value.to_vec()).unwrap())
     }
 
-    /// Waits until all that run show the same state, and that the key has this value.
+    /// Waits until all running nodes have the same state, in which the key has this value.
     pub(super) async fn converge(&self, key: &str, value: &str) {
         let (begun, mut is_printed) = (Instant::now(), false);
         eventually("all nodes show the same state", async || {

@@ -1,4 +1,4 @@
-//! More readers than there are permits for.
+//! The limit on concurrent reads.
 
 use futures::future::{join_all, poll_immediate};
 
@@ -7,9 +7,9 @@ use crate::error::ReadError;
 use crate::member::Leadership;
 use crate::node::read_queue::MAX_READS;
 
-/// One node of three has no leader: readers wait for a bounded time.
+/// Only one of three nodes runs, so there is no leader and readers wait until their timeout.
 #[tokio::test(start_paused = true)]
-async fn readers_beyond_the_limit_are_refused_and_heartbeats_are_not() {
+async fn read_limit_does_not_block_confirmations() {
     let mut cluster = Cluster::in_memory(3);
     cluster.start(0).await;
     let node = cluster.members[&0].node.clone().unwrap();

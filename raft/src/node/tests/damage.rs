@@ -1,7 +1,7 @@
-//! Random damage to a stopped node's files: it is refused with the place and what to do, or repaired, or the node rejoins the
-//! two others; it never ends in another state, and nothing panics.
+//! Random corruption of a stopped node's files. The node must either refuse to start, naming the file and a remedy, or recover
+//! and rejoin the other two. It must never diverge or panic.
 //!
-//! `RUVECTOR_DAMAGE_CASES` and `RUVECTOR_DAMAGE_SEED` run others than the fixed ones.
+//! `RUVECTOR_DAMAGE_CASES` and `RUVECTOR_DAMAGE_SEED` override the default cases.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ use super::*;
 use crate::config::Compaction;
 
 const CASES: u64 = 520;
-/// Of these, how many must end in each way, for the run to count.
+/// The minimum number of cases with each outcome for the run to be meaningful.
 const LEAST_REFUSED: u64 = 100;
 const LEAST_REJOINED: u64 = 80;
 /// The node that is damaged.
@@ -25,12 +25,12 @@ const VICTIM: usize = 2;
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
-/// Counts panics, but for sled's over its own damaged files: these are caught, and its rows built anew.
+/// Counts panics, except sled's on its own corrupt files. Those are caught, and the rows are rebuilt.
 fn count_panics() {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         let ours = info.location().is_some_and(|at| !at.file().contains("sled-"));
-        // A thread of a test itself has the test's name: that one has failed and says so.
+        // Skip test threads, which are named after their test. Such a panic already fails that test.
         let worker = std::thread::current().name().is_none_or(|name| name.starts_with("tokio"));
         if ours && worker {
             PANICS.fetch_add(1, Ordering::SeqCst);
@@ -74,7 +74,7 @@ fn change(file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     fs::write(file, bytes).unwrap();
 }
 
-/// Where the log's parts begin in the bytes of a segment.
+/// Returns the offsets of the frames in a segment.
 fn parts(bytes: &[u8]) -> Vec<usize> {
     let mut at = 32;
     let mut found = Vec::new();
@@ -85,7 +85,7 @@ fn parts(bytes: &[u8]) -> Vec<usize> {
     found
 }
 
-/// Cuts the log between two parts, and with it all segments behind; with or without the one that is allocated for later.
+/// Truncates the log at a frame boundary and deletes the later segments. Sometimes keeps the preallocated one.
 fn shorten_log(dir: &Path, files: &[PathBuf], random: &mut StdRng) -> String {
     let segments = named(files, dir, "wal-");
     let used: Vec<_> = segments.iter().filter(|file| !parts(&fs::read(file).unwrap()).is_empty()).collect();
@@ -110,7 +110,7 @@ fn shorten_log(dir: &Path, files: &[PathBuf], random: &mut StdRng) -> String {
     )
 }
 
-/// Removes what would show that a log was shortened: the end mark, the rows, or both.
+/// Removes the evidence of a truncated log: the end mark, the rows, or both.
 fn remove_evidence(dir: &Path, files: &[PathBuf], random: &mut StdRng) -> String {
     let (marks, rows) = [(true, false), (false, true), (true, true)][random.random_range(0..3)];
     if marks {
@@ -133,7 +133,7 @@ fn damage_one_file(file: &Path, random: &mut StdRng) -> String {
     match random.random_range(0..6) {
         0 | 1 => {
             let bit = random.random_range(0..8);
-            // Where something was written, mostly: most of a log is allocated and unused.
+            // Prefer bytes that were written, since most of a segment is unused preallocated space.
             let mut at = from;
             change(file, |bytes| {
                 let written: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
@@ -217,7 +217,7 @@ fn damage(dir: &Path, random: &mut StdRng) -> String {
     }
 }
 
-/// An error with its causes.
+/// Formats an error with its causes.
 fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -228,7 +228,7 @@ fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
     text
 }
 
-/// A cluster whose victim was stopped with several segments, snapshots and a vote, and is a little behind.
+/// Returns a cluster whose victim is stopped and slightly behind. The victim has several segments, snapshots and a vote.
 async fn stopped(base: &Path) -> Cluster {
     let mut cluster = Cluster::in_memory(3);
     cluster.adjust =
@@ -251,7 +251,8 @@ async fn stopped(base: &Path) -> Cluster {
     cluster
 }
 
-/// Moves leadership among the two others: openraft's leaders remember how far a follower was, and each case sets it back.
+/// Transfers leadership between the other two nodes. An openraft leader remembers a follower's progress, which each case rolls
+/// back.
 async fn forget_the_victim(cluster: &Cluster) {
     let leader = cluster.leader().await;
     let to = cluster.node(1 - leader).raft_id();
@@ -300,7 +301,7 @@ async fn random_damage_is_refused_or_repaired_and_never_changes_the_state() {
     let folder = tempfile::tempdir().unwrap();
     let base = folder.path().join("base");
     let mut cluster = stopped(&base).await;
-    // Its files are let go of some time after it stopped.
+    // The stopped node releases its files only after a delay.
     let mut refusals: BTreeMap<String, u64> = BTreeMap::new();
     let (mut refused, mut rejoined) = (0, 0);
     for seed in first_seed..first_seed + cases {

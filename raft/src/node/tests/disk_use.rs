@@ -1,6 +1,7 @@
 //! Disk use stays bounded however often the same few rows are overwritten.
 //!
-//! `RUVECTOR_OVERWRITES` sets how often; a million takes some 25 s, and docs/durability.md has the figures of one run.
+//! `RUVECTOR_OVERWRITES` sets the number of overwrites. A million take about 25 s. docs/reference/performance.md has the figures of
+//! one run.
 
 use std::path::Path;
 
@@ -15,8 +16,8 @@ const OVERWRITES: u64 = 1_000_000;
 const KEYS: u64 = 64;
 const VALUE_BYTES: usize = 100;
 const IN_FLIGHT: usize = 4_000;
-/// What all files together may take, in bytes: two snapshots and a log tail are small here, so that nearly all of it is
-/// allocated segments (4 MiB each) and sled's own.
+/// The limit on the total size of all files, in bytes. The two snapshots and the log tail are small here, so nearly all of it is
+/// preallocated segments (4 MiB each) and sled's files.
 const MOST_BYTES: u64 = 48 << 20;
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -46,7 +47,7 @@ impl Use {
     }
 }
 
-/// Files come and go while they are counted.
+/// Returns a file's length, or 0 if it was deleted during the count.
 fn len(path: &Path) -> u64 {
     std::fs::metadata(path).map_or(0, |metadata| metadata.len())
 }

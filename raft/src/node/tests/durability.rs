@@ -1,4 +1,4 @@
-//! What is acknowledged is on disk by then: seen through the disks of three nodes, whose syncs are held back.
+//! Checks that acknowledged writes are on disk, by blocking the syncs of a three-node cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::codec;
 use crate::error::ProposeError;
 use crate::types::Payload;
 
-/// Long enough for an acknowledgement that should not come, short against an election.
+/// Long enough to catch a premature acknowledgement, and short compared to the election timeout.
 const HELD: Duration = Duration::from_millis(60);
 
 async fn founded() -> Cluster {
@@ -22,11 +22,11 @@ async fn founded() -> Cluster {
     cluster
 }
 
-/// On how many disks every crash of now would leave this command at this index.
+/// Counts the disks on which this command at this index would survive any crash.
 async fn safe_copies(cluster: &Cluster, index: u64, command: &Bytes) -> usize {
     let mut copies = 0;
     for (at, node) in cluster.running() {
-        // Of what is not synced, every seed of a crash may keep nothing.
+        // A crash may lose all unsynced data.
         let disk = cluster.members[&at].disk.synced();
         let wal = Wal::open(Arc::new(disk), WalOptions::new(node.raft_id())).await.unwrap();
         let found = wal.read(index..index + 1, u64::MAX).await.unwrap();
@@ -49,7 +49,8 @@ async fn nothing_is_acknowledged_before_a_majority_has_synced_it() {
     let mut held_back = 0;
     for round in 0..24_usize {
         let leader = cluster.leader().await;
-        // All pairs, the leader's too; in every fourth round one alone, of which nobody should notice anything.
+        // Block each pair of nodes in turn, including the leader. Every fourth round blocks only one node, which must have no
+        // effect.
         let (first, second) = (round % 3, (round + 1) % 3);
         let pair = round % 4 != 3;
         hold(&cluster, first, true);
@@ -97,12 +98,12 @@ async fn a_failed_sync_stops_the_node() {
     let node = cluster.node(leader).clone();
     let unknown = node.propose(Bytes::from_static(b"first=2")).await;
     tokio::time::timeout(cluster::PATIENCE, node.fatal()).await.unwrap();
-    // The two others may have it.
+    // The other two nodes may have the entry.
     assert!(!matches!(unknown, Err(ProposeError::DiskFull | ProposeError::Overloaded)), "{unknown:?}");
     node.propose(Bytes::from_static(b"first=3")).await.unwrap_err();
 }
 
-/// Writes that fill a segment, until they are refused for want of room.
+/// Writes until node `at` reports a full disk.
 async fn fill(cluster: &Cluster, at: usize) {
     let big = Bytes::from(format!("big={}", "x".repeat(100_000)));
     eventually("the log is full", async || {
@@ -114,7 +115,7 @@ async fn fill(cluster: &Cluster, at: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_with_a_full_disk_hands_over_and_serves_reads() {
+async fn leader_with_full_disk_transfers_leadership_and_serves_reads() {
     let cluster = founded().await;
     let old = cluster.leader().await;
     cluster.members[&old].disk.set_capacity(Some(0));
@@ -128,7 +129,7 @@ async fn a_leader_with_a_full_disk_hands_over_and_serves_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_with_a_full_disk_holds_up_nobody_and_catches_up() {
+async fn follower_with_full_disk_does_not_block_writes_and_catches_up() {
     let cluster = founded().await;
     let leader = cluster.leader().await;
     let full = (leader + 1) % 3;

@@ -5,12 +5,8 @@ use bytes::Bytes;
 use super::*;
 use crate::config::Timing;
 
-/// With the timing that ships. The bound leaves room for a machine that is busy with other tests; what is promised (under 500 ms)
-/// is the median, and it is printed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_leader_is_replaced_soon() {
-    let mut cluster = Cluster::over_http(3);
-    cluster.adjust = |_, config| config.timing = Timing::default();
+/// Kills the leader seven times. Returns the times until the next committed write, ascending.
+async fn kill_leaders(mut cluster: Cluster) -> Vec<Duration> {
     cluster.start_all(&[0, 1, 2]).await;
     let mut times = Vec::new();
     for round in 0..7 {
@@ -24,12 +20,25 @@ async fn a_killed_leader_is_replaced_soon() {
         cluster.start(leader).await;
     }
     times.sort();
-    println!("killed leader to next committed write: median {:?} of {times:?}", times[3]);
-    assert!(times[3] < Duration::from_millis(1_500), "{times:?}");
+    times
 }
 
-/// Of five, one is dead and the leader reaches but one other. The three that reach each other need that one's vote, which the old leader's
-/// heartbeats kept from them for ever.
+/// Uses the default timing, in virtual time.
+#[tokio::test(start_paused = true)]
+async fn a_killed_leader_is_replaced_soon() {
+    let mut cluster = Cluster::in_memory(3);
+    cluster.adjust = |_, config| config.timing = Timing::default();
+    let times = kill_leaders(cluster).await;
+    assert!(times[3] < Duration::from_millis(500), "{times:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killed_leaders_are_replaced_over_sockets() {
+    assert_eq!(kill_leaders(Cluster::over_http(3)).await.len(), 7);
+}
+
+/// Of five nodes, one is dead and the leader reaches only one follower. The three connected followers need that follower's vote,
+/// which the old leader's heartbeats must not withhold forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_elects_though_the_old_leader_still_reaches_one_of_it() {
     let mut cluster = Cluster::in_memory(5);
@@ -48,10 +57,10 @@ async fn a_majority_elects_though_the_old_leader_still_reaches_one_of_it() {
     cluster.put("a", "2").await;
 }
 
-/// Of two voters the one that was to lead died, and came back. openraft takes no transfer back, so that the old leader answers nothing more,
-/// and its heartbeats could keep the other from campaigning for ever.
+/// With two voters, the target of a transfer dies and restarts. openraft can't cancel a transfer, so the old leader serves
+/// nothing, and its heartbeats must not keep the target from campaigning.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_died_while_it_was_to_lead_leads_once_it_is_back() {
+async fn crashed_transfer_target_leads_after_restart() {
     let mut cluster = Cluster::in_memory(2);
     cluster.start_all(&[0, 1]).await;
     cluster.put("a", "1").await;

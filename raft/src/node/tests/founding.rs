@@ -7,7 +7,7 @@ use crate::membership::Seat;
 use half_way::is_joint;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_found_one_cluster_in_any_order_of_starting() {
+async fn three_nodes_bootstrap_in_any_start_order() {
     for order in [[0, 1, 2], [2, 0, 1], [1, 2, 0]] {
         let mut cluster = Cluster::in_memory(3);
         cluster.start_all(&order).await;
@@ -21,7 +21,7 @@ async fn three_nodes_found_one_cluster_in_any_order_of_starting() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_found_one_cluster_over_sockets() {
+async fn three_nodes_bootstrap_over_sockets() {
     let mut cluster = Cluster::over_http(3);
     cluster.start_all(&[1, 0, 2]).await;
     cluster.put("a", "1").await;
@@ -29,7 +29,7 @@ async fn three_nodes_found_one_cluster_over_sockets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_seeds_is_a_cluster_at_once() {
+async fn node_without_seeds_bootstraps_alone() {
     let mut cluster = Cluster::in_memory(1);
     cluster.adjust = |_, config| config.seeds.clear();
     cluster.start(0).await;
@@ -40,7 +40,7 @@ async fn a_node_without_seeds_is_a_cluster_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_starts_before_all_expected_nodes_are_there() {
+async fn bootstrap_waits_for_all_expected_nodes() {
     let mut cluster = Cluster::in_memory(3);
     cluster.start_all(&[0, 1]).await;
     eventually(
@@ -54,7 +54,7 @@ async fn nothing_starts_before_all_expected_nodes_are_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flags_that_disagree_are_named_and_nothing_starts() {
+async fn conflicting_flags_block_bootstrap_and_are_named() {
     let mut cluster = Cluster::in_memory(2);
     cluster.adjust = |at, config| {
         if at == 1 {
@@ -70,9 +70,9 @@ async fn flags_that_disagree_are_named_and_nothing_starts() {
     assert!(cluster.running().all(|(_, node)| node.cluster_id().is_none()));
 }
 
-/// Each is given the first one's address alone, and none could know of all.
+/// Every node has only the first node as its seed, so none can discover all the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_with_one_seed_found_one_cluster_once_they_are_given_each_others_addresses() {
+async fn single_seed_nodes_bootstrap_with_additional_addresses() {
     let mut cluster = Cluster::in_memory(3);
     cluster.adjust = |_, config| {
         config.seeds.truncate(1);
@@ -93,9 +93,9 @@ async fn nodes_with_one_seed_found_one_cluster_once_they_are_given_each_others_a
     assert_eq!(voters.iter().filter(|member| member.role == MemberRole::Voter).count(), 3);
 }
 
-/// Two clusters by their seeds; a newcomer is given the addresses of both.
+/// There are two clusters, and each new node gets an additional address in the first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fresh_node_joins_by_other_addresses_where_no_seed_answers_and_its_seeds_come_first() {
+async fn additional_addresses_are_used_only_if_no_seed_responds() {
     let mut cluster = Cluster::in_memory(4);
     cluster.adjust = |at, config| {
         let own = config.client_url.trim_start_matches("http://").to_owned();
@@ -135,10 +135,10 @@ async fn one_cluster_is_founded_by(size: usize, order: &[usize], adjust: fn(usiz
     }
 }
 
-/// Two proposers each held the promise of nodes that the other needed, and all waited for ever.
+/// Two proposers can each hold a promise that the other needs, and must not deadlock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_fresh_nodes_than_are_expected_found_one_cluster() {
-    // The fourth is nobody's seed.
+async fn more_nodes_than_expected_bootstrap_one_cluster() {
+    // No node has the fourth as a seed.
     one_cluster_is_founded_by(3, &[3, 2, 1, 0], |_, config| {
         (config.bootstrap_expect, config.max_voters) = (Some(3), 3);
     })
@@ -146,13 +146,13 @@ async fn more_fresh_nodes_than_are_expected_found_one_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fresh_nodes_that_expect_different_numbers_found_one_cluster() {
+async fn nodes_expecting_different_sizes_bootstrap_one_cluster() {
     one_cluster_is_founded_by(3, &[3, 2, 1, 0], |_, config| config.max_voters = 3).await;
 }
 
-/// Neither proposer is in what the other one proposes.
+/// Neither proposer is a member of the other's proposal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_proposers_that_do_not_know_each_other_found_one_cluster() {
+async fn proposers_unknown_to_each_other_bootstrap_one_cluster() {
     one_cluster_is_founded_by(4, &[0, 1, 2, 3], |at, config| {
         (config.bootstrap_expect, config.max_voters) = (Some(3), 3);
         if at < 2 {
@@ -170,7 +170,7 @@ async fn seeds_of_two_clusters_are_refused_and_named() {
             config.seeds.clear();
         }
     };
-    // Both clusters are there before the third looks: of one alone it would become a part.
+    // Both clusters must exist before the third node starts. If it saw only one, it would join that.
     cluster.start_all(&[0, 1]).await;
     eventually("both are founded", async || [0, 1].iter().all(|at| cluster.node(*at).cluster_id().is_some()))
         .await;
@@ -184,7 +184,7 @@ async fn seeds_of_two_clusters_are_refused_and_named() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_while_founding_is_resumed() {
+async fn bootstrap_resumes_after_crash() {
     for seed in 0..6 {
         let mut cluster = Cluster::in_memory(3);
         cluster.start_all(&[0, 1, 2]).await;
@@ -213,9 +213,9 @@ async fn a_fresh_node_joins_a_running_cluster_and_is_promoted() {
     eventually("it says so", async || *cluster.node(3).phase().borrow() == Phase::Running).await;
 }
 
-/// It asked only the one that had been removed, for ever.
+/// The node must try the other seeds, instead of asking the removed one forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fresh_node_joins_although_a_seed_was_removed_and_does_not_know() {
+async fn fresh_node_joins_despite_removed_seed() {
     for removed in 0..3 {
         let mut cluster = Cluster::in_memory(3);
         cluster.raft_id = |at| Some(100 + at as u64);
@@ -256,7 +256,7 @@ async fn beyond_max_voters_a_node_stays_a_learner() {
     assert!(cluster.node(0).members().iter().any(role));
 }
 
-/// A fourth node is to take the seat of a follower, having joined as `max_voters` let it.
+/// Replaces a follower with a fourth node, which first joins in the role that `max_voters` allows.
 async fn a_seat_is_given(adjust: fn(usize, &mut NodeConfig), joined_as: MemberRole) {
     let mut cluster = Cluster::in_memory(3);
     cluster.adjust = adjust;
@@ -270,7 +270,7 @@ async fn a_seat_is_given(adjust: fn(usize, &mut NodeConfig), joined_as: MemberRo
     };
     eventually("it has joined", async || role_of(&cluster, new.raft_id) == Some(joined_as)).await;
     let replaced = cluster.node((cluster.leader().await + 1) % 3).raft_id();
-    // The leader may change on a busy machine, and changes come one at a time.
+    // Retry, because the leader may change on a busy machine, and only one change can run at a time.
     eventually("it has the member that it replaces", async || {
         let leader = cluster.leader().await;
         cluster.node(leader).add_member(new.clone(), 1, Seat::InsteadOf(replaced)).await.is_ok()
@@ -285,17 +285,17 @@ async fn a_seat_is_given(adjust: fn(usize, &mut NodeConfig), joined_as: MemberRo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_takes_the_seat_of_the_member_that_it_replaces() {
+async fn learner_replaces_voter() {
     a_seat_is_given(|_, config| config.max_voters = 3, MemberRole::Learner).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_got_a_free_seat_still_replaces_the_member_named_later() {
+async fn promoted_voter_replaces_member_named_later() {
     a_seat_is_given(|_, config| config.max_voters = 5, MemberRole::Voter).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_node_is_refused_under_its_old_name_until_the_old_one_is_removed() {
+async fn wiped_node_cannot_reuse_name_until_old_member_is_removed() {
     let mut cluster = Cluster::in_memory(3);
     cluster.start_all(&[0, 1, 2]).await;
     cluster.put("a", "1").await;
@@ -312,7 +312,7 @@ async fn a_wiped_node_is_refused_under_its_old_name_until_the_old_one_is_removed
     cluster.converge("a", "1").await;
 }
 
-/// Three nodes that were all given the first one's address alone; that one has lost its disk. No gossip brings it the others' addresses.
+/// Returns three nodes whose only seed is the first, which has lost its disk. No gossip tells it the others' addresses.
 async fn founder_lost(expect: Option<usize>) -> (Cluster, String) {
     let mut cluster = Cluster::in_memory(3);
     cluster.adjust = match expect {
@@ -325,7 +325,7 @@ async fn founder_lost(expect: Option<usize>) -> (Cluster, String) {
     let all: Vec<String> = (0..3).map(|at| cluster.client(at)).collect();
     cluster.running().for_each(|(_, node)| node.set_more_seeds(all.clone()));
     cluster.put("a", "1").await;
-    // Half way through the change that lets the third one vote, the two before it can't do without each other.
+    // Wait for the third node's promotion to finish. During the joint change, the first two voters are both required.
     eventually("all vote", async || {
         [1, 2].map(|at| cluster.node(at)).iter().all(|node| {
             let voters = node.members().iter().filter(|member| member.role == MemberRole::Voter).count();
@@ -339,9 +339,9 @@ async fn founder_lost(expect: Option<usize>) -> (Cluster, String) {
     (cluster, cluster_id)
 }
 
-/// It waited for founders for ever, or, alone in its own eyes, founded a second cluster beside the running one.
+/// It must neither wait forever for other initial members nor bootstrap a second cluster alone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_that_lost_its_disk_joins_the_cluster_that_announces_itself() {
+async fn wiped_seed_joins_announced_cluster() {
     for expect in [Some(3), None] {
         let (mut cluster, cluster_id) = founder_lost(expect).await;
         let lost = cluster.node(1).members().into_iter().find(|member| member.info.name == "n0").unwrap();
@@ -359,7 +359,7 @@ async fn a_founder_that_lost_its_disk_joins_the_cluster_that_announces_itself() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_whose_old_self_is_a_member_yet_says_what_to_do_and_founds_nothing() {
+async fn wiped_seed_still_in_membership_reports_remedy_and_waits() {
     for expect in [Some(3), None] {
         let (mut cluster, cluster_id) = founder_lost(expect).await;
         cluster.start(0).await;
@@ -372,9 +372,9 @@ async fn a_founder_whose_old_self_is_a_member_yet_says_what_to_do_and_founds_not
     }
 }
 
-/// The lost founder and two newcomers are as many as shall found a cluster.
+/// The wiped seed and two new nodes are enough to reach `bootstrap_expect`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn newcomers_found_no_second_cluster_with_a_founder_that_lost_its_disk() {
+async fn new_nodes_do_not_bootstrap_second_cluster_with_wiped_seed() {
     let (mut cluster, cluster_id) = founder_lost(Some(3)).await;
     let lost = cluster.node(1).members().into_iter().find(|member| member.info.name == "n0").unwrap();
     eventually("it is removed", async || {

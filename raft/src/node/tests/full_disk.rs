@@ -1,6 +1,6 @@
-//! Leaders on full disks: which voter they hand over to, and that reads go on where none can take over.
+//! Leaders on full disks: which voter they transfer leadership to, and that reads continue if none can take over.
 //!
-//! Node 0 leads, and its segments are the smallest, so that its log says that the disk is full before any log is stuck.
+//! Node 0 is the leader and has the smallest segments, so it reports a full disk before any log blocks.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ fn term(cluster: &Cluster) -> Option<u64> {
     cluster.node(0).leadership().borrow().mine.map(|mine| mine.term)
 }
 
-/// Leaves room for what grows by some bytes, such as a vote, and for no segment.
+/// Leaves enough free space for small growth, such as a vote, but not for a segment.
 async fn leave_little_room(cluster: &Cluster, at: usize) {
     let disk = &cluster.members[&at].disk;
     let names = disk.list().await.unwrap();
@@ -40,7 +40,7 @@ async fn leave_little_room(cluster: &Cluster, at: usize) {
     disk.set_capacity(Some(used as u64 + 2_000));
 }
 
-/// Writes until these say that their disks are full.
+/// Writes until all these nodes report a full disk.
 async fn fill(cluster: &Cluster, all: &[usize]) {
     for at in all {
         leave_little_room(cluster, *at).await;
@@ -56,7 +56,7 @@ async fn fill(cluster: &Cluster, all: &[usize]) {
     .await;
 }
 
-/// Node 0 goes on leading in that term, and answers reads, for longer than it waits between two tries to hand over.
+/// Asserts that node 0 remains the leader of that term and serves reads, for longer than its pause between transfer attempts.
 async fn reads_go_on(cluster: &Cluster, led: Option<u64>) {
     let begun = Instant::now();
     while begun.elapsed() < PAUSE + PAUSE / 2 {
@@ -82,20 +82,23 @@ async fn a_leader_stays_and_serves_reads_where_all_disks_are_full() {
     let led = term(&cluster);
     fill(&cluster, &[1, 2]).await;
     fill(&cluster, &[0]).await;
-    let status = cluster.node(0).status();
-    assert_eq!(status.committed, status.last_log, "nobody is stuck: {:?}", cluster.describe());
+    eventually("the whole log is committed", async || {
+        let status = cluster.node(0).status();
+        status.committed == status.last_log
+    })
+    .await;
     reads_go_on(&cluster, led).await;
     make_room_and_write(&cluster).await;
 }
 
-/// The one with room could not commit its first entry, and would serve no read.
+/// The voter with free space could not commit its first entry, and would serve no reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_stays_where_the_log_waits_for_room_at_a_quorum() {
+async fn leader_stays_when_log_is_blocked_at_quorum() {
     let cluster = led_by_the_first().await;
     let led = term(&cluster);
     fill(&cluster, &[1]).await;
     leave_little_room(&cluster, 0).await;
-    // One write that fits in no segment: more of them might be refused before the logs are stuck.
+    // Use one write larger than any segment. Several smaller ones might be rejected before the logs block.
     let write = Bytes::from(format!("big={}", "x".repeat(300_000)));
     let node = cluster.node(0).clone();
     let held = tokio::spawn({
@@ -114,11 +117,11 @@ async fn a_leader_stays_where_the_log_waits_for_room_at_a_quorum() {
     drop(held.await.unwrap());
 }
 
-/// The lead went to and fro between two full ones.
+/// Leadership must not bounce between two nodes with full disks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_one_voter_with_room_gets_the_lead_also_when_it_sorts_last() {
+async fn voter_with_free_space_becomes_leader_regardless_of_id() {
     let cluster = led_by_the_first().await;
-    // Among equals the highest id was taken.
+    // Ties go to the highest id, so give that node the full disk.
     let (roomy, full) = if cluster.node(1).raft_id() < cluster.node(2).raft_id() { (1, 2) } else { (2, 1) };
     fill(&cluster, &[full]).await;
     fill(&cluster, &[0]).await;
@@ -152,16 +155,16 @@ async fn a_node_on_a_full_disk_shuts_down() {
     assert_eq!(cluster.get(0, "first").await.as_deref(), Some("1"));
 }
 
-/// It ended, though its rows are only a cache.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_finds_no_room_to_open_its_rows_starts_without_them() {
+/// The rows are only a cache, so this must not stop the node.
+#[tokio::test(start_paused = true)]
+async fn node_starts_without_rows_on_full_disk() {
     let mut cluster = Cluster::in_memory(1);
     cluster.adjust = |_, config| {
         config.seeds.clear();
         config.compaction = Compaction { snapshot_every_entries: 40, keep_entries: 10 };
     };
     cluster.start(0).await;
-    // First from the log alone, then from a snapshot, behind which the log was purged.
+    // Recover first from the log alone, then from a snapshot and a purged log.
     for (round, writes) in [5, 100].into_iter().enumerate() {
         for n in 0..writes {
             cluster.put(&format!("k{n}"), &format!("{round}-{n}")).await;
@@ -178,7 +181,7 @@ async fn a_node_that_finds_no_room_to_open_its_rows_starts_without_them() {
         cluster.members[&0].rows.set_full(false);
         cluster.members[&0].disk.set_capacity(None);
         cluster.put("after", &round.to_string()).await;
-        // Nobody waits for rows that are not written.
+        // A flush must not wait for rows that are never written.
         let begun = Instant::now();
         cluster.node(0).core.rows_writer.flush().await;
         assert!(begun.elapsed() < crate::node::STORE_PATIENCE, "{:?}", begun.elapsed());

@@ -1,4 +1,4 @@
-//! A change of the voters has two steps; a leader may die between them.
+//! A joint membership change has two steps, and the leader may crash between them.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ pub(super) fn is_joint(node: &Node) -> bool {
     metrics.borrow_watched().membership_config.membership().get_joint_config().len() > 1
 }
 
-/// Begins to take a voter's seat, and leaves it at that.
+/// Starts removing a voter, and stops at the joint configuration.
 async fn begin_unseating(node: &Node, voter: u64, stays: bool) {
     let raft = &node.core.raft;
     let mut metrics = raft.server_metrics();
@@ -32,7 +32,8 @@ async fn begin_unseating(node: &Node, voter: u64, stays: bool) {
     }
 }
 
-/// The leader dies half way, and the next one ends the change. Returns the members then, with their roles.
+/// Crashes the leader during a joint change, and lets the next leader complete it. Returns the outgoing voter if it is still a
+/// member.
 async fn ended_by_the_next_leader(stays: bool) -> Vec<(String, MemberRole)> {
     let mut cluster = Cluster::in_memory(3);
     cluster.start_all(&[0, 1, 2]).await;
@@ -42,7 +43,7 @@ async fn ended_by_the_next_leader(stays: bool) -> Vec<(String, MemberRole)> {
     let gone = cluster.node(others[0]).raft_id();
     {
         let node = cluster.node(leader).clone();
-        // The leader's own care for seats would go on with the change.
+        // Hold the lock, or the leader's membership task would complete the change.
         let _one = node.core.changing.lock().await;
         if stays {
             let member = node.core.members().into_iter().find(|member| member.info.raft_id == gone).unwrap();
@@ -73,12 +74,12 @@ async fn ended_by_the_next_leader(stays: bool) -> Vec<(String, MemberRole)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removal_that_a_leader_left_half_way_is_ended_by_the_next() {
+async fn next_leader_completes_joint_removal() {
     assert_eq!(ended_by_the_next_leader(false).await, []);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_was_to_stay_a_learner_stays_one_though_the_leader_died_half_way() {
+async fn next_leader_completes_joint_demotion() {
     let left = ended_by_the_next_leader(true).await;
     assert!(matches!(&left[..], [(_, MemberRole::Learner)]), "{left:?}");
 }

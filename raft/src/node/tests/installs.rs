@@ -14,7 +14,7 @@ use crate::machine_store::describe;
 use crate::position::Position;
 use crate::types::{LogId, Vote};
 
-/// A leader that was cut off with six proposals pending. The test plays its successor.
+/// A partitioned leader with six pending proposals. The test acts as its successor.
 struct Deposed {
     cluster: Cluster,
     at: usize,
@@ -51,7 +51,8 @@ impl Deposed {
         settle().await;
     }
 
-    /// Sends a snapshot that ends so many entries after the node's log. Its installation hangs until the returned disk goes on.
+    /// Sends a snapshot that ends `beyond` entries after the node's log. Its installation blocks while the returned disk is
+    /// stalled.
     async fn send_snapshot(&mut self, beyond: i64) -> SimDisk {
         let applied =
             LogId::new(*self.last.committed_leader_id(), self.last.index().strict_add_signed(beyond));
@@ -68,7 +69,7 @@ impl Deposed {
         disk
     }
 
-    /// Commits all entries while the installations hang. Returns how far beyond its old log the node has applied in the end.
+    /// Commits all entries while the installations are blocked. Returns how far beyond its old log the node finally applied.
     async fn commit_beside(&mut self, disks: &[SimDisk]) -> Option<u64> {
         self.heartbeat(Some(self.last)).await;
         disks.iter().for_each(|disk| disk.set_stalled(false));
@@ -80,13 +81,13 @@ impl Deposed {
     }
 }
 
-/// Returns once all tasks wait: the paused clock advances only then.
+/// Returns once all tasks are idle, because only then does the paused clock advance.
 async fn settle() {
     tokio::time::sleep(std::time::Duration::from_millis(10)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_ends_inside_the_log_takes_nothing_back() {
+async fn snapshot_ending_inside_log_rolls_nothing_back() {
     let mut deposed = Deposed::new().await;
     deposed.heartbeat(None).await;
     let disk = deposed.send_snapshot(-4).await;

@@ -16,7 +16,7 @@ async fn founded(mut cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// Kills the leader while one writer writes through the current one; then every acknowledged write must be on all nodes.
+/// Kills the leader during a stream of writes, and checks that every acknowledged write reaches all nodes.
 async fn a_killed_leader_loses_nothing(mut cluster: Cluster) {
     for round in 0..3_u64 {
         let acknowledged = Arc::new(AtomicU64::new(0));
@@ -64,7 +64,7 @@ async fn a_killed_leader_loses_no_acknowledged_write_over_sockets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_reads_what_was_acknowledged_before() {
+async fn every_node_reads_acknowledged_writes() {
     let cluster = founded(Cluster::in_memory(3)).await;
     for n in 0..50 {
         cluster.put("n", &n.to_string()).await;
@@ -139,13 +139,13 @@ async fn a_follower_far_behind_gets_a_snapshot() {
         })
         .await;
         cluster.start(behind).await;
-        // Writes go on meanwhile.
+        // Keep writing during the installation.
         for n in 300..400 {
             cluster.put(&format!("k{n}"), &n.to_string()).await;
         }
         cluster.converge("k399", "399").await;
         assert!(cluster.node(behind).status().snapshot.is_some_and(|index| index > 100));
-        // What was installed is what it starts from.
+        // The node must restart from the installed snapshot.
         cluster.crash(behind, 2);
         cluster.start(behind).await;
         cluster.put("after", "1").await;
@@ -166,8 +166,8 @@ async fn all_nodes_lose_power_and_come_back_with_every_acknowledged_write() {
     assert_eq!(cluster.get(0, "n").await.as_deref(), Some("99"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopping_leader_hands_over_first() {
+#[tokio::test(start_paused = true)]
+async fn stopping_leader_transfers_leadership() {
     let mut cluster = founded(Cluster::in_memory(3)).await;
     let leader = cluster.leader().await;
     cluster.stop(leader).await;
@@ -183,7 +183,7 @@ async fn a_stopping_leader_hands_over_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_is_not_removed_when_the_rest_could_not_go_on() {
+async fn removal_that_would_lose_quorum_is_rejected() {
     let mut cluster = founded(Cluster::in_memory(3)).await;
     let leader = cluster.leader().await;
     let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -198,9 +198,8 @@ async fn a_member_is_not_removed_when_the_rest_could_not_go_on() {
     cluster.put("after", "1").await;
 }
 
-/// The refusal read "0 of 0 answer, not []".
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_refusal_to_remove_the_last_voter_says_so_and_what_to_do() {
+async fn removing_last_voter_is_rejected_with_remedy() {
     let mut cluster = Cluster::in_memory(1);
     cluster.adjust = |_, config| config.seeds.clear();
     cluster.start(0).await;
@@ -213,10 +212,9 @@ async fn the_refusal_to_remove_the_last_voter_says_so_and_what_to_do() {
     cluster.put("after", "1").await;
 }
 
-/// Found by simulation (seed 5030): a leader removed itself, went on for a moment, and promoted a learner meanwhile, at which
-/// the consensus core panicked.
+/// A leader that removed itself would briefly keep leading, and the Raft core panics if it then promotes a learner.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_to_be_removed_hands_over_and_its_successor_removes_it() {
+async fn leader_is_removed_by_its_successor() {
     let cluster = founded(Cluster::in_memory(3)).await;
     let leader = cluster.leader().await;
     let removed = cluster.node(leader).raft_id();
@@ -228,9 +226,9 @@ async fn a_leader_that_is_to_be_removed_hands_over_and_its_successor_removes_it(
     assert!(cluster.node(successor).members().iter().all(|member| member.info.raft_id != removed));
 }
 
-/// Found by review: it was noted as a learner, and went on voting.
+/// Marking it as learner-only is not enough: it must also leave the voter set.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_is_to_be_a_learner_gives_its_vote_up_and_follows_on() {
+async fn demoted_voter_stops_voting_and_keeps_replicating() {
     let cluster = founded(Cluster::in_memory(3)).await;
     let leader = cluster.leader().await;
     let (node, other) = (cluster.node(leader), (leader + 1) % 3);
@@ -244,7 +242,7 @@ async fn a_voter_that_is_to_be_a_learner_gives_its_vote_up_and_follows_on() {
     cluster.put("after", "1").await;
     let learners = node.members().into_iter().filter(|member| member.role == MemberRole::Learner);
     assert_eq!(learners.map(|member| member.info.raft_id).collect::<Vec<_>>(), [voter.raft_id]);
-    // It may vote again, although another member was to replace it since.
+    // It can become a voter again, even though another member was marked to replace it.
     let replacing = node.add_member(third.clone(), 1, Seat::InsteadOf(voter.raft_id)).await;
     replacing.unwrap();
     node.add_member(voter.clone(), 1, Seat::Voter).await.unwrap();
@@ -258,7 +256,7 @@ async fn a_voter_that_is_to_be_a_learner_gives_its_vote_up_and_follows_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_address_of_another_member_is_refused_and_so_is_a_lead_that_cannot_be_taken() {
+async fn duplicate_address_and_invalid_transfer_target_are_rejected() {
     let mut cluster = founded(Cluster::in_memory(3)).await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader).clone();
@@ -278,7 +276,7 @@ async fn an_address_of_another_member_is_refused_and_so_is_a_lead_that_cannot_be
             matches!(&refused, Err(MembershipError::AddressTaken { field, .. }) if *field == named);
         assert!(is_named, "{refused:?}");
     }
-    // In the place of that one, it may have its address.
+    // A replacement may use the address of the member that it replaces.
     let at_its_place = MemberInfo { peer_url: other.peer_url.clone(), ..fresh };
     node.add_member(at_its_place, 1, Seat::InsteadOf(other.raft_id)).await.unwrap();
     for (to, why) in [(Some(9), "is a learner"), (Some(other.raft_id), "does not answer")] {
@@ -330,7 +328,7 @@ async fn a_full_disk_refuses_writes_and_recovers() {
 }
 
 #[tokio::test]
-async fn a_membership_change_that_was_appended_is_not_reported_as_undone_when_the_node_stops() {
+async fn appended_membership_change_is_unknown_when_node_stops() {
     let cluster = founded(Cluster::in_memory(3)).await;
     let old = cluster.leader().await;
     let node = cluster.node(old).clone();

@@ -12,9 +12,9 @@ async fn founded() -> Cluster {
     cluster
 }
 
-/// It waited for a leader that could take its new address, and none could reach it: the cluster was one voter short.
+/// No leader can reach the node at its new address, so the node must find the leader itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_comes_back_under_another_address_finds_the_current_leader() {
+async fn former_leader_with_new_address_finds_current_leader() {
     let mut cluster = founded().await;
     let old = cluster.leader().await;
     cluster.crash(old, 1);
@@ -29,9 +29,9 @@ async fn a_leader_that_comes_back_under_another_address_finds_the_current_leader
     .await;
 }
 
-/// A leader that was cut off with it could take its new address and not last; the next one sent to the old one for ever.
+/// The leader that accepted a new address may be deposed, and its successor would keep sending to the old one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_the_leader_looks_for_elsewhere_announces_its_address_again() {
+async fn unreached_member_announces_its_address_again() {
     let cluster = founded().await;
     let leader = cluster.leader().await;
     let (other, next) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -48,9 +48,9 @@ async fn a_member_that_the_leader_looks_for_elsewhere_announces_its_address_agai
     cluster.converge("after", "1").await;
 }
 
-/// Its log did not say that it had been removed, and the leader took new addresses from any node.
+/// The node's log doesn't show its removal, so the leader must accept new addresses only from members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_node_that_comes_back_under_another_address_stays_out() {
+async fn removed_node_with_new_address_cannot_rejoin() {
     let mut cluster = founded().await;
     let leader = cluster.leader().await;
     let removed = (leader + 1) % 3;
@@ -65,9 +65,9 @@ async fn a_removed_node_that_comes_back_under_another_address_stays_out() {
     assert!(cluster.node(leader).members().iter().all(|member| member.info.raft_id != raft_id));
 }
 
-/// Found by review: no change begins before the one that waits, so that its new address was not taken, and no quorum came.
+/// The pending change blocks the address update, but needs the moved voter for its quorum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_moved_is_found_while_a_change_waits_for_its_vote() {
+async fn moved_voter_is_reached_during_pending_change() {
     let mut cluster = founded().await;
     let leader = cluster.leader().await;
     let (dead, moved) = ((leader + 1) % 3, (leader + 2) % 3);

@@ -1,4 +1,4 @@
-//! A cluster that begins from a backup.
+//! A cluster restored from a backup.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ fn beginning(cluster: &Cluster) -> Beginning {
         cluster_id: "again".to_owned(),
         name: "n0".to_owned(),
         client_url: format!("http://{}", cluster.client(0)),
-        // The planned address; the node announces the one where it really listens.
+        // A placeholder. The node announces its real address when it starts.
         peer_url: "http://127.0.0.1:1".to_owned(),
         index: INDEX,
         time_ms: 5,
@@ -33,11 +33,11 @@ async fn restore(disk: &SimDisk, beginning: Beginning) -> Result<u64, RestoreDir
 }
 
 #[tokio::test]
-async fn a_restored_node_founds_a_cluster_of_its_own_which_empty_ones_join() {
+async fn restored_node_starts_new_cluster_that_empty_nodes_join() {
     let mut cluster = Cluster::in_memory(3);
     let disk = SimDisk::new();
     let raft_id = restore(&disk, beginning(&cluster)).await.unwrap();
-    // It is durable when the call returns: a power failure right after that takes nothing.
+    // The restore is durable on return, so an immediate power failure loses nothing.
     let disk = disk.crash(3);
     cluster.members.insert(0, Member { disk, rows: MemRows::new(), view: KvView::default(), node: None });
     cluster.start_all(&[0, 1, 2]).await;
@@ -53,7 +53,7 @@ async fn a_restored_node_founds_a_cluster_of_its_own_which_empty_ones_join() {
         assert_eq!(cluster.node(at).cluster_id().as_deref(), Some("again"));
         assert_eq!(cluster.get(at, "key0999").await.as_deref(), Some("value999"), "on n{at}");
     }
-    // The first one is a member like any other.
+    // The restored node is an ordinary member.
     cluster.crash(0, 9);
     cluster.put("new", "2").await;
     cluster.start(0).await;
@@ -61,7 +61,7 @@ async fn a_restored_node_founds_a_cluster_of_its_own_which_empty_ones_join() {
 }
 
 #[tokio::test]
-async fn a_restore_that_was_cut_short_is_refused_until_the_directory_is_emptied() {
+async fn interrupted_restore_is_rejected_until_directory_is_emptied() {
     let cluster = Cluster::in_memory(1);
     let disk = SimDisk::new();
     let options = || OpenOptions::new("n0");
@@ -76,7 +76,7 @@ async fn a_restore_that_was_cut_short_is_refused_until_the_directory_is_emptied(
 }
 
 #[tokio::test]
-async fn a_directory_that_has_data_is_not_restored_into() {
+async fn restore_into_non_empty_directory_is_rejected() {
     let mut cluster = Cluster::in_memory(1);
     cluster.start(0).await;
     cluster.put("a", "1").await;

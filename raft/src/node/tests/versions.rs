@@ -1,4 +1,4 @@
-//! Which commands all control nodes understand.
+//! The command version that all control nodes support.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::error::{FatalError, MembershipError};
 use crate::member::Greeting;
 use crate::membership::Seat;
 
-/// All but the last node understand a newer version.
+/// Gives all nodes but the last a newer command version.
 fn last_is_older(at: usize, config: &mut NodeConfig) {
     config.command_version = if at == 2 { 1 } else { 2 };
 }
@@ -18,7 +18,7 @@ fn all_are_new(_: usize, config: &mut NodeConfig) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_version_is_known_to_all_when_the_last_one_was_upgraded_and_answers() {
+async fn command_version_rises_once_all_members_are_upgraded() {
     let mut cluster = Cluster::in_memory(3);
     cluster.adjust = last_is_older;
     cluster.start_all(&[0, 1, 2]).await;
@@ -32,9 +32,9 @@ async fn a_version_is_known_to_all_when_the_last_one_was_upgraded_and_answers() 
     eventually("all know it", async || cluster.node(0).command_version().await == Ok(2)).await;
 }
 
-/// It would have become a member, and stopped at the first command.
+/// Otherwise it would become a member, and stop at the first unknown command.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newcomer_that_does_not_understand_the_commands_in_force_is_refused() {
+async fn new_node_with_old_command_version_is_rejected() {
     let mut cluster = Cluster::in_memory(3);
     cluster.adjust = |at, config| {
         last_is_older(at, config);

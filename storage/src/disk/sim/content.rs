@@ -1,11 +1,11 @@
-//! The files of the simulated device: the content that readers see, the durable content, and which changes between them a crash keeps.
+//! The files of the simulated disk: their visible content, their durable content, and which pending changes survive a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bytes::Bytes;
 
-/// The unit that a device writes whole or not at all.
+/// The unit that a device writes atomically.
 const SECTOR_BYTES: usize = 512;
 
 /// All files.
@@ -18,13 +18,13 @@ pub(super) struct Content {
     name_changes: Vec<NameChange>,
 }
 
-/// One file, with a name or without.
+/// One file, linked or unlinked.
 #[derive(Default)]
 pub(super) struct Inode {
     content: Vec<u8>,
     durable: Vec<u8>,
     pending: Vec<Change>,
-    /// How many changes left `pending` before the first that is in it.
+    /// The number of changes that have been removed from `pending`.
     settled: u64,
 }
 
@@ -87,7 +87,7 @@ impl Content {
         self.durable_names = self.names.clone();
     }
 
-    /// Bytes of all files that have a name, once `inode` has `len`; `None` where it does not grow.
+    /// Returns the total size of all linked files if `inode` grows to `len`, or `None` if it would not grow.
     pub(super) fn bytes_when_grown(&self, inode: u64, len: usize) -> Option<u64> {
         let grows = len.checked_sub(self.inodes.get(&inode)?.content.len()).filter(|grows| *grows > 0)?;
         let used: usize =
@@ -95,7 +95,7 @@ impl Content {
         Some((used + grows) as u64)
     }
 
-    /// The files after a power failure; `seed` decides which unsynced changes survive.
+    /// Returns the files after a power failure. `seed` decides which unsynced changes survive.
     pub(super) fn after_crash(&mut self, seed: u64) -> Self {
         let mut random = SplitMix(seed);
         let mut names = std::mem::take(&mut self.durable_names);
@@ -115,7 +115,7 @@ impl Content {
         Self { next_inode: self.next_inode, inodes, names, durable_names, name_changes: Vec::new() }
     }
 
-    /// A copy of the synced files alone, which survive any power failure.
+    /// Returns a copy with only the synced data, which survives any power failure.
     pub(super) fn synced(&self) -> Self {
         let names = self.durable_names.clone();
         let of = |id: &u64| self.inodes.get(id).map(|inode| (*id, Inode::durable(inode.durable.clone())));
@@ -167,12 +167,13 @@ impl Inode {
         self.pending.push(Change::Resize { len });
     }
 
-    /// How many changes were ever made.
+    /// Returns the total number of changes so far.
     pub(super) fn changes(&self) -> u64 {
         self.settled + self.pending.len() as u64
     }
 
-    /// The first `upto` changes are durable. Only changed bytes are copied: logs are preallocated, and synced at each append.
+    /// Makes the first `upto` changes durable. Copies only the changed bytes, since logs are preallocated and synced on each
+    /// append.
     pub(super) fn settle(&mut self, upto: u64) {
         let count =
             usize::try_from(upto.saturating_sub(self.settled)).unwrap_or(usize::MAX).min(self.pending.len());
@@ -185,7 +186,7 @@ impl Inode {
         self.settled += count as u64;
     }
 
-    /// A sync failed: readers still see the pending changes, and no later sync will write them.
+    /// Simulates a failed sync: readers still see the pending changes, but no later sync writes them.
     pub(super) fn forget(&mut self) {
         self.settled = self.changes();
         self.pending.clear();

@@ -1,4 +1,4 @@
-//! Appends: when they are acknowledged, refused or held back, and what a failed sync does.
+//! Appends: acknowledgement, rejection, backpressure, and the effect of a failed sync.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ async fn appends_that_arrive_during_a_sync_share_the_next() {
     for outcome in outcomes {
         outcome.await.unwrap().unwrap();
     }
-    // The first append's own, one for all others, and the next segment's preparation.
+    // One sync for the first append, one for all the others, and one to preallocate the next segment.
     assert!(disk.syncs() - before <= 3, "{} syncs", disk.syncs() - before);
 }
 
@@ -51,7 +51,7 @@ async fn a_gap_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_than_the_queue_holds_waits_for_the_disk() {
+async fn full_queue_blocks_appends() {
     let disk = SimDisk::new();
     let options = WalOptions { queue_bytes: 700, ..small() };
     let wal = Wal::open(Arc::new(disk.clone()), options).await.unwrap();
@@ -65,7 +65,7 @@ async fn more_than_the_queue_holds_waits_for_the_disk() {
 }
 
 #[tokio::test]
-async fn a_closed_log_refuses_and_has_written_everything() {
+async fn close_flushes_appends_and_rejects_new_ones() {
     let disk = SimDisk::new();
     let wal = open(&disk).await.unwrap();
     let outcome = append(&wal, 0, vec![body(0)]).await;
@@ -92,7 +92,7 @@ async fn a_failed_sync_fails_everything_from_then_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_killed_process_left_in_the_page_cache_is_synced_before_it_is_called_durable() {
+async fn recovery_syncs_page_cache_before_reporting_durable() {
     let disk = SimDisk::new();
     let wal = open(&disk).await.unwrap();
     append_durable(&wal, 0..1).await;
@@ -105,9 +105,9 @@ async fn what_a_killed_process_left_in_the_page_cache_is_synced_before_it_is_cal
     assert_eq!(entries(&open(&disk.crash(0)).await.unwrap()).await, [0, 1]);
 }
 
-/// The log said that its task had panicked.
+/// A dropped runtime must not be reported as a panic of the writer task.
 #[test]
-fn a_log_whose_runtime_ends_is_closed_and_has_not_failed() {
+fn dropped_runtime_closes_log_without_failure() {
     let runtime = || tokio::runtime::Builder::new_current_thread().build().unwrap();
     let first = runtime();
     let wal = first.block_on(async {

@@ -1,9 +1,9 @@
-//! Opening a damaged log: an unfinished write at its end is cut, any other damage is refused.
+//! Opening a corrupt log: a torn last write is truncated, and any other corruption is rejected.
 
 use super::*;
 
 #[tokio::test]
-async fn damage_below_a_later_part_is_refused_with_file_and_offset_wherever_it_is() {
+async fn corruption_before_last_frame_is_rejected_with_file_and_offset() {
     let disk = written(0..8).await;
     let name = "wal-0000000000000001.log";
     let content = disk.content(name).unwrap();
@@ -20,7 +20,7 @@ async fn damage_below_a_later_part_is_refused_with_file_and_offset_wherever_it_i
 }
 
 #[tokio::test]
-async fn damage_to_the_last_part_is_cut_above_the_floor_and_refused_at_it() {
+async fn corrupt_last_frame_is_truncated_only_above_floor() {
     let disk = written(0..8).await;
     let name = "wal-0000000000000001.log";
     let content = disk.content(name).unwrap();
@@ -48,7 +48,7 @@ async fn damage_to_the_last_part_is_cut_above_the_floor_and_refused_at_it() {
 }
 
 #[tokio::test]
-async fn damage_to_a_last_part_known_to_be_committed_is_refused_without_a_floor_from_outside() {
+async fn corrupt_committed_entry_is_rejected_without_floor() {
     let disk = SimDisk::new();
     let wal = open(&disk).await.unwrap();
     append_durable(&wal, 0..3).await;
@@ -56,7 +56,7 @@ async fn damage_to_a_last_part_known_to_be_committed_is_refused_without_a_floor_
     wal.close().await.unwrap();
     let disk = disk.kill();
     let name = "wal-0000000000000001.log";
-    // Entry 2 is followed by the record of what is committed: its damage is below a whole part.
+    // The commit record follows entry 2, so a valid frame comes after the corruption.
     let content = disk.content(name).unwrap();
     let at = content.windows(8).rposition(|w| w == b"entry 2 ").unwrap();
     disk.damage(name, at, b"X");
@@ -82,7 +82,7 @@ async fn a_segment_of_another_directory_is_refused() {
 }
 
 #[tokio::test]
-async fn a_newer_format_is_refused_as_such() {
+async fn newer_format_is_reported_as_newer() {
     let disk = written(0..3).await.kill();
     let name = "wal-0000000000000001.log";
     let mut head = frame::encode_head(SALT, 1);
@@ -95,7 +95,7 @@ async fn a_newer_format_is_refused_as_such() {
     assert!(refused.to_string().contains(name), "{refused}");
 }
 
-/// The log's file `name`, cut where entry `from` begins a part, as if the rest had never been written.
+/// Zeroes the segment `name` from the frame that starts with entry `from`, as if the rest had never been written.
 async fn cut_before(disk: &SimDisk, name: &str, from: u64) {
     let content = disk.content(name).unwrap();
     let text = body(from);
@@ -105,7 +105,7 @@ async fn cut_before(disk: &SimDisk, name: &str, from: u64) {
 }
 
 #[tokio::test]
-async fn a_closed_log_that_was_cut_between_two_parts_is_refused() {
+async fn closed_log_truncated_at_frame_boundary_is_rejected() {
     let name = "wal-0000000000000001.log";
     for closed in [false, true] {
         let disk = written(0..6).await;
@@ -133,7 +133,7 @@ async fn a_closed_log_that_was_cut_between_two_parts_is_refused() {
 }
 
 #[tokio::test]
-async fn a_log_goes_on_after_each_close_and_after_a_kill_between() {
+async fn log_reopens_after_alternating_close_and_crash() {
     let mut disk = written(0..3).await;
     for round in 1..5 {
         let wal = open(&disk).await.unwrap();
@@ -167,7 +167,7 @@ async fn a_damaged_end_mark_is_refused_and_a_missing_one_is_not() {
     open(&disk).await.unwrap();
 }
 
-/// The newest segment in use is gone, and the one that was allocated behind it is still there.
+/// The active segment is deleted, but the preallocated one after it still exists.
 #[tokio::test]
 async fn an_unused_segment_without_its_predecessor_does_not_pass_for_an_empty_log() {
     for last in [20, 200] {

@@ -1,11 +1,11 @@
-//! A log on a full disk: it holds appends, goes on when there is room, and closes and opens without any.
+//! A log on a full disk blocks appends, resumes when space is free, and can still be closed and opened.
 
 use std::time::Duration;
 
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_holds_appends_until_there_is_room() {
+async fn full_disk_blocks_appends_until_space_is_free() {
     let disk = SimDisk::new();
     let wal = open(&disk).await.unwrap();
     let mut space = wal.space();
@@ -28,7 +28,7 @@ async fn a_full_disk_holds_appends_until_there_is_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_that_gets_room_is_noticed_though_nobody_appends() {
+async fn free_space_is_detected_without_appends() {
     let disk = SimDisk::new();
     let wal = open(&disk).await.unwrap();
     let mut space = wal.space();
@@ -46,12 +46,12 @@ async fn a_full_disk_that_gets_room_is_noticed_though_nobody_appends() {
     assert!(noticed.is_ok(), "writes would be refused for ever");
 }
 
-/// Closes within a minute, of which it needs one look for room.
+/// Closes the log, with a timeout of one minute. Closing needs at most one retry interval.
 async fn close(wal: &Wal) {
     tokio::time::timeout(Duration::from_secs(60), wal.close()).await.expect("it closes").unwrap();
 }
 
-/// It waited for room, for its end mark alone, for ever.
+/// Closing must not wait for space to write the end mark.
 #[tokio::test(start_paused = true)]
 async fn a_log_on_a_full_disk_closes() {
     let disk = SimDisk::new();
@@ -66,7 +66,7 @@ async fn a_log_on_a_full_disk_closes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn appends_that_wait_for_room_fail_when_the_log_is_closed_and_the_rest_is_whole() {
+async fn close_fails_blocked_appends_and_keeps_durable_ones() {
     for before in 1..40 {
         let disk = SimDisk::new();
         let wal = open(&disk).await.unwrap();
@@ -95,9 +95,9 @@ async fn appends_that_wait_for_room_fail_when_the_log_is_closed_and_the_rest_is_
     }
 }
 
-/// The file was made shorter, then as long as before, for which there was no room.
+/// Recovery must not shrink and regrow the file, because a full disk may not give the space back.
 #[tokio::test]
-async fn an_unfinished_write_is_cut_on_a_full_disk() {
+async fn torn_write_is_truncated_on_full_disk() {
     let disk = written(0..8).await;
     let name = "wal-0000000000000001.log";
     let end = frame::written_bytes(&disk.content(name).unwrap());

@@ -1,4 +1,4 @@
-//! Truncation, purging and resetting, and the commit index beside them.
+//! Truncation, purging, resetting, and the commit index.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ async fn a_truncated_index_is_durable_again_only_when_it_is_written_again() {
 }
 
 #[tokio::test]
-async fn purging_forgets_entries_and_removes_their_files_for_good() {
+async fn purge_durably_removes_entries_and_segments() {
     let disk = SimDisk::new();
     let wal = open(&disk).await.unwrap();
     append_durable(&wal, 0..300).await;
@@ -45,7 +45,7 @@ async fn purging_forgets_entries_and_removes_their_files_for_good() {
 }
 
 #[tokio::test]
-async fn after_a_reset_the_log_goes_on_behind_the_snapshot() {
+async fn log_continues_after_snapshot_index_on_reset() {
     let disk = SimDisk::new();
     let wal = open(&disk).await.unwrap();
     append_durable(&wal, 0..10).await;
@@ -75,7 +75,7 @@ async fn a_reset_is_durable_only_when_it_is_written() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_committed_survives_idling_and_closing_but_costs_no_sync_of_its_own() {
+async fn commit_index_is_saved_lazily_when_idle() {
     let disk = SimDisk::new();
     let wal = open(&disk).await.unwrap();
     append_durable(&wal, 0..2).await;

@@ -1,4 +1,4 @@
-//! Changes of the membership, while small things go wrong.
+//! Membership changes, with small faults injected while they run.
 
 use std::time::Duration;
 
@@ -11,11 +11,12 @@ use crate::cluster::Cluster;
 use crate::links::Link;
 use ruvector_cluster_witness::{Ask, Reply, TakesDown};
 
-/// How long an operator tries.
+/// How long the simulated operator retries a change.
 const OPERATOR: Duration = Duration::from_secs(40);
 
 impl Faults {
-    /// A control node that is no member starts empty, and finds the cluster by its seeds; half of the time an operator takes it in.
+    /// Starts a new, empty control node, which discovers the cluster through its seeds. Half of the time, an operator also adds
+    /// it explicitly.
     pub(super) async fn add_member(&mut self, cluster: &mut Cluster) -> Result<bool> {
         let members = cluster.members();
         let Some(new) = (0..cluster.count()).find(|node| !members.contains(node)) else { return Ok(false) };
@@ -38,7 +39,7 @@ impl Faults {
         Ok(self.has_ended(cluster, asked))
     }
 
-    /// The control node that joined last leaves, and its files go.
+    /// Removes the control node that joined last, and deletes its files.
     pub(super) async fn remove_member(&mut self, cluster: &mut Cluster) -> Result<bool> {
         let members = cluster.members();
         let Some(last) = members.last().copied().filter(|_| members.len() > 3) else { return Ok(false) };
@@ -49,7 +50,7 @@ impl Faults {
         Ok(self.has_ended(cluster, removed))
     }
 
-    /// Killed for good, removed, and started again under its name with empty files.
+    /// Kills a member, removes it, and restarts it under the same name with an empty data directory.
     pub(super) async fn replace_member(&mut self, cluster: &mut Cluster) -> Result<bool> {
         let Some(node) = self.any(cluster) else { return Ok(false) };
         cluster.kill(node);
@@ -63,7 +64,7 @@ impl Faults {
 
     async fn remove(&self, cluster: &Cluster, node: usize) -> Result<(), String> {
         let ask = Ask { method: Method::DELETE, ..Ask::get(format!("/v1/members/{}", cluster.name(node))) };
-        // Gone already is fine, too: an earlier try had no answer.
+        // `not_found` also counts: an earlier attempt may have succeeded without a response.
         let gone = |reply: &Reply| reply.status == 200 || reply.code() == "not_found";
         let removed = cluster.insist(&ask, OPERATOR, gone);
         tokio::join!(removed, self.disturb(cluster)).0.map(drop)
@@ -77,7 +78,7 @@ impl Faults {
         change.is_ok()
     }
 
-    /// Something small goes wrong, and is put right again.
+    /// Injects a brief, small fault and heals it.
     async fn disturb(&self, cluster: &Cluster) {
         self.chance.wait_ms(0, 300).await;
         match self.chance.between(0, 3) {

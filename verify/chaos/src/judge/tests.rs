@@ -35,7 +35,7 @@ fn state(at: u64, raft_id: u64, hash: u64) -> NodeRecord {
     NodeRecord { at, raft_id, seen: Seen::State { index: 12, hash } }
 }
 
-/// Two writes, one of which had no answer and was read, and what all others saw of it.
+/// Returns a valid history: two writes, one of which got no response but was read, and the matching observations.
 fn sound() -> History {
     History {
         metadata: vec![write(1, "a", Some(10)), write(3, "b", None), read(5, "b", 12, 12)],

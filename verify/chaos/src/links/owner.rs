@@ -1,8 +1,8 @@
-//! Which of our processes owns the other end of a connection on loopback.
+//! Finds the process that owns the client end of a loopback connection.
 
 use std::fs;
 
-/// The index in `pids` of the process that connected from `from` to `to` (ports of 127.0.0.1); 0 is no process.
+/// Returns the index in `pids` of the process that connected from port `from` to port `to` on 127.0.0.1. A pid of 0 is skipped.
 pub(super) fn owner(from: u16, to: u16, pids: &[u32]) -> Option<usize> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
     let inode = inode(&table, from, to)?;
@@ -10,7 +10,7 @@ pub(super) fn owner(from: u16, to: u16, pids: &[u32]) -> Option<usize> {
     pids.iter().position(|pid| *pid != 0 && has_open(*pid, &socket))
 }
 
-/// The inode of the socket with these ports.
+/// Returns the inode of the socket with these ports.
 fn inode(table: &str, from: u16, to: u16) -> Option<&str> {
     let (from, to) = (format!("0100007F:{from:04X}"), format!("0100007F:{to:04X}"));
     table.lines().find_map(|line| {
@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn who_connected_is_found_and_who_did_not_is_not() {
+    fn only_the_connecting_process_is_found() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let to = listener.local_addr().unwrap().port();
         let stream = TcpStream::connect(("127.0.0.1", to)).unwrap();

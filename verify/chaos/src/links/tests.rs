@@ -1,6 +1,6 @@
 use super::*;
 
-/// Two ends on free ports, both of this process; the second one echoes.
+/// Sets up two ends in this process, on free ports. The second one echoes.
 async fn echoing() -> (Links, TcpStream) {
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let free = || std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
@@ -17,7 +17,7 @@ async fn echoing() -> (Links, TcpStream) {
     (links, TcpStream::connect(loopback(proxy_port)).await.unwrap())
 }
 
-/// Sends a byte; what came back within `patience`: a byte, the connection's end, or nothing.
+/// Sends a byte. Returns `Some(true)` for an echo, `Some(false)` if the connection ended, and `None` on a timeout.
 async fn ask(stream: &mut TcpStream, patience: Duration) -> Option<bool> {
     let mut answer = [0];
     if stream.write_all(b"x").await.is_err() {
@@ -31,7 +31,7 @@ const SOON: Duration = Duration::from_millis(100);
 const LATE: Duration = Duration::from_secs(20);
 
 #[tokio::test]
-async fn a_link_delays_what_is_sent_over_it() {
+async fn delayed_link_delays_data() {
     let (links, mut stream) = echoing().await;
     assert_eq!(ask(&mut stream, LATE).await, Some(true));
     let delay = Duration::from_millis(300);
@@ -43,7 +43,7 @@ async fn a_link_delays_what_is_sent_over_it() {
 }
 
 #[tokio::test]
-async fn a_link_that_drops_answers_when_it_is_healed_whichever_its_direction() {
+async fn dropping_link_delivers_after_healing() {
     for (from, to) in [(0, 1), (1, 0)] {
         let (links, mut stream) = echoing().await;
         links.set(from, to, Link::Drop);
@@ -56,7 +56,7 @@ async fn a_link_that_drops_answers_when_it_is_healed_whichever_its_direction() {
 }
 
 #[tokio::test]
-async fn a_link_that_is_cut_ends_connections_whichever_its_direction() {
+async fn cut_link_closes_connections() {
     for (from, to) in [(0, 1), (1, 0)] {
         let (links, mut stream) = echoing().await;
         assert_eq!(ask(&mut stream, LATE).await, Some(true));
@@ -66,7 +66,7 @@ async fn a_link_that_is_cut_ends_connections_whichever_its_direction() {
 }
 
 #[tokio::test]
-async fn a_link_without_a_fault_is_not_touched_by_others() {
+async fn faults_do_not_affect_other_links() {
     let (links, mut stream) = echoing().await;
     links.set(0, 0, Link::Cut);
     links.set(1, 1, Link::Drop);

@@ -1,4 +1,4 @@
-//! The rules of what was seen at control nodes, each broken once.
+//! Violates each rule of the consensus checker once.
 
 use super::super::consensus::{
     APPLIED_UNCOMMITTED, APPLIED_WENT_BACK, COMMITTED_CHANGED, COMMITTED_WENT_BACK, LOG_LOST, ONE_LEADER,
@@ -15,13 +15,13 @@ fn record(at: u64, raft_id: u64, seen: Seen) -> NodeRecord {
 const STANDING: Standing =
     Standing { run: 1, term: 3, vote: Some(7), committed: 10, applied: 10, durable: 10, caught_up: true };
 
-/// One node, seen so at events 1 and 2.
+/// Checks one node that is observed in these states at events 1 and 2.
 fn judge(first: Standing, second: Standing) -> Vec<super::Violation> {
     check(&[record(2, 1, Seen::Standing(second)), record(1, 1, Seen::Standing(first))])
 }
 
 #[test]
-fn what_only_rises_is_accepted() {
+fn monotonic_progress_is_accepted() {
     assert_kept(&judge(STANDING, Standing { term: 4, vote: None, committed: 12, applied: 11, ..STANDING }));
     assert_kept(&judge(Standing { vote: None, ..STANDING }, STANDING));
     assert_kept(&judge(STANDING, Standing { run: 2, ..STANDING }));
@@ -56,7 +56,7 @@ fn a_term_or_a_vote_that_goes_back_is_refused() {
     for run in [1, 2] {
         assert_broken(&judge(STANDING, Standing { run, term: 2, ..STANDING }), &[TERM_WENT_BACK]);
         assert_broken(&judge(STANDING, Standing { run, vote: Some(8), ..STANDING }), &[VOTE_CHANGED]);
-        // None: it follows the term's leader.
+        // `None` means that the node follows the term's leader.
         assert_kept(&judge(STANDING, Standing { run, vote: None, ..STANDING }));
     }
 }
@@ -72,12 +72,12 @@ fn indices_that_go_back_in_a_run_are_refused() {
 }
 
 #[test]
-fn indices_may_be_behind_after_a_restart_only_until_the_node_caught_up() {
+fn indices_may_lag_after_restart_until_caught_up() {
     let restarted = Standing { run: 2, committed: 8, applied: 8, caught_up: false, ..STANDING };
     assert_kept(&judge(STANDING, restarted));
     let caught_up = Standing { caught_up: true, ..restarted };
     assert_broken(&judge(STANDING, caught_up), &[APPLIED_WENT_BACK, COMMITTED_WENT_BACK]);
-    // What an earlier run knew is not forgotten over one that had not caught up.
+    // The first run's indices still count after an intermediate run that had not caught up.
     let seen = |at, standing| record(at, 1, Seen::Standing(standing));
     assert_broken(
         &check(&[seen(1, STANDING), seen(2, restarted), seen(3, caught_up)]),
@@ -86,7 +86,7 @@ fn indices_may_be_behind_after_a_restart_only_until_the_node_caught_up() {
 }
 
 #[test]
-fn applying_what_is_not_committed_is_refused() {
+fn applying_uncommitted_entry_is_refused() {
     assert_broken(&judge(STANDING, Standing { applied: 11, ..STANDING }), &[APPLIED_UNCOMMITTED]);
 }
 

@@ -1,4 +1,4 @@
-//! The rules of data operations, each broken once.
+//! Violates each rule of the data checker once.
 
 use ruvector_cluster_client::ids::{Epoch, NodeId, Position, ShardId};
 
@@ -14,7 +14,7 @@ fn at(epoch: u64, n: u64) -> Position {
     Position { epoch: Epoch(epoch), n }
 }
 
-/// Unless it says otherwise, `d<epoch>` is the primary.
+/// Returns the default primary of an epoch: `d<epoch>`.
 fn primary(epoch: u64) -> NodeId {
     NodeId::new(&format!("d{epoch}")).unwrap()
 }
@@ -67,7 +67,7 @@ fn writes_and_reads_across_epochs_are_accepted() {
 }
 
 #[test]
-fn shards_are_judged_apart() {
+fn shards_are_checked_separately() {
     let mut other = acked(3, 4, "k", "b", at(1, 1));
     other.shard = ShardId(1);
     assert_kept(&check(&[acked(1, 2, "k", "a", at(2, 1)), other]));
@@ -76,7 +76,7 @@ fn shards_are_judged_apart() {
 #[test]
 fn a_position_that_is_given_twice_is_refused() {
     assert_broken(&check(&[acked(1, 3, "k", "a", at(1, 1)), acked(2, 4, "l", "b", at(1, 1))]), &[POSITIONS]);
-    // The number goes on counting across epochs.
+    // Sequence numbers continue across epochs.
     assert_broken(&check(&[acked(1, 3, "k", "a", at(1, 1)), acked(2, 4, "l", "b", at(2, 1))]), &[POSITIONS]);
     assert_broken(&check(&[acked(1, 3, "k", "a", at(2, 1)), acked(2, 4, "l", "b", at(1, 2))]), &[POSITIONS]);
 }
@@ -100,8 +100,8 @@ fn an_acknowledged_write_that_is_lost_is_refused() {
 }
 
 #[test]
-fn what_was_read_on_one_key_keeps_what_came_before_it_on_another() {
-    // `l` was read at position 2 by 5; `k` at position 1 is not acknowledged yet, but is before it.
+fn read_implies_earlier_writes_of_other_keys() {
+    // `l` was read at position 2 by event 5. The write of `k` at position 1 is not acknowledged yet, but precedes it.
     let writes = [acked(1, 20, "k", "a", at(1, 1)), acked(2, 21, "l", "b", at(1, 2))];
     let ops = |value| [&writes[..], &[read(3, 5, "l", Some("b"), 1), read(6, 7, "k", value, 1)]].concat();
     assert_kept(&check(&ops(Some("a"))));
@@ -132,7 +132,7 @@ fn a_value_that_was_not_written_is_refused() {
 }
 
 #[test]
-fn a_value_under_another_position_than_its_write_has_is_refused() {
+fn read_with_wrong_position_is_refused() {
     let reading =
         |position| check(&[acked(1, 2, "k", "a", at(1, 1)), placed(read(3, 4, "k", Some("a"), 2), position)]);
     assert_kept(&reading(at(1, 1)));
@@ -142,12 +142,12 @@ fn a_value_under_another_position_than_its_write_has_is_refused() {
 }
 
 #[test]
-fn an_answer_under_an_epoch_that_ended_before_it_was_asked_is_refused() {
+fn response_under_old_epoch_is_refused() {
     let first = read(1, 2, "k", None, 2);
     assert_broken(&check(&[first.clone(), read(3, 4, "k", None, 1)]), &[OLD_EPOCH]);
     // Even on another key, and for writes.
     assert_broken(&check(&[first, acked(3, 4, "l", "a", at(1, 1))]), &[OLD_EPOCH]);
-    // What was asked in time may be answered late.
+    // A request that was called before the new epoch may return late.
     assert_kept(&check(&[read(1, 5, "k", None, 1), read(2, 3, "k", None, 2)]));
 }
 
@@ -161,13 +161,13 @@ fn two_primaries_of_one_epoch_are_refused() {
 }
 
 #[test]
-fn a_history_in_which_a_value_names_two_writes_is_refused() {
+fn duplicate_value_is_malformed() {
     let again = write(3, 4, "k", "a", DataWriteOutcome::NotDone);
     assert_broken(&check(&[acked(1, 2, "k", "a", at(1, 1)), again]), &[MALFORMED]);
 }
 
 #[test]
-fn a_key_that_is_not_read_again_is_named() {
+fn key_without_read_back_is_reported() {
     let ops = [acked(1, 4, "k", "a", at(1, 1)), read(3, 5, "k", Some("a"), 1)];
     assert_broken(&check_read_back(&ops), &[NOT_READ_BACK]);
     assert_kept(&check_read_back(&[&ops[..], &[read(6, 7, "k", Some("a"), 1)]].concat()));

@@ -1,4 +1,4 @@
-//! The rules of metadata operations, each broken once.
+//! Violates each rule of the revision-based checker once.
 
 use ruvector_cluster_client::ids::Revision;
 
@@ -67,7 +67,7 @@ fn writes_and_reads_in_the_order_of_revisions_are_accepted() {
         acked(3, 6, "a", 5),
         acked(4, 7, "b", 4),
         read(8, 9, Some("a"), 5, 5),
-        // The row changed in another respect, at 8.
+        // Another field of the row changed at revision 8.
         read(10, 11, Some("a"), 8, 9),
         stale(read(12, 13, Some("b"), 4, 4)),
         stale(read(14, 15, None, 0, 2)),
@@ -103,7 +103,7 @@ fn a_linearizable_read_behind_an_earlier_read_is_refused() {
 }
 
 #[test]
-fn a_value_that_its_revisions_do_not_have_is_refused() {
+fn value_that_mismatches_its_revisions_is_refused() {
     let writes = [acked(1, 2, "a", 4), acked(3, 4, "b", 5)];
     for wrong in [
         read(5, 6, Some("a"), 4, 5),
@@ -142,7 +142,7 @@ fn a_write_of_unknown_outcome_takes_effect_once_or_never() {
 }
 
 #[test]
-fn a_repetition_takes_effect_once_and_gets_the_same_answer() {
+fn retry_takes_effect_once_with_the_same_response() {
     let first = keyed(write(1, 2, "a", WriteOutcome::Unknown), "i");
     let again = |outcome| keyed(write(3, 4, "a", outcome), "i");
     let third = |outcome| keyed(write(7, 8, "a", outcome), "i");
@@ -153,12 +153,12 @@ fn a_repetition_takes_effect_once_and_gets_the_same_answer() {
     assert_broken(&check(&[first.clone(), again(refused()), third(done(4))]), &[REPEAT_DIFFERS]);
     let code = WriteOutcome::Refused { code: String::from("not_found") };
     assert_broken(&check(&[first.clone(), again(refused()), third(code)]), &[REPEAT_DIFFERS]);
-    // Refused for good, whichever of its requests was said to be unknown.
+    // A rejection is final, even if another of the write's requests had an unknown outcome.
     assert_broken(&check(&[again(refused()), first, read_between]), &[PHANTOM, VALUE]);
 }
 
 #[test]
-fn a_history_in_which_a_value_names_two_writes_is_refused() {
+fn duplicate_value_is_malformed() {
     assert_broken(&check(&[acked(1, 2, "a", 4), acked(3, 4, "a", 5)]), &[MALFORMED]);
     let bodies = [keyed(acked(1, 2, "a", 4), "i"), keyed(acked(3, 4, "b", 4), "i")];
     assert_broken(&check(&bodies), &[MALFORMED]);
@@ -183,7 +183,7 @@ fn a_condition_that_held_is_not_refused() {
 }
 
 #[test]
-fn a_register_that_is_not_read_again_is_named() {
+fn register_without_read_back_is_reported() {
     let ops = [acked(1, 4, "a", 4), read(3, 5, Some("a"), 4, 4)];
     assert_broken(&check_read_back(&ops), &[NOT_READ_BACK]);
     let reread = |read: MetadataOp| [&ops[..], &[read]].concat();

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use super::{assert_broken, assert_kept};
 use crate::racks::{RackWatch, Site, Sites, judge};
 
-/// Nodes by name with their zone and rack, as in `a:z1/r1`; those that are down begin with `!`, those that are emptied with `-`.
+/// Parses nodes with their zone and rack, as in `a:z1/r1`. The prefix `!` marks a node that is down, and `-` one that is
+/// draining.
 fn sites(nodes: &str) -> Sites {
     let site = |text: &str| {
         let (name, place) = text.trim_start_matches(['!', '-']).split_once(':').unwrap();
@@ -25,7 +26,7 @@ fn is_kept(nodes: &str, before: &str, after: &str) -> bool {
     judge(&sites(nodes), 3, &copies(before), &copies(after)).is_none()
 }
 
-/// a to d each in a rack of their own, e beside a, f beside b.
+/// a to d are in four different racks. e shares a's rack, and f shares b's.
 const FOUR_RACKS: &str = "a:/r1 b:/r2 c:/r3 d:/r4 e:/r1 f:/r2";
 
 #[test]
@@ -39,7 +40,7 @@ fn the_loss_of_one_rack_costs_one_copy_at_most() {
 }
 
 #[test]
-fn where_fewer_were_apart_before_no_fewer_are_after() {
+fn poor_spread_must_not_get_worse() {
     assert!(is_kept(FOUR_RACKS, "a e b", "a e f"));
     assert!(is_kept(FOUR_RACKS, "a e b", "a c b"));
     assert!(is_kept(FOUR_RACKS, "a e", "a b"));
@@ -54,7 +55,7 @@ fn first_copies_get_racks_of_their_own() {
 }
 
 #[test]
-fn racks_that_do_not_suffice_promise_nothing() {
+fn rule_does_not_apply_with_too_few_racks() {
     let two = "a:/r1 b:/r2 e:/r1 f:/r2";
     assert!(is_kept(two, "", "a b e"));
     assert!(
@@ -66,23 +67,23 @@ fn racks_that_do_not_suffice_promise_nothing() {
 }
 
 #[test]
-fn a_node_that_is_down_may_be_expected_back_or_given_up() {
+fn down_node_may_be_counted_either_way() {
     let nodes = "a:/r1 b:/r2 !c:/r3 d:/r3 g:/r4 e:/r1";
     assert!(is_kept(nodes, "a b c", "a d c"), "a and b were apart, a and d are");
     assert!(!is_kept(nodes, "a b c", "a e c"));
-    // It is expected back: of the two copies in its rack, the one that is out of sync goes.
+    // The planner expects `a` back, and removes one of the two copies in its rack: the one that is out of sync.
     assert!(is_kept("!a:/r1 b:/r2 d:/r3 e:/r1", "a e b d", "a b d"));
 }
 
 #[test]
-fn zones_are_judged_as_racks_are_and_come_first() {
+fn zones_follow_the_same_rule_and_take_priority() {
     let three_zones = "a:z1/r b:z2/r c:z3/r d:z1/s e:z1/t";
     assert!(
         is_kept(three_zones, "a b c", "d b c"),
         "racks of one name in different zones are different ones"
     );
     assert!(!is_kept(three_zones, "a b c", "a d b"));
-    // Two copies a zone: one of them has to share a rack, though there are three of them.
+    // With two copies per zone, those in z2 must share a rack, although there are three racks in total.
     let two_zones = "a:z1/r b:z1/s c:z2/r d:z2/r";
     assert!(judge(&sites(two_zones), 4, &[], &copies("a b c d")).is_none());
     assert!(!is_kept(two_zones, "a b c", "a c d"));
@@ -103,7 +104,7 @@ fn shard(copies: &[&str], learners: &[&str]) -> Value {
     })
 }
 
-/// A watch that begins before there is any node.
+/// Returns a watch that starts before any node exists.
 fn watch() -> RackWatch {
     let map: ShardMap = serde_json::from_value(json!({
         "generation": 1, "revision": 1, "cluster_id": "c", "key_hash": "xxh64", "shard_hash": "jump", "num_shards": 1,
@@ -122,7 +123,7 @@ fn event(revision: u64, changes: &[Value]) -> WatchEvent {
 }
 
 #[test]
-fn a_watch_is_judged_change_by_change() {
+fn watch_is_checked_per_change() {
     let mut watch = watch();
     watch.take(&event(3, &[shard(&["a", "b", "c"], &[])]));
     watch.take(&event(4, &[shard(&["d", "a", "b", "c"], &[])]));
@@ -135,7 +136,7 @@ fn a_watch_is_judged_change_by_change() {
 }
 
 #[test]
-fn a_lost_copy_is_no_plans_doing_but_has_to_be_replaced_before_all_is_at_rest() {
+fn lost_copy_only_violates_the_final_check() {
     let mut watch = watch();
     watch.take(&event(3, &[shard(&["a", "b", "c"], &[])]));
     watch.take(&event(4, &[shard(&["a", "b"], &["c"])]));

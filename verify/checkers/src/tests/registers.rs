@@ -1,7 +1,7 @@
-//! The checkers of registers against histories of a real register, and against brute force.
+//! Tests the register checkers against histories of a correct register, and against brute force.
 //!
-//! A history is made from a sequence of operations that took effect one after the other, each called some time before that and
-//! returned some time after. So it is linearizable, whatever overlaps.
+//! A history is generated from a sequence of operations that take effect one at a time. Each is called some time before it takes
+//! effect, and returns some time after. So the history is linearizable, however the operations overlap.
 
 use proptest::prelude::*;
 use ruvector_cluster_client::ids::{Epoch, NodeId, Position, Revision, ShardId};
@@ -17,20 +17,20 @@ use super::{assert_broken, assert_kept};
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Write,
-    /// Its first request took effect and was not answered; a repetition was.
+    /// The first request took effect without a response, and a retry got one.
     Repeated,
-    /// Took effect, was not answered.
+    /// Took effect without a response.
     UnknownDone,
     UnknownLost,
     Refused,
     Read,
-    /// Of the state before the last few effects.
+    /// Reads the state from this many operations ago.
     Stale(usize),
-    /// Another change of the row.
+    /// A change to another field of the row.
     RowChange,
 }
 
-/// What happens, to which of two keys, and how long before and after its effect it was called and returned.
+/// An operation, which of two keys it uses, and how long before and after its effect it is called and returns.
 type Planned = (Kind, bool, u64, u64);
 
 fn planned(stale: bool) -> impl Strategy<Value = Planned> {
@@ -47,7 +47,7 @@ fn planned(stale: bool) -> impl Strategy<Value = Planned> {
     (kind, any::<bool>(), 1_u64..5_000, 1_u64..5_000)
 }
 
-/// The state of both keys: value, revision of the row; and the state's revision.
+/// The value and row revision of both keys, and the cluster revision.
 #[derive(Clone, Default)]
 struct State {
     rows: [(Option<String>, u64); 2],
@@ -101,7 +101,7 @@ fn history(plan: &[Planned]) -> Vec<MetadataOp> {
             }
             Kind::UnknownDone => {
                 state.change(key, Some(value.clone()));
-                // It was given up before it took effect.
+                // The client timed out before the write took effect.
                 let span = Span::new(effect - 2 * before.min(&4_000), effect - before.min(&4_000));
                 record(span, write(None, WriteOutcome::Unknown));
             }
@@ -124,7 +124,7 @@ fn history(plan: &[Planned]) -> Vec<MetadataOp> {
     ops
 }
 
-/// Event numbers in place of times, of which several may be equal.
+/// Replaces the times, which may be equal, by unique event numbers.
 fn number_events(ops: &mut [MetadataOp]) {
     let calls = ops.iter().enumerate().map(|(at, op)| (op.span.call, at, true));
     let returns = ops.iter().enumerate().map(|(at, op)| (op.span.returned, at, false));
@@ -136,7 +136,7 @@ fn number_events(ops: &mut [MetadataOp]) {
     }
 }
 
-/// An operation as brute force sees it. Its return is `u64::MAX` if it may be left out.
+/// An operation for the brute-force checker. `returned` is `u64::MAX` if the operation may be omitted.
 #[derive(Clone, Debug)]
 struct Plain {
     call: u64,
@@ -145,7 +145,7 @@ struct Plain {
     read: Option<String>,
 }
 
-/// The operations on one key. Repetitions don't occur in what is given here.
+/// Extracts the operations on one key. The input has no retries.
 fn plain(ops: &[MetadataOp], key: &str) -> Vec<Plain> {
     let of_key = ops.iter().filter(|op| op.key == key);
     let plain = of_key.filter_map(|op| {
@@ -168,7 +168,7 @@ fn plain(ops: &[MetadataOp], key: &str) -> Vec<Plain> {
     plain.collect()
 }
 
-/// Tries every order of every choice of the operations that may be left out, and looks at each as a whole.
+/// Checks linearizability by trying every order of every subset of the optional operations.
 fn some_order_explains(ops: &[Plain]) -> bool {
     (0_u32..1 << ops.len()).any(|chosen| {
         let is_in = |at: usize| chosen & (1 << at) != 0;
@@ -209,7 +209,7 @@ fn permutations(of: usize) -> Vec<Vec<usize>> {
     all
 }
 
-/// Whether the zones of a key's operations agree.
+/// Whether the zone checker accepts a key's operations.
 fn zones_agree(ops: &[Plain]) -> bool {
     let mut register = Register::default();
     for op in ops {
@@ -227,7 +227,7 @@ fn searched(ops: &[MetadataOp]) -> bool {
     wgl::check_metadata(ops, wgl::Bounds::default()).is_empty()
 }
 
-/// The same as operations on data: the first revision of each value is its position.
+/// Converts to data operations, using each write's revision as its position.
 fn as_data(ops: &[MetadataOp]) -> Vec<DataOp> {
     let by = NodeId::new("d1").unwrap();
     let at = |revision: Revision| Position { epoch: Epoch(1), n: revision.0 };
@@ -277,7 +277,7 @@ proptest! {
         assert_kept(&wgl::check_data(&ops, wgl::Bounds::default()));
     }
 
-    /// Brute force decides whether the exchanged value of a read breaks a rule. Revisions may show further breaches.
+    /// Brute force decides whether a read with a replaced value is a violation. The revision-based checker may find more.
     #[test]
     fn a_corrupted_read_is_judged_as_by_brute_force(
         plan in prop::collection::vec(planned(false), 2..7),
@@ -308,7 +308,7 @@ proptest! {
         prop_assert!(right || !data::check(&data).is_empty(), "{:#?}", data);
     }
 
-    /// Reads of anything at all, at any time: far more of these are wrong in ways that one exchange can't bring about.
+    /// Reads return arbitrary values at arbitrary times. This produces violations that replacing one value can't.
     #[test]
     fn arbitrary_histories_are_judged_as_by_brute_force(
         spans in prop::collection::vec((0_u64..12, 1_u64..8, 0_usize..4, any::<prop::sample::Index>()), 1..7),
@@ -347,7 +347,7 @@ proptest! {
 }
 
 fn unread_writes(count: u64) -> Vec<MetadataOp> {
-    // All overlap, each is read by nobody, and a read of what was never written can't be explained.
+    // The writes all overlap and are never read. The final read returns a value that was never written.
     let mut ops: Vec<MetadataOp> = (1..=count)
         .map(|at| MetadataOp {
             process: at as u32,
@@ -368,7 +368,7 @@ fn unread_writes(count: u64) -> Vec<MetadataOp> {
 }
 
 #[test]
-fn a_register_that_is_too_large_is_no_success() {
+fn exceeding_the_bounds_is_a_violation() {
     let bounds = wgl::Bounds { ops: 100, steps: 1_000 };
     assert_broken(&wgl::check_metadata(&unread_writes(4), bounds), &[wgl::NOT_LINEARIZABLE]);
     assert_broken(&wgl::check_metadata(&unread_writes(20), bounds), &[wgl::TOO_LARGE]);
@@ -376,7 +376,7 @@ fn a_register_that_is_too_large_is_no_success() {
     assert_broken(&wgl::check_metadata(&unread_writes(4), few), &[wgl::TOO_LARGE]);
 }
 
-/// Ten thousand operations on one register by five clients, as long as the bounds allow.
+/// Ten thousand operations on one register by five clients, near the default bounds.
 #[test]
 fn a_long_history_is_judged_within_the_bounds() {
     let kinds = [Kind::Write, Kind::Read, Kind::UnknownDone, Kind::Read, Kind::Read, Kind::UnknownLost];

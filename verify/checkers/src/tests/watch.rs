@@ -1,4 +1,4 @@
-//! The rules of watches, each broken once.
+//! Violates each rule of the watch checker once.
 
 use ruvector_cluster_client::ids::Revision;
 
@@ -27,7 +27,7 @@ fn snapshot(revision: u64) -> WatchItem {
     WatchItem::Snapshot(Revision(revision))
 }
 
-/// Committed are 2, 4, 6 and 9.
+/// Checks a watch against the committed revisions 2, 4, 6 and 9.
 fn judge(items: &[WatchItem]) -> Vec<Violation> {
     let record = WatchRecord { stream: 1, generation: 1, items: items.to_vec() };
     check(&[record], 1, &[change(2), change(4), change(6), change(9)])
@@ -68,7 +68,7 @@ fn duplicates_and_reordering_are_refused() {
 }
 
 #[test]
-fn what_was_not_committed_is_refused() {
+fn uncommitted_change_is_refused() {
     assert_broken(&judge(&[from(2), delivered(4), delivered(5)]), &[UNTRUE]);
     let mut altered = change(4);
     altered.digests.push(7);
@@ -83,7 +83,7 @@ fn a_watch_without_a_starting_point_is_refused() {
 }
 
 #[test]
-fn another_generation_is_judged_apart() {
+fn generations_are_checked_separately() {
     let record = WatchRecord { stream: 1, generation: 2, items: vec![from(2), delivered(6)] };
     assert_kept(&check(std::slice::from_ref(&record), 1, &[change(4), change(6)]));
     assert_broken(&check(&[record], 2, &[change(4), change(6)]), &[GAP]);

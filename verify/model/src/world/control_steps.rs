@@ -1,4 +1,4 @@
-//! The steps of the control cluster: deciding, committing, and answering data nodes.
+//! The steps of the control cluster: deciding, committing, and responding to data nodes.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use ruvector_cluster::metadata::{Answer, Command, NewMigration, Outcome, Registe
 use ruvector_cluster_client::ids::{Incarnation, NodeId};
 use ruvector_cluster_client::replica::ReportId;
 use ruvector_cluster_client::replica::event::ReportOutcome;
-use ruvector_cluster_client::wire::{HeartbeatRequest, Report};
+use ruvector_cluster_client::wire::{HeartbeatRequest, PEER_AHEAD, Report};
 
 use super::{Message, NODES, World};
 use crate::control::leader_now;
@@ -27,7 +27,7 @@ impl World {
         outcome
     }
 
-    /// What is proposed, or would be, for people.
+    /// Returns the pending proposals and the commands that the leader would decide next, for diagnostics.
     pub(crate) fn decided(&self) -> Vec<Command> {
         let decision = self.control.decision(self.now_ms, self.scope());
         let decided = decision.map(|(_, decision)| decision.commands).unwrap_or_default();
@@ -38,7 +38,7 @@ impl World {
         self.control.decision(self.now_ms, self.scope()).is_some()
     }
 
-    /// The leader decides; whether anything came of it.
+    /// Runs the leader's `decide`. Returns whether it had any effect.
     pub(crate) fn decide(&mut self) -> bool {
         let Some((mut soft, decision)) = self.control.decision(self.now_ms, self.scope()) else {
             return false;
@@ -50,7 +50,7 @@ impl World {
         true
     }
 
-    /// The leader's next proposal is committed; after a refusal all is decided anew, as the driver does.
+    /// Commits the leader's next proposal. After a rejection, drops the remaining proposals, as the real driver does.
     pub(crate) fn propose_next(&mut self) -> bool {
         let Some(command) = self.control().proposals.pop_front() else { return false };
         let outcome = self.commit(command);
@@ -65,7 +65,7 @@ impl World {
         true
     }
 
-    /// Another control node begins to lead. What its predecessor had proposed is in the log by then, or never will be.
+    /// Changes the leader. The old leader's pending proposal is either committed first or dropped.
     pub(crate) fn change_leader(&mut self, is_committed: bool) {
         if is_committed {
             self.propose_next();
@@ -74,7 +74,7 @@ impl World {
         self.control().begin_leading(now_ms);
     }
 
-    /// The node's process starts and registers; false when it is refused, and nothing has happened then.
+    /// Starts and registers a node. Returns false if the registration is rejected, in which case nothing has happened.
     pub(crate) fn start(&mut self, at: usize) -> bool {
         let node = &self.nodes[at];
         let (name, store_id) = (node.name.clone(), node.store_id());
@@ -98,10 +98,22 @@ impl World {
         let boot_ms = leader_now(self.now_ms).boot_ms;
         self.control().soft.observe_registration(&name, row.incarnation, boot_ms);
         self.begin(at, row.incarnation);
+        let is_in_sync =
+            self.control.metadata.shard(SHARD).is_some_and(|shard| shard.in_sync.contains(&name));
+        let checkpoint = self.control.metadata.checkpoint(SHARD);
+        if let Some(replica) = self.node(at).replica.as_mut().filter(|_| is_in_sync) {
+            replica.require(checkpoint);
+        }
         true
     }
 
-    /// For another store under a taken name: the run whose lease the leader has waited out.
+    /// Whether the node's disk is below the shard's checkpoint.
+    pub(crate) fn is_set_back(&self, at: usize) -> bool {
+        let (node, checkpoint) = (&self.nodes[at], self.control.metadata.checkpoint(SHARD));
+        node.snapshot.is_some() && node.disk.as_ref().is_some_and(|copy| copy.state.tail.last() < checkpoint)
+    }
+
+    /// If a new store registers under an existing node id, returns the old incarnation once its lease has expired.
     fn lease_over(&mut self, name: &NodeId, store_id: &str) -> Option<Incarnation> {
         let row = self.control.metadata.node(name).filter(|row| row.store_id != *store_id)?;
         let (is_down, boot_ms) = (row.is_down(), leader_now(self.now_ms).boot_ms);
@@ -118,7 +130,7 @@ impl World {
             && !self.net.iter().any(|message| is_answered(message))
     }
 
-    /// A heartbeat is sent and arrives; the answer is under way, if it grants anything.
+    /// Sends and delivers a heartbeat. If it is granted a lease, the response is put in flight.
     pub(crate) fn beat(&mut self, at: usize) -> bool {
         if !self.may_beat(at) {
             return false;
@@ -153,7 +165,7 @@ impl World {
         node.is_on() && !self.cut[at] && self.deaf != Some(at) && !self.is_installing(at) && is_news
     }
 
-    /// The node fetches its assignments and puts them in force.
+    /// Lets the node fetch and install its assignments.
     pub(crate) fn install(&mut self, at: usize) -> bool {
         if !self.may_install(at) {
             return false;
@@ -166,7 +178,7 @@ impl World {
         true
     }
 
-    /// A report arrives, is committed or refused, and answered.
+    /// Delivers a report, commits or rejects it, and sends the result.
     pub(crate) fn report(&mut self, from: usize, run: Incarnation, id: ReportId, body: &Report) {
         let node = self.nodes[from].name.clone();
         let command = Command::Reports { node: node.clone(), incarnation: run, reports: vec![body.clone()] };
@@ -190,14 +202,18 @@ impl World {
     fn check_members(&mut self, accepted: &Report) {
         let members = accepted.in_sync_set.iter().flat_map(|proposal| &proposal.members);
         let metadata = &self.control.metadata;
+        // An accepted yield may decline the proposed copy. Only one that is promoted enters the in-sync set.
+        let primary = metadata.shard(SHARD).and_then(|shard| shard.primary.as_ref());
+        let is_yield = accepted.error.as_deref() == Some(PEER_AHEAD);
+        let mut members = members.filter(|member| !is_yield || primary == Some(&member.node));
         let is_past = |run, name| metadata.node(name).is_none_or(|row| row.incarnation != run);
-        if let Some(past) = members.into_iter().find(|member| is_past(member.incarnation, &member.node)) {
+        if let Some(past) = members.find(|member| is_past(member.incarnation, &member.node)) {
             let how = format!("{past:?} was taken in sync, of an earlier run");
             self.ghost.broke(Rule::MembersAreCurrent, how);
         }
     }
 
-    /// An operator moves the primary's copy to the node that has none, or its primaryship to a replica.
+    /// Starts an operator's migration: the primary's copy moves to the node without one, or the primary role moves to a replica.
     pub(crate) fn migrate(&mut self, to: usize) -> bool {
         let ask = NewMigration {
             shard: SHARD,
@@ -209,11 +225,11 @@ impl World {
         };
         let before = self.control.metadata.revision();
         let ask = Command::Migrate { migrations: vec![ask], plan: None };
-        // A second time it is refused, since the shard is migrating already.
+        // A repeat is rejected, since the shard is already migrating.
         self.commit(ask).revision > before
     }
 
-    /// What must hold of committed state and disks together.
+    /// Checks the invariants that relate the committed state to the disks.
     pub(crate) fn check(&mut self) {
         let metadata = &self.control.metadata;
         let Some(shard) = metadata.shard(SHARD) else { return };
@@ -221,7 +237,8 @@ impl World {
         if !self.ghost.opened || self.ghost.broken.is_some() {
             return;
         }
-        if shard.founding || shard.lost {
+        let primary = shard.primary.as_ref().and_then(|primary| self.number_of(primary));
+        if shard.founding || (shard.lost && !primary.is_some_and(|at| self.is_set_back(at))) {
             self.ghost.broke(Rule::LastCopyStays, "the last in-sync copy was given up");
             return;
         }
@@ -232,7 +249,7 @@ impl World {
             let row = metadata.node(&node.name);
             let is_seat =
                 shard.in_sync.contains(&node.name) && row.is_some_and(|row| row.store_id == node.store_id());
-            if !is_seat {
+            if !is_seat || self.is_set_back(at) {
                 continue;
             }
             let found = node.found(KEY);

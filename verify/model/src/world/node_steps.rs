@@ -1,4 +1,4 @@
-//! The steps of data nodes: the shell around the shipped replica, in its shortest form.
+//! The steps of data nodes: a minimal runtime around the production `Replica`.
 
 use ruvector_cluster_client::agent::Lease;
 use ruvector_cluster_client::ids::{Epoch, Incarnation, Revision};
@@ -14,7 +14,7 @@ use crate::ghost::{Rule, Seen};
 use crate::node::{KEY, SHARD, Waiter};
 
 impl World {
-    /// The node's process starts as `run`, with what is on disk.
+    /// Starts the node's process as incarnation `run`, from the state on its disk.
     pub(crate) fn begin(&mut self, at: usize, run: Incarnation) {
         let limits = self.limits.as_ref().clone();
         let node = self.node(at);
@@ -29,7 +29,7 @@ impl World {
         node.beat = (0, Revision(0));
     }
 
-    /// The node's process ends. Of what its store had not carried out yet, all is, or nothing.
+    /// Crashes the node. Either all of its store's queued actions reach the disk, or none do.
     pub(crate) fn crash(&mut self, at: usize, is_stored: bool) {
         while is_stored && self.take_store_action(at).is_some() {}
         let node = self.node(at);
@@ -58,7 +58,7 @@ impl World {
         self.step(at, Event::Tick);
     }
 
-    /// Gives the event to the replica, and carries its effects out as far as they are done at once.
+    /// Passes the event to the replica, and executes or queues its effects.
     fn step(&mut self, at: usize, event: Event) {
         let now_ms = self.now_ms;
         let Some(replica) = &mut self.node(at).replica else { return };
@@ -89,7 +89,7 @@ impl World {
         }
     }
 
-    /// What a copy answers under an epoch, it has adopted on disk.
+    /// Checks that a copy has persisted the epoch that it responds under.
     fn check_stored(&mut self, at: usize, answer: &Answer) {
         let epoch = match answer {
             Answer::Adopted { epoch, .. } | Answer::Have { epoch, .. } | Answer::Gap { epoch, .. } => *epoch,
@@ -129,7 +129,7 @@ impl World {
         }
     }
 
-    /// A client asks a node to write.
+    /// Sends a client's write to a node.
     pub(crate) fn write(&mut self, at: usize, key: &'static str, value: String) {
         let (began, value) = (self.ghost.seen.position, Some(Value::from(value)));
         let waiter = Waiter::Client { key, value: value.clone(), began };
@@ -140,14 +140,14 @@ impl World {
         );
     }
 
-    /// A client asks a node to read.
+    /// Sends a client's read to a node.
     pub(crate) fn read(&mut self, at: usize) {
         let began = self.ghost.seen.position;
         let ticket = self.node(at).wait(Waiter::Client { key: KEY, value: None, began });
         self.step(at, Event::Client { ticket, epoch: None, operation: Operation::Read });
     }
 
-    /// Another node's request arrives.
+    /// Delivers another node's request.
     pub(crate) fn ask(&mut self, at: usize, asker: (usize, Incarnation, CallId), request: Request) {
         let (from, run, call) = asker;
         let is_apart = self.apart.is_some_and(|apart| apart == at || apart == from);
@@ -177,7 +177,7 @@ impl World {
         }
     }
 
-    /// The oldest action that the store has not carried out is, on disk.
+    /// Executes the store's oldest queued action on the disk.
     fn take_store_action(&mut self, at: usize) -> Option<(OpId, StoreResult)> {
         let node = self.node(at);
         let (op, action) = node.queue.pop_front()?;
@@ -187,7 +187,7 @@ impl World {
         Some((op, result))
     }
 
-    /// As [`Self::take_store_action`], and informs the replica. Returns whether there was one.
+    /// Like [`Self::take_store_action`], but also notifies the replica. Returns whether there was an action.
     pub(crate) fn carry_out_store(&mut self, at: usize) -> bool {
         if self.nodes[at].queue.is_empty() {
             return false;
@@ -198,7 +198,7 @@ impl World {
         true
     }
 
-    /// The node takes in an assignment of `revision`, newer than what it has.
+    /// Passes the node its assignment at `revision`, which is newer than the installed one.
     pub(crate) fn take_assignment(&mut self, at: usize, revision: Revision, assignment: Option<Assignment>) {
         let node = self.node(at);
         let before = std::mem::replace(&mut node.assignment, assignment.clone());
@@ -217,7 +217,7 @@ impl World {
         self.nodes[at].installing.is_some()
     }
 
-    /// Assignments are in force once what they asked of the store is on disk.
+    /// Marks the assignments as installed once the store actions that they caused are on disk.
     fn end_install(&mut self, at: usize) {
         if !self.nodes[at].queue.is_empty() {
             return;

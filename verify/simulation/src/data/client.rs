@@ -1,8 +1,10 @@
-//! A client of data nodes: it puts, gets and deletes, one operation at a time, and records the replies.
+//! A client of the data nodes. It runs one put, get or delete at a time, and records the replies.
 //!
-//! It routes by a cached map, which it reads from any control node as that has it, and reads again when it was refused or not
-//! answered. Some requests go to any node instead, some without an epoch, some to the node that a refusal named. A request is sent
-//! once: what was refused is not done, what was not answered is unknown, and the next attempt writes another value.
+//! It routes by a cached map, which it fetches from any control node with a stale read, and refreshes after a rejection or a
+//! timeout. Some requests go to a random node, some omit the epoch, and some follow the hint in a rejection.
+//!
+//! A request is never retried. A rejected write is recorded as not done, one without a reply as unknown, and the next write has a
+//! new value.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,25 +26,25 @@ use crate::host::Host;
 use crate::net::{CallError, Net, Repeatable};
 use ruvector_cluster_witness::Chance;
 
-/// How long an operation is waited for, in milliseconds.
+/// The timeout of an operation, in milliseconds.
 const BOUND_MS: u64 = 3_000;
-/// How long one control node is waited for when the map is read, and all of them together.
+/// The timeouts for fetching the map: per control node, and in total.
 const MAP_MS: (u64, u64) = (500, 2_000);
-/// The wait before keys that were not answered are read again.
+/// The delay before failed reads are retried.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What a client does, in thousandths; what is left are gets.
+/// A client's operation mix, in thousandths. The remaining operations are gets.
 #[derive(Clone, Copy, Debug)]
 pub struct Mix {
     /// Puts.
     pub puts_per_mille: u32,
-    /// Deletes of own keys.
+    /// Deletes of the client's own keys.
     pub deletes_per_mille: u32,
-    /// So many requests go to a node drawn at random.
+    /// Requests that go to a random node.
     pub astray_per_mille: u32,
-    /// So many requests say no epoch.
+    /// Requests that omit the epoch.
     pub without_epoch_per_mille: u32,
-    /// The pause between operations, at least and at most, in milliseconds.
+    /// The minimum and maximum pause between operations, in milliseconds.
     pub pause_ms: (u64, u64),
 }
 
@@ -58,18 +60,18 @@ impl Default for Mix {
     }
 }
 
-/// What clients have in common.
+/// The state that clients share.
 #[derive(Clone)]
 pub struct ClientParts {
-    /// What they reach others through.
+    /// The network.
     pub net: Net,
     /// `host:port` of control nodes' client APIs.
     pub control: Vec<String>,
-    /// Where operations are written down.
+    /// Records operations.
     pub recorder: Recorder,
-    /// Where panics are written down.
+    /// Records panics.
     pub failures: Failures,
-    /// What they do.
+    /// The operation mix.
     pub mix: Mix,
 }
 
@@ -81,7 +83,7 @@ pub struct DataClient {
 }
 
 impl DataClient {
-    /// Starts client `number`, which draws from `chance`, on `keys`: shared ones and its own.
+    /// Starts client `number` with the generator `chance`. `keys` are the shared keys and the client's own.
     #[must_use]
     pub fn start(number: u32, parts: &ClientParts, keys: Vec<PlacedKey>, chance: Chance) -> Self {
         let host = Host::new(&format!("c{number}"));
@@ -94,31 +96,31 @@ impl DataClient {
             while !stopped.load(Ordering::Relaxed) {
                 client.operate_once(&keys).await;
             }
-            // Nobody waits where the client was not stopped but dropped.
+            // There is no receiver if the client was dropped rather than stopped.
             end.send(()).unwrap_or_default();
         });
         failures.spawn(&host, "the client", running);
         Self { host, stop, ended }
     }
 
-    /// Its process, which is not to be killed: what it had under way would be missing from the history.
+    /// Returns the client's process. Don't kill it: its in-flight operation would be missing from the history.
     #[must_use]
     pub fn host(&self) -> &Host {
         &self.host
     }
 
-    /// Finishes the operation under way, which takes a bounded time, and ends.
+    /// Stops the client after its in-flight operation, which takes a bounded time.
     pub async fn stop(self) {
         self.stop.store(true, Ordering::Relaxed);
-        // A client that panicked has ended as well, and its failure is written down.
+        // An error means that the client panicked, which has already been recorded.
         self.ended.await.unwrap_or_default();
     }
 }
 
-/// Reads every one of `keys` at its primary, as client `number`, until each was answered.
+/// Reads each of `keys` at its primary as client `number`, retrying until every read has succeeded.
 ///
 /// # Errors
-/// The keys that were not within `bound`, or the panic that was in the way.
+/// The keys that could not be read within `bound`, or the client's panic.
 pub async fn read_all(
     number: u32,
     parts: &ClientParts,
@@ -161,12 +163,12 @@ struct Client {
     chance: Chance,
     control: Option<ControlClient>,
     map: MapCache,
-    /// The node that the last refusal named, and the key of that request.
+    /// The key of the last rejected request, and the node that the rejection named.
     hint: Option<(PlacedKey, Target)>,
     written: u64,
 }
 
-/// Who is asked, and by which epoch.
+/// The node to send a request to, and the epoch to send.
 #[derive(Clone, Debug)]
 struct Target {
     node: NodeId,
@@ -224,7 +226,7 @@ impl Client {
         self.parts.recorder.returned(self.number, call, key, Recorded::Write { value, outcome });
     }
 
-    /// Says whether it was answered.
+    /// Reads a key and records the result. Returns whether the read succeeded.
     async fn read(&mut self, key: &PlacedKey) -> bool {
         let Some(target) = self.target(key).await else { return false };
         let call = self.parts.recorder.call();
@@ -239,7 +241,7 @@ impl Client {
         answered
     }
 
-    /// Sends once. What is not answered in time counts as broken.
+    /// Sends one request. A timeout counts as a broken connection.
     async fn ask(
         &mut self,
         key: &PlacedKey,
@@ -263,7 +265,7 @@ impl Client {
         (reply, target.node.clone())
     }
 
-    /// Routes better after a refusal or silence.
+    /// Updates the routing after a rejection or a timeout.
     async fn learn(&mut self, key: &PlacedKey, reply: &Result<Reply, CallError>) {
         match reply {
             Ok(Reply::Refused { epoch, primary: Some((node, addr)) }) if self.chance.per_mille(500) => {
@@ -275,7 +277,7 @@ impl Client {
         }
     }
 
-    /// The node for the next request. None without a map, or without a primary in it.
+    /// Chooses the node for the next request. Returns `None` if there is no map, or the map has no primary.
     async fn target(&mut self, key: &PlacedKey) -> Option<Target> {
         if let Some((of, target)) = self.hint.take()
             && of.shard == key.shard
@@ -303,7 +305,7 @@ impl Client {
         Some(Target { node, addr, epoch })
     }
 
-    /// Reads the map of some control node, which may be behind.
+    /// Fetches the map from a random control node, which may be stale.
     async fn refresh(&mut self) {
         let Some(control) = &self.control else { return };
         let at = usize::try_from(self.chance.between(0, control.coordinators() as u64 - 1)).unwrap_or(0);

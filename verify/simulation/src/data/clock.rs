@@ -1,14 +1,14 @@
-//! A machine's clocks: they run a little fast or slow, begin anywhere, and the time of day jumps.
+//! A simulated machine's clocks. They drift, start at an arbitrary offset, and the wall clock can jump.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use ruvector_cluster_client::clock::Clock;
 use tokio::time::Instant;
 
-/// What every run's wall clocks begin near: 2026-01-01 in UTC.
+/// The initial time of every wall clock: 2026-01-01 UTC.
 const WALL_BEGIN_MS: u64 = 1_767_225_600_000;
 
-/// One machine's clocks, over virtual time.
+/// One machine's clocks, driven by virtual time.
 #[derive(Debug)]
 pub struct SimClock {
     began: Instant,
@@ -18,14 +18,14 @@ pub struct SimClock {
 }
 
 impl SimClock {
-    /// Clocks that begin now and run `rate_per_mille` milliseconds a second; the boot clock shows `offset_ms` at first. Leases
-    /// bear 5 % between any two clocks, so rates are to lie from 976 to 1024.
+    /// Creates clocks that advance `rate_per_mille` milliseconds per second. The boot clock starts at `offset_ms`. Leases
+    /// tolerate 5 % of drift between any two clocks, so the rate must be from 976 to 1024.
     #[must_use]
     pub fn new(rate_per_mille: u64, offset_ms: u64) -> Self {
         Self { began: Instant::now(), rate_per_mille, offset_ms, wall_jump_ms: AtomicI64::new(0) }
     }
 
-    /// Sets the time of day forward, or back.
+    /// Moves the wall clock forward or backward.
     pub fn jump_wall(&self, by_ms: i64) {
         self.wall_jump_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_clock_is_slow_and_only_the_time_of_day_jumps() {
+    async fn clock_drifts_and_only_wall_time_jumps() {
         let (slow, exact) = (SimClock::new(976, 5_000), SimClock::new(1_000, 0));
         tokio::time::sleep(Duration::from_secs(100)).await;
         assert_eq!((slow.boot_ms(), exact.boot_ms()), (102_600, 100_000));

@@ -1,4 +1,4 @@
-//! What must never happen in a simulated process, and did: panics, and ends that nobody asked for.
+//! Records failures of simulated processes: panics and unexpected exits.
 
 use std::any::Any;
 use std::future::Future;
@@ -9,7 +9,7 @@ use futures::FutureExt;
 
 use crate::host::Host;
 
-/// Failures of a run; clones share them. A run that has one is red.
+/// The failures of a run. Clones share them. Any failure fails the run.
 #[derive(Clone, Debug, Default)]
 pub struct Failures(Arc<Mutex<Vec<String>>>);
 
@@ -18,18 +18,18 @@ impl Failures {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes one down.
+    /// Records a failure.
     pub fn add(&self, what: String) {
         self.all().push(what);
     }
 
-    /// All so far.
+    /// Returns all failures so far.
     #[must_use]
     pub fn seen(&self) -> Vec<String> {
         self.all().clone()
     }
 
-    /// Runs `future`; where it panics that is written down, and the answer is none.
+    /// Runs `future`. If it panics, records the panic and returns `None`.
     pub async fn watch<T>(&self, who: &str, future: impl Future<Output = T>) -> Option<T> {
         match AssertUnwindSafe(future).catch_unwind().await {
             Ok(done) => Some(done),
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_panic_of_a_task_is_written_down() {
+    async fn task_panic_is_recorded() {
         let (failures, host) = (Failures::default(), Host::new("d1"));
         failures.spawn(&host, "good", async {});
         failures.spawn(&host, "bad", async { panic!("{} is wrong", 7) });

@@ -1,30 +1,30 @@
-//! The keys that clients use: a few of each shard, found by hashing as any client would.
+//! The keys that clients use: a few per shard, found by hashing candidate keys.
 //!
-//! *Shared* keys are written by all clients and never deleted, so a linearizability checker can judge them by their values
-//! alone. *Own* keys are written and deleted by one client only, so what may be found there at the end is known without one.
+//! *Shared* keys are written by all clients and never deleted, so a linearizability checker can check them by value alone. *Own*
+//! keys are written and deleted by a single client, so their possible values are known without such a checker.
 
 use ruvector_cluster_client::hashing::shard_of_key;
 use ruvector_cluster_client::ids::ShardId;
 use ruvector_cluster_client::replica::Key;
 
-/// A key and where it belongs.
+/// A key with its shard and owner.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PlacedKey {
     /// Its shard.
     pub shard: ShardId,
     /// The key.
     pub key: Key,
-    /// The only client that writes it; none for a shared one.
+    /// The only client that writes the key, or `None` for a shared key.
     pub owner: Option<u32>,
 }
 
-/// `each` shared keys of every shard, ascending.
+/// Returns `each` shared keys for every shard, sorted.
 #[must_use]
 pub fn shared(num_shards: u32, each: usize) -> Vec<PlacedKey> {
     spread("k", None, num_shards, each)
 }
 
-/// `each` keys of every shard that belong to client `owner`, ascending.
+/// Returns `each` keys of client `owner` for every shard, sorted.
 #[must_use]
 pub fn own(num_shards: u32, each: usize, owner: u32) -> Vec<PlacedKey> {
     spread(&format!("own{owner}-"), Some(owner), num_shards, each)

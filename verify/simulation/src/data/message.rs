@@ -1,4 +1,4 @@
-//! What travels to and between data nodes, as JSON.
+//! The JSON messages to and between simulated data nodes.
 
 use bytes::Bytes;
 use ruvector_cluster_client::copies::Outcome;
@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 pub enum Message {
     /// From the node of another copy.
     Peer {
-        /// The node that is meant.
+        /// The intended recipient.
         to: NodeId,
-        /// About which shard.
+        /// The shard.
         shard: ShardId,
         /// The sender's node.
         from: NodeId,
@@ -23,33 +23,33 @@ pub enum Message {
     },
     /// From a client, to the primary.
     Client {
-        /// The node that is meant.
+        /// The intended recipient.
         to: NodeId,
         /// The key's shard.
         shard: ShardId,
-        /// The epoch that it was routed by.
+        /// The epoch that the client routed by.
         epoch: Option<Epoch>,
         /// The key.
         key: String,
-        /// What to do.
+        /// The operation.
         act: Act,
-        /// After so long the client hangs up.
+        /// The client's timeout, after which it disconnects.
         patience_ms: u64,
     },
 }
 
-/// What a client wants done with a key.
+/// A client's operation on a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Act {
-    /// Set it.
+    /// Sets the value.
     Put(String),
-    /// Leave nothing there.
+    /// Deletes the key.
     Delete,
-    /// Return its value.
+    /// Returns the value.
     Get,
 }
 
-/// A data node's answer.
+/// A data node's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// To a node.
@@ -58,26 +58,26 @@ pub enum Reply {
     Written(Position),
     /// To a get.
     Read {
-        /// Under which epoch it was read.
+        /// The epoch under which the read was served.
         epoch: Epoch,
-        /// The position of the key's last write, where one is there.
+        /// The position of the key's last write, if there is one.
         position: Option<Position>,
         /// Its value.
         value: Option<String>,
     },
-    /// Nothing was done.
+    /// The request was rejected and had no effect.
     Refused {
-        /// A higher epoch than the asker's, or that of the next field.
+        /// An epoch that is higher than the sender's, or the epoch of `primary`.
         epoch: Option<Epoch>,
-        /// The primary to ask instead: name and address.
+        /// The name and address of the primary to use instead.
         primary: Option<(NodeId, String)>,
     },
-    /// It may have been done.
+    /// The request may have taken effect.
     Unknown,
 }
 
 impl Reply {
-    /// The reply to a client's request of that outcome. `done` makes it for a request that was carried out.
+    /// Converts the outcome of a client's request to a reply. `done` builds the reply for a successful request.
     pub(super) fn of<T>(outcome: Outcome<T>, done: impl FnOnce(Epoch, T) -> Self) -> Self {
         match outcome {
             Outcome::Done { epoch, body } => done(epoch, body),
@@ -92,19 +92,19 @@ impl Reply {
     }
 }
 
-/// As it travels.
+/// Serializes a message.
 ///
 /// # Panics
-/// When it has no JSON form, which these types always have.
+/// If serialization fails, which it never does for these types.
 #[must_use]
 pub fn encode(message: &impl Serialize) -> Bytes {
     serde_json::to_vec(message).expect("messages have a JSON form").into()
 }
 
-/// What has arrived.
+/// Deserializes a message.
 ///
 /// # Errors
-/// When it is no such message.
+/// If the bytes are not a valid `T`.
 pub fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, serde_json::Error> {
     serde_json::from_slice(bytes)
 }

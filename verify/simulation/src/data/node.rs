@@ -1,4 +1,4 @@
-//! A data node's process: the shipped agent and replicas, on a disk that outlives it.
+//! A data node's process: the production agent and replicas, on a disk that outlives the process.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,18 +22,18 @@ use crate::host::Host;
 use crate::net::Net;
 use ruvector_cluster_witness::Chance;
 
-/// A machine, and how a data node is started on it.
+/// A machine, with the configuration of the data node that runs on it.
 #[derive(Clone)]
 pub struct DataMachine {
     /// The node's name.
     pub node: NodeId,
-    /// Where it answers.
+    /// The node's address.
     pub addr: String,
-    /// Failure domain above racks.
+    /// The node's zone.
     pub zone: Option<String>,
-    /// Failure domain above nodes.
+    /// The node's rack.
     pub rack: Option<String>,
-    /// What it reaches others through.
+    /// The network.
     pub net: Net,
     /// Its disk.
     pub disk: DataDisk,
@@ -41,20 +41,20 @@ pub struct DataMachine {
     pub clock: Arc<SimClock>,
     /// `host:port` of control nodes' client APIs.
     pub control: Vec<String>,
-    /// What its processes draw.
+    /// The random number generator of the machine's processes.
     pub chance: Chance,
-    /// Where panics and bad ends are written down.
+    /// Records panics and unexpected exits.
     pub failures: Failures,
-    /// Registers a new store although last copies are lost with the old one.
+    /// Whether to register a new store even if the old one had the last copy of a shard.
     pub accept_data_loss: bool,
 }
 
-/// How a node's agent ended, as long as it may.
+/// The expected states of a node's agent. Any other exit is a failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AgentState {
-    /// It has not.
+    /// The agent has not exited.
     Runs,
-    /// A new store was refused, since the last copy of a shard would be lost with the old one.
+    /// The registration of a new store was rejected, since the old store had the last copy of a shard.
     RefusedLastCopy,
 }
 
@@ -91,13 +91,13 @@ impl DataNode {
         Self { machine, host, shards, lease, agent: state }
     }
 
-    /// The process.
+    /// Returns the simulated process.
     #[must_use]
     pub fn host(&self) -> &Host {
         &self.host
     }
 
-    /// Where it runs.
+    /// Returns the machine that the node runs on.
     #[must_use]
     pub fn machine(&self) -> &DataMachine {
         &self.machine
@@ -115,25 +115,25 @@ impl DataNode {
         self.machine.addr = addr;
     }
 
-    /// Whether it runs, paused or not.
+    /// Whether the process is alive, even if paused.
     #[must_use]
     pub fn is_running(&self) -> bool {
         !self.host.is_killed()
     }
 
-    /// Stops everything where it is, or lets it go on.
+    /// Pauses or resumes the process.
     pub fn set_paused(&self, paused: bool) {
         self.host.set_paused(paused);
     }
 
-    /// Another process on the same machine; this one is ended first if it runs.
+    /// Kills this process if it is running, and starts a new one on the same machine.
     #[must_use]
     pub fn restart(&self) -> Self {
         self.kill();
         Self::start(&self.machine)
     }
 
-    /// Loses the disk, with the process that uses it, and starts another.
+    /// Kills this process, wipes the disk, and starts a new process.
     #[must_use]
     pub fn restart_wiped(&self) -> Self {
         self.kill();
@@ -141,25 +141,25 @@ impl DataNode {
         Self::start(&self.machine)
     }
 
-    /// Each replica's standing as of its last event; nothing of a process that has ended.
+    /// Returns each replica's status as of its last event. Empty if the process has ended.
     #[must_use]
     pub fn statuses(&self) -> BTreeMap<ShardId, Status> {
         if self.is_running() { self.shards.statuses().into_iter().collect() } else { BTreeMap::new() }
     }
 
-    /// The session's incarnation; 0 while there is none.
+    /// Returns the session's incarnation, or 0 if there is no session.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.lease.incarnation()
     }
 
-    /// Whether its lease runs, by its own clock.
+    /// Whether the node's lease is valid by its own clock.
     #[must_use]
     pub fn lease_runs(&self) -> bool {
         self.is_running() && self.lease.runs()
     }
 
-    /// How its agent does.
+    /// Returns the state of the node's agent.
     #[must_use]
     pub fn agent(&self) -> AgentState {
         self.agent.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -167,7 +167,7 @@ impl DataNode {
 }
 
 impl DataMachine {
-    /// A process's copies, as its disk has them.
+    /// Opens the copies on the disk for a new process.
     fn open(&self, host: &Host, lease: LeaseWatch, reporter: Reporter) -> Arc<Shards> {
         let parts = Parts {
             node: self.node.clone(),
@@ -177,7 +177,7 @@ impl DataMachine {
             messenger: Arc::new(Wire { net: self.net.clone(), host: host.clone() }),
             spawn: Arc::new(HostSpawn { host: host.clone(), failures: self.failures.clone() }),
         };
-        // Opening takes no time here, and so needs no task that could be in the way of the process's end.
+        // A simulated disk opens instantly, so this needs no task that a kill would have to abort.
         let opened = Copies::open(parts, OpenDisk::new(self.disk.clone())).now_or_never();
         opened.and_then(Result::ok).expect("a simulated disk is opened at once")
     }
@@ -198,7 +198,7 @@ impl DataMachine {
 
 type AgentParts = (Arc<Shards>, Arc<dyn Clock>, LeaseWatch, Outbox);
 
-/// Runs the agent to its end; with it ends the process, as the reference node's does.
+/// Runs the agent until it exits, then ends the process, as the reference data node does.
 async fn run(parts: AgentParts, machine: DataMachine, host: Host, state: Arc<Mutex<AgentState>>) {
     let ended = serve(parts, &machine, &host).await;
     let failed = |error: &dyn std::error::Error| {
@@ -221,7 +221,7 @@ async fn serve(
     machine: &DataMachine,
     host: &Host,
 ) -> Result<(), AgentError> {
-    // Created here, since the first control node to ask is drawn from the seed only inside of the seeded task.
+    // Create the client here: it picks its first control node at random, which is deterministic only inside the seeded task.
     let options = ControlOptions::new(machine.control.clone());
     let control = ControlClient::over(options, machine.net.exchange(host)).map_err(AgentError::Refused)?;
     let config = AgentConfig::new(machine.node.clone(), machine.registration());

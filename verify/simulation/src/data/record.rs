@@ -1,7 +1,7 @@
-//! The operations of clients of data nodes with their replies, for the checkers.
+//! Records the operations of data clients and their replies, for the checkers.
 //!
-//! Each call and each return takes a number from the run's counter, so that all of a run's operations have one order in which
-//! no two are equal. A written value is used once in a run, so it names its write.
+//! Each call and each return takes a number from the run's counter, so all events of a run are totally ordered. A written value
+//! is unique within a run, so it identifies its write.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,12 +11,12 @@ use ruvector_cluster_client::ids::{Epoch, NodeId, Position};
 
 use super::keys::PlacedKey;
 
-/// A run's counter of calls and returns; clones share it.
+/// A run's counter of calls and returns. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Events(Arc<AtomicU64>);
 
 impl Events {
-    /// The next number, from 1.
+    /// Returns the next event number, starting at 1.
     #[must_use]
     pub fn next(&self) -> u64 {
         self.0.fetch_add(1, Ordering::Relaxed) + 1
@@ -26,77 +26,77 @@ impl Events {
 /// One operation, from its call to its return.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Who asked; it has one operation under way at a time.
+    /// The client. It has at most one operation in flight.
     pub client: u32,
     /// The event of its call.
     pub call: u64,
     /// The event of its return.
     pub returned: u64,
-    /// What it was about.
+    /// The key.
     pub key: PlacedKey,
-    /// What was asked, and what came of it.
+    /// The operation and its outcome.
     pub act: Recorded,
 }
 
-/// What was asked of a key, and what came of it.
+/// An operation on a key, with its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Recorded {
-    /// It was set, or (own keys only) deleted.
+    /// A put, or a delete of one of the client's own keys.
     Write {
-        /// Its new value; none: deleted.
+        /// The new value, or `None` for a delete.
         value: Option<String>,
-        /// What came of it.
+        /// The outcome.
         outcome: WriteOutcome,
     },
-    /// It was read; none: without an answer.
+    /// A read with its result, or `None` if it failed.
     Read(Option<Found>),
 }
 
-/// What came of a write.
+/// The outcome of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
-    /// It is on every in-sync copy.
+    /// The write is on every in-sync copy.
     Acknowledged {
-        /// Who said so.
+        /// The primary that acknowledged it.
         by: NodeId,
-        /// Under which epoch, and its number.
+        /// The write's epoch and sequence number.
         position: Position,
     },
-    /// It took effect once, will, or never.
+    /// The write may have taken effect or may still do so, at most once.
     Unknown,
-    /// It had no effect, and never will.
+    /// The write had no effect, and never will.
     NotDone,
 }
 
-/// What a read found.
+/// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// The primary that answered.
+    /// The primary that served the read.
     pub by: NodeId,
-    /// Under which epoch.
+    /// The epoch under which it served the read.
     pub epoch: Epoch,
-    /// The position of the key's last write, where one is there.
+    /// The position of the key's last write, if there is one.
     pub position: Option<Position>,
     /// Its value.
     pub value: Option<String>,
 }
 
-/// How many operations came to what.
+/// Number of operations by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordCounts {
     /// Writes and deletes that were acknowledged.
     pub acknowledged: u64,
-    /// Writes and deletes of which nobody knows.
+    /// Writes and deletes with an unknown outcome.
     pub unknown: u64,
     /// Writes and deletes that were not done.
     pub not_done: u64,
-    /// Reads that were answered.
+    /// Successful reads.
     pub read: u64,
-    /// Reads that were not.
+    /// Failed reads.
     pub unread: u64,
 }
 
-/// Where operations are written down; clones share it.
+/// Records operations. Clones share the records.
 #[derive(Clone, Debug, Default)]
 pub struct Recorder {
     events: Events,
@@ -104,7 +104,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// An empty one that takes its numbers from `events`.
+    /// Creates an empty recorder that takes its event numbers from `events`.
     #[must_use]
     pub fn new(events: Events) -> Self {
         Self { events, all: Arc::default() }
@@ -114,25 +114,25 @@ impl Recorder {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An operation is called: the event.
+    /// Returns the event number for a call.
     pub(crate) fn call(&self) -> u64 {
         self.events.next()
     }
 
-    /// The operation called at `call` returned.
+    /// Records the return of the operation that was called at event `call`.
     pub(crate) fn returned(&self, client: u32, call: u64, key: &PlacedKey, act: Recorded) {
         let returned = self.events.next();
         self.all().push(Record { client, call, returned, key: key.clone(), act });
     }
 
-    /// All operations so far, in the order of their returns. One that was cut off by the run's end is not among them: its
-    /// client must have been stopped first, see [`super::client::DataClient::stop`].
+    /// Returns all completed operations, in the order of their returns. In-flight operations are missing, so stop the clients
+    /// first: see [`super::client::DataClient::stop`].
     #[must_use]
     pub fn records(&self) -> Vec<Record> {
         self.all().clone()
     }
 
-    /// How many came to what.
+    /// Counts the operations by outcome.
     #[must_use]
     pub fn counts(&self) -> RecordCounts {
         let mut counts = RecordCounts::default();
@@ -152,8 +152,8 @@ impl Recorder {
     }
 }
 
-/// What is wrong with the reads of clients' own keys: a value that neither the owner's last acknowledged write before the read
-/// left there, nor one whose outcome it doesn't know, nor one that was under way. It needs no order of other clients' writes.
+/// Describes each invalid read of a client's own key. A read must return the owner's last acknowledged write before it, a write
+/// with an unknown outcome, or a concurrent write. These keys have a single writer, so no search for an order is needed.
 #[must_use]
 pub fn wrong_reads_of_own_keys(records: &[Record]) -> Vec<String> {
     let mut by_key: BTreeMap<&PlacedKey, Vec<&Record>> = BTreeMap::new();
@@ -187,7 +187,7 @@ fn may_be_found(of_key: &[&Record], read: &Record, value: Option<&String>) -> bo
         match outcome {
             WriteOutcome::NotDone => {}
             WriteOutcome::Acknowledged { .. } if record.returned < read.call => settled = written.as_ref(),
-            // One whose outcome is unknown may take effect at any time, also after later ones.
+            // A write with an unknown outcome may take effect at any time, even after later writes.
             WriteOutcome::Acknowledged { .. } | WriteOutcome::Unknown => may |= written.as_ref() == value,
         }
     }
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_write_a_stale_read_and_a_delete_undone_are_wrong() {
+    fn lost_write_stale_read_and_undone_delete_are_detected() {
         let position = Position { epoch: Epoch(1), n: 1 };
         let done = || WriteOutcome::Acknowledged { by: NodeId::new("d1").unwrap(), position };
         let writes = [

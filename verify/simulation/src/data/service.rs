@@ -1,5 +1,5 @@
-//! What a simulated data node does with what arrives, and how it sends: the parts of the outside that the client library's
-//! shell is given. Answers are the shell's.
+//! The network I/O of a simulated data node: handles incoming messages, and sends messages for the client library's runtime. That
+//! runtime produces all replies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,16 +19,16 @@ use super::store::{DiskCopy, OpenDisk};
 use crate::host::Host;
 use crate::net::{DataService, Net, Repeatable};
 
-/// A message that is not answered for so long has come to nothing.
+/// The timeout of a message to another data node.
 const CALL_BOUND: Duration = Duration::from_secs(2);
 
 /// The node's copies.
 pub(crate) type Shards = Copies<OpenDisk>;
 
-/// Answers nodes and clients.
+/// Handles messages from nodes and clients.
 pub(crate) struct Service {
     pub(crate) node: NodeId,
-    /// `d1: answering`.
+    /// The label for panic reports, such as `d1: answering`.
     pub(crate) who: String,
     pub(crate) shards: Arc<Shards>,
     pub(crate) failures: Failures,
@@ -37,7 +37,7 @@ pub(crate) struct Service {
 impl Service {
     async fn answer(&self, message: Message) -> Reply {
         match message {
-            // As the shipped HTTP transport answers 421.
+            // The production HTTP transport responds with 421 here.
             Message::Peer { to, .. } | Message::Client { to, .. } if to != self.node => {
                 Reply::Refused { epoch: None, primary: None }
             }
@@ -46,7 +46,7 @@ impl Service {
             }
             Message::Client { shard, epoch, key, act, patience_ms, .. } => {
                 let acting = self.act(shard, epoch, &key, act);
-                // A client that hangs up is gone here, too.
+                // Cancel the request when the client would have disconnected.
                 let acted = tokio::time::timeout(Duration::from_millis(patience_ms), acting).await;
                 acted.unwrap_or(Reply::Unknown)
             }
@@ -82,12 +82,12 @@ impl DataService for Service {
             let message: Message = decode(&message).expect("what nodes and clients send can be read");
             self.answer(message).await
         });
-        // After a panic nobody knows what was done.
+        // After a panic, the request's effect is unknown.
         encode(&reply.await.unwrap_or(Reply::Unknown))
     }
 }
 
-/// The way of a process to other data nodes.
+/// A process's transport to other data nodes.
 pub(crate) struct Wire {
     pub(crate) net: Net,
     pub(crate) host: Host,
@@ -103,7 +103,7 @@ impl Messenger for Wire {
         request: Request,
     ) -> Option<Answer> {
         let message = encode(&Message::Peer { to: to.node.clone(), shard, from: from.clone(), request });
-        // The protocol says that repeating any of these is harmless.
+        // The protocol makes duplicates of all these requests harmless.
         let asked = self.net.ask_data(&self.host, &to.addr, Repeatable::Yes, message);
         let bytes = tokio::time::timeout(CALL_BOUND, asked).await.ok()?.ok()?;
         match decode(&bytes) {
@@ -115,7 +115,7 @@ impl Messenger for Wire {
     }
 }
 
-/// Runs a node's tasks in its process; a panic of one is written down.
+/// Spawns a node's tasks in its process, and records their panics.
 pub(crate) struct HostSpawn {
     pub(crate) host: Host,
     pub(crate) failures: Failures,

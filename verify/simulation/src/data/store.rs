@@ -1,17 +1,19 @@
-//! A data node's disk: it survives its process, and what a process had not synced it survives only in part.
+//! A data node's simulated disk. It outlives the node's process, but unsynced writes survive a crash only in part.
 //!
-//! Actions come in groups that share a sync. While a group is *in flight* nobody sees anything of it; when its sync ends
-//! all of it is durable and visible. Where the process ends in between, a prefix of the group has happened, by chance, and the
-//! rest never will. Each process has a *life*; what an earlier one left in flight is settled when the next begins, and its
-//! workers can change nothing any more. The content is [`MemoryStore`]'s, the contract `ReplicaStore`'s.
+//! Actions are written in groups that share one sync. A group is invisible while it is *in flight*, and becomes durable and
+//! visible when its sync completes. If the process crashes in between, a random prefix of the group takes effect.
+//!
+//! Each process has a *life* number. When a new life begins, the previous one's in-flight groups are resolved, and its workers
+//! can no longer change anything. [`MemoryStore`] holds the content, and the disk follows the contract of `ReplicaStore`.
 
 mod copy;
+mod snapshot;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ruvector_cluster_client::copies::CopySize;
+use ruvector_cluster_client::copies::{CopySize, DiskAge};
 use ruvector_cluster_client::ids::ShardId;
 use ruvector_cluster_client::replica::Key;
 use ruvector_cluster_client::replica::memory::{MemoryCopy, MemoryStore};
@@ -22,28 +24,28 @@ use ruvector_cluster_witness::Chance;
 
 pub(crate) use copy::{DiskCopy, OpenDisk};
 
-/// A process's turn at the disk.
+/// Identifies the process that has opened the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Life(u64);
 
-/// How often what befell the disk.
+/// Counts of disk events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskCounts {
     /// Groups that became durable.
     pub syncs: u64,
-    /// Groups that a process left in flight.
+    /// Groups that were in flight at a crash.
     pub cut: u64,
-    /// Of those, groups of which some but not all happened.
+    /// How many of those took effect only in part.
     pub torn: u64,
     /// Groups that failed.
     pub failed: u64,
-    /// Tries that found no space.
+    /// Attempts that found the disk full.
     pub full: u64,
-    /// Times that everything was lost.
+    /// Number of wipes.
     pub wipes: u64,
 }
 
-/// One data node's disk; clones share it.
+/// One data node's disk. Clones share it.
 #[derive(Clone)]
 pub struct DataDisk {
     state: Arc<Mutex<State>>,
@@ -54,6 +56,7 @@ struct State {
     store_id: String,
     generation: u64,
     cluster_id: Option<String>,
+    age: DiskAge,
     life: u64,
     copies: BTreeMap<ShardId, Slot>,
     is_full: bool,
@@ -65,27 +68,28 @@ struct State {
 #[derive(Default)]
 struct Slot {
     content: MemoryStore,
-    /// A failed copy refuses everything until it is made anew.
+    /// A damaged copy fails every action until it is created again.
     damage: Option<Damage>,
     in_flight: Vec<StoreAction>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Damage {
-    /// For good.
+    /// The damage is permanent.
     Lasting,
-    /// Until another process opens it: what failed was the sync, and what had been synced is there.
+    /// The damage lasts until the next process opens the disk. Only the sync failed, and previously synced data is intact.
     UntilOpened,
 }
 
 impl DataDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     #[must_use]
     pub fn new(chance: Chance) -> Self {
         let state = State {
             store_id: fresh_store_id(&chance),
             generation: 0,
             cluster_id: None,
+            age: DiskAge::default(),
             life: 0,
             copies: BTreeMap::new(),
             is_full: false,
@@ -100,23 +104,23 @@ impl DataDisk {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The directory's random id.
+    /// Returns the data directory's random id.
     #[must_use]
     pub fn store_id(&self) -> String {
         self.state().store_id.clone()
     }
 
-    /// How long a sync takes from now on, at least and at most, in microseconds.
+    /// Sets the minimum and maximum duration of a sync, in microseconds.
     pub fn set_sync_us(&self, sync_us: (u64, u64)) {
         self.state().sync_us = sync_us;
     }
 
-    /// Lets the disk be full, or have space again. What was begun is finished.
+    /// Marks the disk as full or not. Groups that are already in flight still complete.
     pub fn set_full(&self, is_full: bool) {
         self.state().is_full = is_full;
     }
 
-    /// So many of the next groups fail, each with its copy.
+    /// Makes the next `groups` groups fail. Each damages its copy.
     pub fn fail_next(&self, groups: u32) {
         self.state().fail_next = groups;
     }
@@ -127,7 +131,8 @@ impl DataDisk {
         self.state().fail_next > 0
     }
 
-    /// Power is lost, or the process was killed: what is in flight has happened or not. The process must not run any more.
+    /// Simulates a power loss or a kill: a random prefix of each in-flight group takes effect. The process must already be
+    /// stopped.
     pub fn crash(&self) {
         let mut state = self.state();
         state.life += 1;
@@ -140,7 +145,7 @@ impl DataDisk {
         }
     }
 
-    /// Everything is lost, and the directory is a new one. The process must not run any more.
+    /// Erases everything and assigns a new store id. The process must already be stopped.
     pub fn wipe(&self) {
         let store_id = fresh_store_id(&self.chance);
         let mut state = self.state();
@@ -148,12 +153,13 @@ impl DataDisk {
         state.store_id = store_id;
         state.generation = 0;
         state.cluster_id = None;
+        state.age = DiskAge::default();
         state.copies.clear();
         state.fail_next = 0;
         state.counts.wipes += 1;
     }
 
-    /// What is durable, by shard; nothing of a copy that can't be read.
+    /// Returns the durable content by shard, without damaged copies.
     #[must_use]
     pub fn copies(&self) -> BTreeMap<ShardId, MemoryCopy> {
         let state = self.state();
@@ -161,13 +167,13 @@ impl DataDisk {
         readable.filter_map(|(shard, slot)| Some((*shard, slot.content.copy()?))).collect()
     }
 
-    /// What befell it.
+    /// Returns the counts of disk events.
     #[must_use]
     pub fn counts(&self) -> DiskCounts {
         self.state().counts
     }
 
-    /// A process begins, with what the one before left.
+    /// Opens the disk for a new process, after resolving what the previous one left in flight.
     fn open(&self) -> Life {
         self.crash();
         let mut state = self.state();
@@ -181,7 +187,7 @@ impl DataDisk {
         self.state().generation
     }
 
-    /// Puts a generation on the disk, after the time that it takes.
+    /// Persists a generation, which takes one sync.
     async fn save_generation(&self, life: Life, generation: u64) {
         tokio::time::sleep(self.sync_time()).await;
         let mut state = self.state();
@@ -190,14 +196,14 @@ impl DataDisk {
         }
     }
 
-    /// The cluster whose copies are here; none where there is no copy, not even one that can't be read.
+    /// Returns the cluster that the copies belong to, or `None` if there is no copy, not even a damaged one.
     fn cluster_id(&self) -> Option<String> {
         let state = self.state();
         let holds_copies = state.copies.values().any(Slot::is_held);
         state.cluster_id.clone().filter(|_| holds_copies)
     }
 
-    /// Puts a cluster's id on the disk, after the time that it takes.
+    /// Persists a cluster id, which takes one sync.
     async fn save_cluster_id(&self, life: Life, cluster_id: &str) {
         tokio::time::sleep(self.sync_time()).await;
         let mut state = self.state();
@@ -206,22 +212,39 @@ impl DataDisk {
         }
     }
 
-    /// The shards of which there is something.
+    /// Returns the last saved disk age.
+    #[must_use]
+    pub fn age(&self) -> DiskAge {
+        self.state().age.clone()
+    }
+
+    /// Persists a disk age, which takes one sync. Returns whether it was saved.
+    async fn save_age(&self, life: Life, age: DiskAge) -> bool {
+        tokio::time::sleep(self.sync_time()).await;
+        let mut state = self.state();
+        let is_saved = state.life == life.0 && !state.is_full;
+        if is_saved {
+            state.age = age;
+        }
+        is_saved
+    }
+
+    /// Returns the shards that have a slot on the disk.
     fn shards(&self) -> Vec<ShardId> {
         self.state().copies.keys().copied().collect()
     }
 
-    /// The state that a replica is opened with. None without a readable copy.
+    /// Returns the state to open a replica with, or `None` if there is no readable copy.
     fn found(&self, shard: ShardId) -> Option<StoreState> {
         self.readable(shard, |content| content.state().ok().flatten())
     }
 
-    /// The last write of `key`; none without a copy that can be read.
+    /// Returns the last write of `key`, or `None` if there is no readable copy.
     fn read(&self, shard: ShardId, key: &Key) -> Option<Write> {
         self.readable(shard, |content| content.read_keys(std::slice::from_ref(key)).ok()?.pop())
     }
 
-    /// How many keys a copy has and their bytes.
+    /// Returns a copy's number of keys and their size.
     fn size(&self, shard: ShardId) -> Option<CopySize> {
         let copy = self.readable(shard, MemoryStore::copy)?;
         let bytes: usize = copy.writes.values().map(Write::size_bytes).sum();
@@ -233,13 +256,13 @@ impl DataDisk {
         read(&state.copies.get(&shard).filter(|slot| slot.damage.is_none())?.content)
     }
 
-    /// How long this sync takes.
+    /// Draws the duration of a sync.
     fn sync_time(&self) -> Duration {
         let (low, high) = self.state().sync_us;
         Duration::from_micros(self.chance.between(low, high))
     }
 
-    /// Puts a group in flight; says whether there was space for it.
+    /// Puts a group in flight. Returns false if the disk is full.
     fn begin(&self, life: Life, shard: ShardId, group: &[StoreAction]) -> bool {
         let mut state = self.state();
         if state.is_full && group.iter().any(needs_space) {
@@ -252,7 +275,7 @@ impl DataDisk {
         true
     }
 
-    /// The sync of what is in flight has ended: what came of each action. `None` where the process ended meanwhile.
+    /// Completes the in-flight group, and returns each action's result. Returns `None` if the process has ended meanwhile.
     fn finish(&self, life: Life, shard: ShardId) -> Option<Vec<StoreResult>> {
         let mut state = self.state();
         if state.life != life.0 {
@@ -289,7 +312,7 @@ impl Slot {
         self.content.carry_out(action).unwrap_or(StoreResult::Failed)
     }
 
-    /// Applies so many of the first `actions` as chance will have it; says how many.
+    /// Applies a random prefix of `actions`, and returns its length.
     fn apply_prefix(&mut self, actions: &[StoreAction], chance: &Chance) -> usize {
         let count = usize::try_from(chance.between(0, actions.len() as u64)).unwrap_or(0);
         for action in &actions[..count] {
@@ -299,7 +322,7 @@ impl Slot {
     }
 }
 
-/// Whether an action is refused by a disk without space.
+/// Whether an action needs free space.
 fn needs_space(action: &StoreAction) -> bool {
     match action {
         StoreAction::ReadKeys(_) | StoreAction::ReadChunk { .. } | StoreAction::Delete => false,
@@ -341,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_ends_leaves_a_prefix_of_what_was_in_flight() {
+    fn crash_keeps_a_prefix_of_the_in_flight_group() {
         let mut left = std::collections::BTreeSet::new();
         for seed in 0..64 {
             let disk = DataDisk::new(Chance::new(seed));
@@ -360,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_copy_refuses_everything_until_it_is_made_anew() {
+    fn damaged_copy_fails_until_recreated() {
         let disk = DataDisk::new(Chance::new(1));
         let life = disk.open();
         done(&disk, life, &[StoreAction::Create, append(1)]);
@@ -376,7 +399,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_disk_says_whose_copies_it_holds_while_it_holds_any() {
+    async fn cluster_id_is_reported_only_while_copies_exist() {
         let disk = DataDisk::new(Chance::new(1));
         let life = disk.open();
         disk.save_cluster_id(life, "c1").await;
@@ -398,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_still_reads_and_a_wiped_one_is_another() {
+    fn full_disk_still_reads_and_wipe_changes_the_store_id() {
         let disk = DataDisk::new(Chance::new(1));
         let life = disk.open();
         done(&disk, life, &[StoreAction::Create, append(1)]);

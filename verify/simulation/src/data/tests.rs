@@ -1,4 +1,4 @@
-//! That the shell works: one real control node, three data nodes, two clients.
+//! Tests the simulated data nodes with one real control node, three data nodes and two clients.
 
 mod cluster;
 
@@ -17,7 +17,7 @@ use crate::net::{Quality, Repeatable};
 const SHARD: ShardId = ShardId(0);
 
 #[tokio::test(start_paused = true)]
-async fn writes_and_reads_are_answered_and_all_copies_become_equal() {
+async fn operations_succeed_and_copies_converge() {
     let mut cluster = Cluster::start(1, Mix::default()).await;
     cluster.until("writes and reads are answered", 60, Cluster::has_answered(500, 400)).await;
     assert!(cluster.recorder.counts().unknown < 50, "{:?}", cluster.recorder.counts());
@@ -25,7 +25,7 @@ async fn writes_and_reads_are_answered_and_all_copies_become_equal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_node_answers_for_a_primary_that_was_killed_once_its_lease_is_over() {
+async fn killed_primary_fails_over_after_its_lease() {
     let mut cluster = Cluster::start(2, Mix::default()).await;
     cluster.until("writes are answered", 60, Cluster::has_answered(100, 50)).await;
     let (at, epoch) = cluster.primary(SHARD).unwrap();
@@ -33,7 +33,7 @@ async fn another_node_answers_for_a_primary_that_was_killed_once_its_lease_is_ov
     cluster.nodes[at].kill();
     let killed = tokio::time::Instant::now();
     cluster.until("another primary", 60, |c| c.primary(SHARD).is_some_and(|(_, e)| e > epoch)).await;
-    // The last grant was sent at most one heartbeat before the end, and is waited for 1.05 times as long as it lasts.
+    // The last grant was at most one heartbeat before the kill, and the leader waits 1.05 times the lease.
     let waited = killed.elapsed();
     assert!(waited >= Duration::from_millis(3_100), "{waited:?}: the lease may still have run");
     assert!(waited < Duration::from_secs(15), "{waited:?}");
@@ -51,7 +51,7 @@ async fn another_node_answers_for_a_primary_that_was_killed_once_its_lease_is_ov
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_primary_that_was_paused_past_its_lease_answers_nothing_under_the_old_epoch() {
+async fn paused_primary_serves_nothing_under_the_old_epoch() {
     let mix = Mix { astray_per_mille: 500, without_epoch_per_mille: 500, ..Mix::default() };
     let mut cluster = Cluster::start(3, mix).await;
     cluster.until("writes are answered", 60, Cluster::has_answered(100, 50)).await;
@@ -106,7 +106,7 @@ async fn nothing_acknowledged_is_lost_when_all_machines_lose_power() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_failed_and_a_store_that_was_wiped_are_filled_again() {
+async fn failed_copy_and_wiped_store_are_rebuilt() {
     let mut cluster = Cluster::start(5, Mix::default()).await;
     cluster.until("writes are answered", 60, Cluster::has_answered(100, 50)).await;
     let (at, _) = cluster.primary(SHARD).unwrap();
@@ -118,7 +118,7 @@ async fn a_copy_that_failed_and_a_store_that_was_wiped_are_filled_again() {
     assert_eq!(cluster.nodes[at].agent(), AgentState::Runs);
     cluster.nodes[at].machine().disk.set_full(true);
     let before = cluster.recorder.counts().acknowledged;
-    // Where it is primary itself its clients wait in vain, so this takes its time.
+    // Clients time out on the shards where this node is primary, so this is slow.
     cluster.until("others go on", 120, |c| c.recorder.counts().acknowledged > before + 40).await;
     cluster.nodes[at].machine().disk.set_full(false);
     cluster.finish().await;
@@ -140,7 +140,7 @@ async fn messages_that_are_late_lost_and_repeated_do_no_harm() {
     cluster.finish().await;
 }
 
-/// Only in such a build the seed decides which branch of a `select!` is polled first, and which task a `watch` wakes first.
+/// Only with `tokio_unstable` does the seed decide which `select!` branch is polled first, and which task a `watch` wakes first.
 #[cfg(tokio_unstable)]
 #[test]
 fn the_same_seed_has_the_same_trace() {

@@ -1,11 +1,11 @@
-//! What goes wrong with data nodes.
+//! Faults of data nodes.
 
 use std::collections::BTreeSet;
 
 use ruvector_cluster::client::ids::{NodeId, ShardId};
 
 use super::{BEYOND_LEASES_MS, Faults};
-use crate::data::node::DataNode;
+use crate::data::node::{DataMachine, DataNode};
 
 impl Faults {
     pub(super) async fn data_kill(&self) -> bool {
@@ -31,7 +31,7 @@ impl Faults {
         is_up == Some(true)
     }
 
-    /// Until both have registered again, maps and assignments lead to the wrong one.
+    /// Swaps the addresses of two data nodes. Until both have registered again, maps and assignments point to the wrong node.
     pub(super) async fn swap_addresses(&self) -> bool {
         let pair = [self.any_data(), self.any_data()];
         let addrs = pair.map(|at| self.cluster.with_data(at, |node| node.machine().addr.clone()));
@@ -49,8 +49,8 @@ impl Faults {
         true
     }
 
-    /// Whether every shard that this node is in sync of has another in-sync copy that is alive, and really there: the control
-    /// cluster may not know yet of a wipe before this one.
+    /// Whether the node's data can be destroyed safely: each shard where it is in sync has another live in-sync copy. Checks the
+    /// disks too, since the control cluster may not know of an earlier wipe yet.
     pub(super) fn can_be_spared(&self, at: usize) -> bool {
         let name = self.cluster.with_data(at, |node| node.machine().node.clone());
         let (Some(name), Some(state)) = (name, self.cluster.newest_state()) else { return false };
@@ -61,7 +61,13 @@ impl Faults {
                 if disk.is_failing() {
                     return;
                 }
-                let copies = disk.copies().into_iter().filter(|(_, copy)| copy.state.full);
+                let (age, remembered) = (disk.age(), state.stored_incarnation(&node.machine().node));
+                let copies = disk.copies().into_iter().filter(|(shard, copy)| {
+                    let checkpoint = state.checkpoint(*shard);
+                    copy.state.full
+                        && !age.is_set_back(*shard, remembered)
+                        && (checkpoint.n == 0 || copy.state.tail.last() >= checkpoint)
+                });
                 held.extend(copies.map(|(shard, _)| (shard, node.machine().node.clone())));
             });
         }
@@ -80,6 +86,36 @@ impl Faults {
             self.cluster.with_data(at, |node| *node = node.restart_wiped());
         }
         spared
+    }
+
+    /// Rolls back a data node's disk, but only in ways that the cluster can detect. No checkpoint covers the last moments before
+    /// a crash.
+    pub(super) async fn data_set_back(&self) -> bool {
+        let at = self.any_data();
+        let Some(snapshot) = self.cluster.with_data(at, |node| node.machine().disk.snapshot()) else {
+            return false;
+        };
+        if self.between(0, 1) == 0 {
+            self.cluster.with_data(at, |node| *node = node.restart());
+        }
+        self.wait(500, 4_000).await;
+        let Some(state) = self.cluster.newest_state().filter(|_| self.can_be_spared(at)) else {
+            return false;
+        };
+        let is_set_back = self.cluster.with_data(at, |node| {
+            node.kill();
+            let DataMachine { node, disk, .. } = node.machine();
+            disk.set_back(&snapshot, state.stored_incarnation(node), |shard| state.checkpoint(shard))
+        });
+        let stopped = if self.between(0, 1) == 0 { 0..self.cluster.data_nodes() } else { 0..0 };
+        for other in stopped.clone() {
+            self.cluster.with_data(other, |node| node.kill());
+        }
+        self.wait(10, 3_000).await;
+        self.revive_data(at);
+        self.wait(10, BEYOND_LEASES_MS.1).await;
+        stopped.for_each(|other| self.revive_data(other));
+        is_set_back == Some(true)
     }
 
     pub(super) async fn store_fails(&self) -> bool {

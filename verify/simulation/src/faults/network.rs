@@ -1,4 +1,4 @@
-//! What goes wrong between machines.
+//! Network faults.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,7 +7,7 @@ use super::{BEYOND_LEASES_MS, Faults};
 use crate::fault_kind::FaultKind;
 use crate::net::Quality;
 
-/// A direction from one machine to another.
+/// A directed link from one machine to another.
 type Link = (String, String);
 
 impl Faults {
@@ -25,7 +25,8 @@ impl Faults {
         self.without(&links, (50, 5_000)).await
     }
 
-    /// Clients reach both sides. A node on the leader's side may answer them only as long as its lease runs.
+    /// Partitions the leader and some data nodes from the rest. Clients reach both sides, so a node on the leader's side must
+    /// stop serving when its lease expires.
     pub(super) async fn depose_leader(&self) -> bool {
         let Some(leader) = self.cluster.leader() else { return false };
         let chance = &self.cluster.world.chance;
@@ -37,7 +38,7 @@ impl Faults {
         self.without(&links, BEYOND_LEASES_MS).await
     }
 
-    /// Cuts the links for a while; whether there are any.
+    /// Cuts the links for a while. Returns whether there were any.
     async fn without(&self, links: &[Link], (least_ms, most_ms): (u64, u64)) -> bool {
         let net = &self.cluster.world.net;
         links.iter().for_each(|(from, to)| net.set_cut(from, to, true));
@@ -46,7 +47,7 @@ impl Faults {
         !links.is_empty()
     }
 
-    /// All other nodes, or some of them, do not reach one: it can be asked by those that are left, and by clients.
+    /// Makes a data node unreachable for some or all other nodes. Clients and the remaining nodes still reach it.
     pub(super) async fn unreach(&self) -> bool {
         let (chance, net) = (&self.cluster.world.chance, &self.cluster.world.net);
         let Some(one) = chance.pick(&self.cluster.data_names()).cloned() else { return false };
@@ -59,7 +60,7 @@ impl Faults {
         !others.is_empty()
     }
 
-    /// The node learns late what is committed, and so do those that read there.
+    /// Delays messages to one control node, so that it and its readers learn of commits late.
     pub(super) async fn slow_links(&self) -> bool {
         let late = locked(&self.cluster.late).clone();
         let Some(node) = self.any_control().filter(|node| !late.contains(&node.addr())) else { return false };
@@ -93,7 +94,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Those of all links that are to be cut.
+/// Returns all directed links for which `is_cut` is true.
 fn links(names: &[String], is_cut: impl Fn(&String, &String) -> bool) -> Vec<Link> {
     let all = names.iter().flat_map(|from| names.iter().map(move |to| (from, to)));
     let cut = all.filter(|(from, to)| from != to && is_cut(from, to));

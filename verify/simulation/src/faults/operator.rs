@@ -1,4 +1,4 @@
-//! What operators do at bad times.
+//! Operator actions, injected at random times like faults.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::Faults;
 use crate::control::End;
 use ruvector_cluster_witness::{Ask, Reply};
 
-/// How long an operator tries.
+/// How long the simulated operator retries a request.
 const OPERATOR: Duration = Duration::from_secs(20);
 
 impl Faults {
@@ -26,7 +26,7 @@ impl Faults {
         }
         node.kill(End::PowerLoss);
         let ask = Ask::write(Method::DELETE, format!("/v1/members/{}", node.name), None);
-        // Gone already is fine, too: an earlier try had no answer.
+        // 404 also counts: an earlier attempt may have succeeded without a response.
         let gone = |reply: &Reply| reply.status == 200 || reply.status == 404;
         let is_gone = self.cluster.insist_for(&ask, OPERATOR, gone).await.is_some();
         if is_gone {
@@ -37,7 +37,8 @@ impl Faults {
         is_gone
     }
 
-    /// The new control node finds the cluster by its seeds, too: whichever comes first, the operator's word counts.
+    /// Replaces a running member. The new node also joins through its seeds, and the operator's request must hold whichever comes
+    /// first.
     pub(super) async fn swap_member(&self) -> bool {
         let Some(old) = self.any_control().filter(|_| self.cluster.may_replace()) else { return false };
         let names = |reply: &Reply, name: &str| {
@@ -58,10 +59,10 @@ impl Faults {
             "replaces": old.name,
         });
         let ask = Ask::write(Method::POST, "/v1/members", Some(body));
-        // 404: an earlier try had no answer, and has already removed the replaced node.
+        // 404: an earlier attempt got no response, but has already removed the replaced node.
         let done = |reply: &Reply| reply.status == 200 || reply.status == 404;
         let is_asked = self.cluster.insist_for(&ask, OPERATOR, done).await.is_some();
-        // It is promoted once it has caught up; until then the other one votes.
+        // The new node is promoted once it has caught up. Until then, the old one still votes.
         let is_gone = |reply: &Reply| names(reply, &new.name) && !names(reply, &old.name);
         let is_swapped =
             is_asked && self.cluster.insist_for(&Ask::get("/v1/members"), OPERATOR, is_gone).await.is_some();

@@ -1,4 +1,4 @@
-//! HTTP between processes: requests go through the very router that serves, bodies come piece by piece.
+//! HTTP between simulated processes. Requests go through the production router, and event streams arrive in chunks.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use super::stream::{Pipe, pump};
 use super::{CallError, Net, Repeatable, Service, address_of};
 use crate::host::Host;
 
-/// The way of one process to client APIs.
+/// One process's transport to the client APIs.
 pub struct NetExchange {
     net: Net,
     host: Host,
@@ -27,13 +27,13 @@ impl Exchange for NetExchange {
     async fn exchange(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, ExchangeError> {
         let addr = address_of(&request.uri().to_string());
         let what = format!("{} {}", request.method(), request.uri().path());
-        // A node's own: what others send in its name is not withheld.
+        // Hold back only a node's own reports, not those that others replay in its name.
         let own_reports = format!("/v1/nodes/{}/reports", self.host.name());
         if request.uri().path() == own_reports {
             self.net.pass_gate(request.uri().path(), request.body()).await;
             self.net.trace.note(&[self.host.name(), &String::from_utf8_lossy(request.body())]);
         }
-        // A keyed write takes effect once, and heartbeats and reads may come twice.
+        // Duplicates are safe for writes with an idempotency key, heartbeats and reads.
         let keyed = request.headers().contains_key("idempotency-key");
         let beats = request.uri().path().ends_with("/heartbeat") || request.method() == http::Method::GET;
         let repeatable = if keyed || beats { Repeatable::Yes } else { Repeatable::No };
@@ -52,7 +52,7 @@ impl Exchange for NetExchange {
     }
 }
 
-/// Runs in the process that was asked. Of a body that ends at once the answer has all; another one is pumped.
+/// Handles a request in the receiving process. An event stream is forwarded in chunks, and any other body is returned whole.
 async fn act(
     service: Service,
     request: http::Request<Bytes>,

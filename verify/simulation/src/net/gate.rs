@@ -1,7 +1,7 @@
-//! Withholds reports of data nodes, so that a migration stays in a phase until a fault has come.
+//! Holds back reports of data nodes, to keep a migration in one phase until a fault has been injected.
 //!
-//! What is withheld waits at its sender, as on a link that is slow for it alone, and is sent when the gate opens: late, but once.
-//! Each such request is also kept, so that it can be sent again.
+//! A held request waits at its sender, and is sent once when the gate opens. Each such request is also retained, so that it can
+//! be replayed.
 
 use std::sync::Arc;
 
@@ -9,19 +9,19 @@ use bytes::Bytes;
 use ruvector_cluster_client::wire::{Report, ReportsRequest};
 use tokio::sync::watch;
 
-/// Which reports wait.
+/// A predicate that selects the reports to hold back.
 pub type Withheld = Arc<dyn Fn(&Report) -> bool + Send + Sync>;
 
-/// A request that waited.
+/// A request that was held back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptReports {
     /// `/v1/nodes/{id}/reports`.
     pub path: String,
-    /// As it was sent.
+    /// The original request body.
     pub body: Bytes,
 }
 
-/// The gate, open as long as nothing is withheld.
+/// The gate. It is open while there is no rule.
 pub(super) struct Gate {
     rule: watch::Sender<Option<Withheld>>,
     kept: Vec<KeptReports>,
@@ -42,19 +42,19 @@ impl Gate {
 
     pub(super) fn keep(&mut self, path: &str, body: &Bytes) {
         let kept = KeptReports { path: path.to_owned(), body: body.clone() };
-        // Its sender loses patience, and tries again.
+        // The sender may time out and retry the same request.
         if !self.kept.contains(&kept) {
             self.kept.push(kept);
         }
     }
 
-    /// The current rule, and the later ones.
+    /// Subscribes to the rule.
     pub(super) fn rules(&self) -> watch::Receiver<Option<Withheld>> {
         self.rule.subscribe()
     }
 }
 
-/// Whether the rule withholds something of this request.
+/// Whether the rule holds back any report of this request.
 pub(super) fn is_withheld(rule: Option<&Withheld>, body: &Bytes) -> bool {
     let Some(rule) = rule else { return false };
     let parsed: Result<ReportsRequest, _> = serde_json::from_slice(body);

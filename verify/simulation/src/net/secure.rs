@@ -1,7 +1,9 @@
-//! Security at the seam: each request carries the proof that TLS would give it, and control nodes judge it as ever.
+//! Simulates security without TLS: each request carries the identity that TLS would establish, and control nodes authorize it as
+//! usual.
 //!
-//! Data nodes show their certificates, and all others an admin's token. A caller that the cluster does not know joins, or has its
-//! token made again, as after a restore. Handshakes and the data nodes' own guards are left to chaos.
+//! Data nodes present their certificate, and all other callers an admin token. If the cluster doesn't know a caller, as after a
+//! restore, the caller joins or has its token created again. The chaos runs cover TLS handshakes and the data nodes' own
+//! authorization.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,7 +18,7 @@ use ruvector_cluster_client::security::{
 use serde_json::json;
 use tower::ServiceExt;
 
-/// Drawn once a process. Nothing in a run depends on their values.
+/// Generated once per process. No run depends on the values of the keys.
 static KEYS: LazyLock<(Arc<SecurityDir>, NodeKey)> = LazyLock::new(|| {
     let token =
         |role: Role| TokenRecord { name: role.to_string(), role, sha256: hash_of(role), expires_ms: None };
@@ -25,7 +27,7 @@ static KEYS: LazyLock<(Arc<SecurityDir>, NodeKey)> = LazyLock::new(|| {
     (Arc::new(dir), NodeKey::generate().expect("the system has random bytes"))
 });
 
-/// The security directory of all secure runs.
+/// Returns the security directory that all secure runs share.
 pub(crate) fn directory() -> Arc<SecurityDir> {
     KEYS.0.clone()
 }
@@ -47,7 +49,7 @@ fn certificate(node: &str) -> Proof {
     proof
 }
 
-/// Puts a request of the process `sender` to a router. An open control node ignores the proof.
+/// Passes a request from the process `sender` to a router. A control node without security ignores the attached identity.
 pub(super) async fn answer(router: Router, request: Request<Bytes>, sender: &str) -> Option<Response> {
     let ask = |mut request: Request<Bytes>, proof: Proof| {
         request.extensions_mut().insert(proof);

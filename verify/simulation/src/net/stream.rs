@@ -1,4 +1,4 @@
-//! Messages of one connection: in order, each after its own time on the way; a lost one breaks the connection.
+//! The messages of one connection. They arrive in order, each after its own delay. A lost message breaks the connection.
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Net;
 
-/// Messages that may be on their way at once.
+/// Maximum number of messages in flight.
 const ON_THE_WAY: usize = 1_024;
 
 /// The sending end.
@@ -16,7 +16,7 @@ pub(super) struct Pipe<T> {
 }
 
 impl<T: Send + 'static> Pipe<T> {
-    /// A pipe, and what comes out of it at the other end.
+    /// Returns the sending end and the receiving stream.
     pub(super) fn new() -> (Self, BoxStream<'static, Result<T, String>>) {
         let (send, receive) = mpsc::channel(ON_THE_WAY);
         let arriving = futures::stream::unfold(Some(receive), |receive| async move {
@@ -30,7 +30,7 @@ impl<T: Send + 'static> Pipe<T> {
     }
 }
 
-/// Sends what `messages` yields until they end, the other end is gone, or one is lost.
+/// Forwards `messages` until they end, the receiver is dropped, or a message is lost.
 pub(super) async fn pump<T: Send + 'static>(
     net: Net,
     (from, to): (String, String),

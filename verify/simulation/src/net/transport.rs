@@ -20,7 +20,7 @@ use super::stream::{Pipe, pump};
 use super::{CallError, Net, Repeatable, Service, address_of, text_of};
 use crate::host::Host;
 
-/// One control node's way to the others.
+/// One control node's transport to its peers.
 pub struct NetTransport {
     net: Net,
     host: Host,
@@ -45,7 +45,8 @@ fn failed(peer: &str, error: CallError) -> TransportError {
     }
 }
 
-/// Raft's own messages may come twice; what changes something by itself may not.
+/// Returns whether the network may duplicate this kind of RPC. Raft's own messages tolerate that, but those with side effects
+/// don't.
 fn repeatable(kind: RpcKind) -> Repeatable {
     match kind {
         RpcKind::Append | RpcKind::Vote | RpcKind::PreVote | RpcKind::Hello | RpcKind::ReadIndex => {
@@ -104,7 +105,7 @@ impl Transport for NetTransport {
         let broken = addr.clone();
         let arriving: Messages =
             arriving.map(move |item| item.map_err(|why| no_answer(&broken, &why))).boxed();
-        // Taken by the one call that is made of it.
+        // The closure below is called only once, and takes the stream.
         let arriving = Arc::new(std::sync::Mutex::new(Some(arriving)));
         let (net, back) = (self.net.clone(), (to.clone(), own.clone()));
         let call = self.net.call(&self.host, &addr, Repeatable::No, kind.name(), move |service, host| {
@@ -163,7 +164,7 @@ impl Transport for NetTransport {
     }
 }
 
-/// What another kind of listener says to a control node's message.
+/// Returns the error for a peer message that reaches another kind of listener.
 fn no_peer_listener() -> Refusal {
     Refusal::WrongVersion("no control node listens for its peers there".to_owned())
 }

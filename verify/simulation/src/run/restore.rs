@@ -1,20 +1,25 @@
-//! The end of some runs: all control nodes lose their disks, and a backup that is older than the data is restored.
+//! The final phase of some runs: all control nodes lose their disks, and a backup that is older than the data is restored.
 //!
-//! In half of them the control nodes first found another cluster, as they do when they are started on empty disks. The data nodes
-//! still hold the copies of the lost one. They must refuse the new cluster, and keep what they hold until the backup is restored.
+//! Most of these runs restore up to three times: the same backup again, a newer one, or an older one after a newer one. Some
+//! restored clusters are destroyed before they are resumed, and data nodes restart in between.
 //!
-//! The other cluster has a recorder, a reference state and a monitor of its own: its terms, indices and revisions begin anew.
+//! In half of the runs, the control nodes first bootstrap a different cluster, as they do when started on empty disks. The data
+//! nodes still hold the old cluster's copies. They must reject the new cluster, and keep their copies until the backup is
+//! restored.
+//!
+//! That other cluster has its own recorder, reference state and monitor, since its terms, indices and revisions start over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::Method;
 use ruvector_cluster::backup::read_from;
 use ruvector_cluster::client::ids::{NodeId, ShardId};
 use ruvector_cluster::client::replica::memory::MemoryCopy;
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{LAST_CLIENT, Run, mend};
 use crate::cluster::Cluster;
@@ -26,64 +31,119 @@ use crate::reference::Reference;
 use ruvector_cluster_check::consensus;
 use ruvector_cluster_witness::{Ask, Reply, TakesDown};
 
-/// After this time without control nodes no lease runs, and no message between data nodes is under way: copies don't change.
+/// After this long without control nodes, all leases have expired and no message between data nodes is in flight, so copies no
+/// longer change.
 const COPIES_REST: Duration = Duration::from_secs(5);
-/// So long the data nodes go on asking the other cluster, before some of them are started again and after it has named them all.
+/// How long the data nodes keep contacting the other cluster: once before some of them restart, and again after its health lists
+/// them all.
 const ASKS_ON: Duration = Duration::from_secs(3);
-/// What is wrong where another cluster gets at the copies.
+/// The wall-clock time at which the restores begin, in microseconds since the Unix epoch.
+const RESTORES_BEGIN_US: u64 = 1_800_000_000_000_000;
+/// The rule that is violated if another cluster gets access to the copies.
 const APART: &str = "another-cluster";
 
 /// The readable copies of each data node.
 type Held = BTreeMap<NodeId, BTreeMap<ShardId, MemoryCopy>>;
 
 impl Run {
-    /// The control nodes are lost, and a backup is all there is of them; data was written after it.
+    /// Destroys the control nodes and restores them from a backup that predates some data writes.
     pub(super) async fn restore(&mut self, bound: Duration) {
+        match self.restore_repeatedly(bound).await {
+            // Read back only now, since that also writes metadata, which another restore would undo.
+            Ok(()) => self.read_back(bound).await,
+            Err(why) => self.stuck(&why).await,
+        }
+    }
+
+    async fn restore_repeatedly(&mut self, bound: Duration) -> Result<(), String> {
+        let (began, chance) = (Instant::now(), self.world().chance.fork());
+        let mut backups = vec![self.back_up().await?];
+        self.write_more().await;
+        if self.world().plan.founds_another() {
+            self.found_another(bound).await;
+        }
+        for more in (0..self.world().plan.restore_count()).rev() {
+            let backup = &backups[chance.bits() as usize % backups.len()];
+            let now_us = RESTORES_BEGIN_US + u64::try_from(began.elapsed().as_micros()).unwrap_or(0);
+            self.lose_and_restore(backup, now_us).await?;
+            let is_resumed = more == 0 || chance.per_mille(700);
+            if is_resumed {
+                self.resume(bound).await?;
+            } else {
+                self.watching(sleep(ASKS_ON)).await;
+            }
+            self.restored += 1;
+            if more > 0 && chance.per_mille(600) {
+                backups.push(self.back_up().await?);
+            }
+            if more > 0 && is_resumed {
+                self.write_more().await;
+            }
+            if more > 0 && chance.per_mille(500) {
+                restart_holders(&self.cluster);
+            }
+        }
+        Ok(())
+    }
+
+    async fn back_up(&mut self) -> Result<Bytes, String> {
         let cluster = self.cluster.clone();
         let taking = async move {
             let fine = |reply: &Reply| reply.status == 200;
             cluster.insist(&Ask::get("/v1/snapshot"), 50, fine).await
         };
-        let backup = self.watching(taking).await.map(|reply| read_from("the backup", &reply.bytes[..]));
-        let backup = match backup {
-            Some(Ok(backup)) => backup,
-            Some(Err(error)) => return self.stuck(&format!("a backup is not one: {error:?}")).await,
-            None => return self.stuck("no backup was to be had").await,
-        };
-        self.write_more().await;
-        if self.world().plan.founds_another() {
-            self.found_another(bound).await;
-        }
-        let nodes = self.cluster.renew_control();
-        if let Some(first) = nodes.first()
-            && let Err(why) = self.watching(first.restore(backup)).await
-        {
-            return self.stuck(&format!("a backup was not restored: {why}")).await;
-        }
-        nodes.iter().for_each(|node| node.start());
-        let cluster = self.cluster.clone();
-        let resuming = timeout(bound, async move {
-            let ask = Ask::write(Method::POST, "/v1/cluster/resume", Some(json!({})));
-            cluster.insist(&ask, u32::MAX, |reply| reply.status == 200).await;
-            mend(cluster).await;
-        });
-        if self.watching(resuming).await.is_err() {
-            return self.stuck("a restored cluster did not become healthy").await;
-        }
-        self.restored += 1;
-        self.read_back(bound).await;
+        Ok(self.watching(taking).await.ok_or("no backup could be saved")?.bytes)
     }
 
-    /// Writes that the backup knows nothing of.
+    async fn lose_and_restore(&mut self, backup: &[u8], now_us: u64) -> Result<(), String> {
+        let backup =
+            read_from("the backup", backup).map_err(|error| format!("a backup is damaged: {error:?}"))?;
+        self.world().trace.note(&["a backup is restored"]);
+        let nodes = self.cluster.renew_control();
+        let first = nodes.first().ok_or("there is no control node")?;
+        let restored = self.watching(first.restore(backup, now_us)).await;
+        restored.map_err(|why| format!("a backup was not restored: {why}"))?;
+        nodes.iter().for_each(|node| node.start());
+        Ok(())
+    }
+
+    async fn resume(&mut self, bound: Duration) -> Result<(), String> {
+        let cluster = self.cluster.clone();
+        let resuming = timeout(bound, async move {
+            let ask = |body| Ask::write(Method::POST, "/v1/cluster/resume", Some(body));
+            let mut without = Vec::new();
+            while cluster
+                .insist(&ask(json!({ "without": without })), 10, |reply| reply.status == 200)
+                .await
+                .is_none()
+            {
+                // A disk that was replaced after the backup may still be empty. The operator knows that the old one is gone.
+                let trial = cluster
+                    .operate(&ask(json!({"dry_run": true})))
+                    .await
+                    .map(|reply| reply.body)
+                    .unwrap_or_default();
+                let refusals = trial["refusals"].as_array().into_iter().flatten();
+                let wrong = refusals.filter(|finding| finding["code"] == "wrong_disks");
+                without = wrong
+                    .flat_map(|finding| finding["nodes"].as_array().cloned().unwrap_or_default())
+                    .collect();
+            }
+            mend(cluster).await;
+        });
+        self.watching(resuming).await.map_err(|_| "a restored cluster did not become healthy".to_owned())
+    }
+
+    /// Writes data that is newer than the backups.
     async fn write_more(&mut self) {
-        let number = LAST_CLIENT + 2;
+        let number = LAST_CLIENT + 2 + 10 * u32::try_from(self.restored).unwrap_or(0);
         let shared = self.keys.iter().filter(|key| key.owner.is_none()).cloned().collect();
         let client = DataClient::start(number, &self.data, shared, self.world().chance.fork());
         self.watching(tokio::time::sleep(Duration::from_secs(2))).await;
         self.watching(client.stop()).await;
     }
 
-    /// The control nodes lose their disks and found another cluster where the lost one answered. It must get none of the copies.
+    /// Bootstraps a different cluster on empty disks at the old addresses, and checks that it gets none of the copies.
     async fn found_another(&mut self, bound: Duration) {
         let world = self.world().clone();
         world.trace.note(&["another cluster is founded"]);
@@ -123,7 +183,7 @@ fn held(cluster: &Cluster) -> Held {
     (0..cluster.data_nodes()).filter_map(of).collect()
 }
 
-/// What of `before` is not there any more as it was.
+/// Describes each copy in `before` that has changed or vanished.
 fn changed(before: &Held, now: &Held) -> Vec<String> {
     let mut changed = Vec::new();
     for (node, copies) in before {
@@ -138,8 +198,8 @@ fn changed(before: &Held, now: &Held) -> Vec<String> {
     changed
 }
 
-/// Starts some data nodes again: they know whose copies they hold from their disks alone. One without copies may join any cluster,
-/// and is left as it is.
+/// Restarts some data nodes, so that only their disks tell them which cluster their copies belong to. Skips nodes without copies,
+/// which may join any cluster.
 fn restart_holders(cluster: &Cluster) {
     for at in 0..cluster.data_nodes() {
         cluster.with_data(at, |node| {
@@ -150,8 +210,8 @@ fn restart_holders(cluster: &Cluster) {
     }
 }
 
-/// Waits until the health of the control nodes, taken together, names each data node as one of another cluster: a control node
-/// knows those that asked it.
+/// Waits until each data node has been reported as foreign in some control node's health. A control node knows only the data
+/// nodes that contacted it.
 async fn all_are_named(cluster: Arc<Cluster>) {
     let mut missing: BTreeSet<String> = cluster.data_names().into_iter().collect();
     while !missing.is_empty() {
@@ -166,7 +226,7 @@ async fn all_are_named(cluster: Arc<Cluster>) {
     }
 }
 
-/// The data nodes that health reports as holding another cluster's copies.
+/// Returns the data nodes that health reports as holding another cluster's copies.
 fn foreign_nodes(health: &Value) -> BTreeSet<&str> {
     let reasons = health["reasons"].as_array().into_iter().flatten();
     let foreign = reasons.filter(|reason| reason["code"] == "foreign_data_nodes");

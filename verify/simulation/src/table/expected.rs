@@ -1,12 +1,15 @@
-//! Which ends of a migration are right, cell by cell.
+//! The valid results of a migration, for each cell.
 //!
-//! The rules are those of docs/migration.md, "Faults": what befalls control nodes, or comes twice or late, changes nothing; a
-//! party that comes back in time puts a migration back; a party that is declared down ends it, until `handing_over`, from where
-//! there is no way back unless the target is not fit. Where both ends stand, two things that are both right are in a race: the
-//! end of the old primary's lease, which cuts over, and the verdict about the target, which takes back.
+//! The rules are from docs/concepts/migration.md, "Faults":
+//! - Faults of control nodes, and duplicate or late reports, don't change the result.
+//! - A participant that restarts in time resets the migration to `preparing`.
+//! - A participant that is declared down aborts the migration. From `handing_over` on, it aborts only if the target is unfit.
 //!
-//! A target with a new store registers as soon as the old lease is over, which is when the leader gives it up: each may come first. A
-//! migration is done only where the verdict was never committed.
+//! Where both results are valid, two correct outcomes race: the expiry of the old primary's lease completes the hand-over, and
+//! declaring the target down reverts it.
+//!
+//! A wiped target can register as soon as its old lease expires, which is also when the leader declares it down. Either may
+//! happen first. The migration completes only if the target was never declared down.
 
 use super::{Cell, End, Fault, Kind, Stage};
 
@@ -14,14 +17,15 @@ const DONE: &[End] = &[End::Done];
 const ABORTED: &[End] = &[End::Aborted];
 const EITHER: &[End] = &[End::Done, End::Aborted];
 
-/// The ends that a cell may have; `target_was_down`: the target was declared down before the migration ended.
+/// Returns the valid results of a cell. `target_was_down` is whether the target was declared down before the migration ended.
 #[must_use]
 pub fn expected(cell: Cell, target_was_down: bool) -> &'static [End] {
     let Cell { kind, stage, fault } = cell;
     match (stage, fault) {
         (Stage::CleaningDone, _) => DONE,
         (Stage::CleaningAborted, _) => ABORTED,
-        // A replica that has no room for a write leaves the in-sync set, and can't lead then; without a write meanwhile it stays.
+        // A replica without space for a write leaves the in-sync set, and then can't be promoted. If no write arrives, it stays
+        // in sync.
         (Stage::Queued, Fault::TargetDiskFull) if kind == Kind::Promote => EITHER,
         (
             _,
@@ -42,10 +46,10 @@ pub fn expected(cell: Cell, target_was_down: bool) -> &'static [End] {
             | Fault::MovesPaused
             | Fault::TargetDiskFull,
         ) => DONE,
-        // Too late for that.
+        // It is too late to cancel.
         (Stage::HandingOver, Fault::Cancelled) => DONE,
         (_, Fault::Cancelled) => ABORTED,
-        // The old primary is out of the way: the sooner it is cut over. A promotion's target is who takes over anyway.
+        // Losing the old primary only speeds up the hand-over. In a promotion, the failover picks the target anyway.
         (Stage::HandingOver, Fault::PrimaryGone | Fault::PrimaryPaused) => DONE,
         (_, Fault::PrimaryGone | Fault::PrimaryPaused) if kind == Kind::Promote => DONE,
         (_, Fault::PrimaryGone | Fault::PrimaryPaused) => ABORTED,
@@ -59,9 +63,9 @@ pub fn expected(cell: Cell, target_was_down: bool) -> &'static [End] {
             | Fault::BothGone
             | Fault::BothPaused,
         ) => EITHER,
-        // It came back in time, with nothing, and the copy is made anew; or the leader had just given it up.
+        // Either the target returned in time and its copy is created again, or the leader had just stopped waiting for it.
         (_, Fault::TargetWiped) if kind != Kind::Promote && !target_was_down => EITHER,
-        // The verdict about the primary may come first, and the target take over before its own.
+        // The primary may be declared down first, so that the target takes over before it is declared down too.
         (_, Fault::BothGone | Fault::BothPaused) if kind == Kind::Promote => EITHER,
         (
             _,
@@ -71,10 +75,11 @@ pub fn expected(cell: Cell, target_was_down: bool) -> &'static [End] {
             | Fault::BothGone
             | Fault::BothPaused,
         ) => ABORTED,
-        // Its primaryship would go to a copy that is no more; any other target makes its copy anew.
+        // A promotion can't give the primary role to a damaged copy. Any other target creates its copy again.
         (Stage::Queued, Fault::TargetDamaged) => ABORTED,
         (_, Fault::TargetDamaged) => DONE,
-        // It takes no new copies; what has begun goes on, and is moved on from there.
+        // The target accepts no new copies. A migration that has already started completes, and the copy is moved again
+        // afterward.
         (Stage::Queued, Fault::TargetDrained | Fault::TargetInMaintenance) if kind != Kind::Promote => {
             ABORTED
         }

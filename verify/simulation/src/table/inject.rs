@@ -1,4 +1,4 @@
-//! What goes wrong in a cell: it takes effect while the phase is held, then the gate is opened.
+//! Injects a cell's fault while the phase is held, then releases the held reports.
 
 use std::sync::Arc;
 
@@ -14,17 +14,17 @@ use super::{Fault, Stage};
 use crate::control::{ControlNode, End};
 use ruvector_cluster_witness::Ask;
 
-/// A process is down for so long before it is started again within its lease.
+/// The downtime of a process that restarts within its lease.
 const RESTART_MS: u64 = 200;
-/// A node that was declared down stays down for so long.
+/// How long a paused node stays paused after it was declared down.
 const AWAY_MS: u64 = 300;
-/// Longer than leases last, and elections.
+/// The duration of a control node outage: longer than a lease or an election.
 const OUTAGE_MS: u64 = 1_200;
-/// A disk is full for so long: longer than an in-sync copy may be silent.
+/// How long a disk stays full: longer than an in-sync copy may be unresponsive.
 const FULL_MS: u64 = 1_500;
 
 impl Rig {
-    /// The cell's fault, and what is left to do once the migration has ended.
+    /// Injects the cell's fault. Returns the actions to run after the migration has ended.
     pub(super) async fn inject(&mut self) -> Step<Late> {
         let Some(Parties { primary, from, to }) = self.parties.clone() else {
             return broken("there are parties", "none");
@@ -132,7 +132,7 @@ impl Rig {
         Ok(Late::default())
     }
 
-    /// The leader, with as many others as the fault says.
+    /// Kills the leader, and as many other control nodes as the fault specifies.
     async fn kill_control(&mut self) -> Step<Late> {
         let Some(leader) = self.cluster.leader() else { return broken("somebody leads", self.describe()) };
         let others = self.cluster.control().into_iter().filter(|node| node.name != leader.name);
@@ -147,7 +147,7 @@ impl Rig {
         }
         if count == 0 {
             self.takes_effect(|rig, _| rig.cluster.leader().is_some()).await?;
-            // What waited comes to the new leader.
+            // Release the held reports to the new leader.
             self.open();
         }
         self.sleep_ms(OUTAGE_MS).await;
@@ -194,7 +194,7 @@ impl Rig {
         let before = failed(self);
         self.witness.excuse(node);
         self.cluster.with_data(at, |node| node.machine().disk.fail_next(1));
-        // Clients write all the time, and what they write reaches the target.
+        // Clients write constantly, so a write soon reaches the target and fails.
         self.takes_effect(move |rig, _| failed(rig) > before).await?;
         Ok(Late::default())
     }
@@ -229,7 +229,7 @@ impl Rig {
         let refused = results.is_some_and(|results| {
             results.results.iter().all(|result| result.code.as_deref() == Some("stale_incarnation"))
         });
-        // Refused as a whole, or one by one.
+        // The request may be rejected as a whole, or report by report.
         if !refused && reply.status < 400 {
             return broken("an old run's report is refused", format!("{:?}", reply.body));
         }
@@ -247,12 +247,12 @@ impl Rig {
         Ok(Late::default())
     }
 
-    /// An operator's wish about a node.
+    /// Requests a drain or maintenance of a node, as an operator.
     async fn wish(&mut self, node: &NodeId, what: &str, body: serde_json::Value) -> Step<Late> {
         let path = format!("/v1/nodes/{node}/{what}");
         let reply = self.ask(Ask::write(Method::POST, path.clone(), Some(body))).await?;
         if reply.status == 422 {
-            // While a copy is still being deleted it may have nowhere else to go: the drain is refused, and nothing has changed.
+            // While a copy is still being deleted, it may have no other node to go to. The drain is then rejected without effect.
             return Ok(Late::default());
         }
         if reply.status >= 300 {

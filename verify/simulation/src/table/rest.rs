@@ -1,4 +1,4 @@
-//! The end of a cell: what an operator puts right, and what has to hold once everything is at rest.
+//! The end of a cell: the operator's clean-up, and the conditions that must hold once the cluster has settled.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use super::witness::copies_on_disks;
 use crate::net::KeptReports;
 use ruvector_cluster_witness::{Ask, Reply};
 
-/// What the fault leaves to be done once the migration has ended.
+/// The actions that a fault defers until the migration has ended.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Late {
-    /// An operator takes a wish back.
+    /// The request that undoes the operator's action.
     pub(super) undo: Option<Ask>,
-    /// These arrive once more.
+    /// The reports to replay.
     pub(super) reports: Vec<KeptReports>,
 }
 
@@ -27,7 +27,7 @@ impl Rig {
             let results: Option<ReportsResponse> = serde_json::from_slice(&reply.bytes).ok();
             let retired = String::from_utf8_lossy(&kept.body).contains("\"retired\":true");
             let taken = results.is_none_or(|results| results.results.iter().any(|result| result.accepted));
-            // That a copy is deleted stays true, and changes nothing.
+            // A replayed `retired` report may be accepted: it is still true, and changes nothing.
             if taken && !retired {
                 return broken("a late report is refused", format!("{kept:?}: {:?}", reply.body));
             }
@@ -41,13 +41,13 @@ impl Rig {
         Ok(())
     }
 
-    /// Sends reports once more.
+    /// Replays a held report request.
     pub(super) async fn repeat(&mut self, kept: &KeptReports) -> Step<Reply> {
         let body = serde_json::from_slice(&kept.body).ok();
         self.ask(Ask::write(http::Method::POST, kept.path.clone(), body)).await
     }
 
-    /// Waits until everything is at rest; what is missing, if that takes longer.
+    /// Waits up to `bound` for the cluster to settle. On a timeout, returns what is still missing.
     pub(super) async fn rest_within(&mut self, bound: Duration) -> Option<String> {
         let rests = self.wait(bound, |rig, state| rig.unrest(state).is_none()).await;
         if rests {
@@ -57,7 +57,7 @@ impl Rig {
         Some(state.and_then(|state| self.unrest(&state)).unwrap_or_else(|| "no state".to_owned()))
     }
 
-    /// What is not as it should be; none at rest.
+    /// Describes why the cluster has not settled, or returns `None` if it has.
     pub(super) fn unrest(&self, state: &Metadata) -> Option<String> {
         if state.shard_counts().unassigned > 0 || state.num_shards() == 0 {
             return Some("shards are unassigned".to_owned());

@@ -1,4 +1,4 @@
-//! One cell's cluster, from its founding to the judgement.
+//! Runs one cell's cluster, from the bootstrap to the final checks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,26 +33,26 @@ use crate::reference::Reference;
 use crate::trace::Trace;
 use ruvector_cluster_witness::{Ask, Chance, hash_of};
 
-/// The shard of the cell, and one whose migration takes the only slot where the cell's is to wait.
+/// The cell's shard, and a second shard whose migration occupies the only slot when the cell's must stay queued.
 const SHARDS: (ShardId, ShardId) = (ShardId(0), ShardId(1));
-/// Two nodes on each of three racks: each copy can move to another node of its rack.
+/// Two nodes in each of three racks, so that each copy can move within its rack.
 const DATA_NODES: usize = 6;
-/// Clients at work.
+/// Number of data clients.
 const CLIENTS: u32 = 2;
-/// Who reads everything at the end.
+/// The client number for the final reads.
 const LAST_CLIENT: u32 = 900;
-/// Between two looks.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// So many looks of ours for one of the monitor's.
+/// The monitor runs once per this many polls.
 const MONITOR_EVERY: u32 = 8;
-/// The longest until a cluster is founded, a phase reached, a later migration done.
+/// The timeout for the bootstrap, for reaching a phase, and for the follow-up migration.
 pub(super) const REACHED_WITHIN: Duration = Duration::from_secs(15);
-/// The longest until a migration has ended after its fault: some phases, with the time that each may take.
+/// The timeout for the migration to end after its fault. It covers the timeouts of several phases.
 const ENDED_WITHIN: Duration = Duration::from_secs(30);
-/// The longest until everything is as it should be after that: copies are rebuilt.
+/// The timeout for the cluster to settle after that, which includes rebuilding copies.
 const REST_WITHIN: Duration = Duration::from_secs(40);
 
-/// Who has which part in the cell's migration.
+/// The participants in the cell's migration.
 #[derive(Clone, Debug)]
 pub(super) struct Parties {
     pub(super) primary: NodeId,
@@ -76,17 +76,17 @@ pub(super) struct Rig {
     clients: Vec<DataClient>,
 }
 
-/// Why a cell ended early.
+/// The result of a step. An error ends the cell early.
 pub(super) type Step<T = ()> = Result<T, Violation>;
 
 pub(super) fn broken<T>(rule: &'static str, detail: impl Into<String>) -> Step<T> {
     Err(Violation { rule, detail: detail.into() })
 }
 
-/// Runs a cell from beginning to end, on this thread; Its runs differ by `seed`. `printed` prints each event.
+/// Runs a cell to completion on this thread. Different seeds give different runs. With `printed`, prints each event.
 ///
 /// # Panics
-/// When the runtime cannot be built.
+/// If the runtime can't be built.
 #[must_use]
 pub fn run(cell: Cell, seed: u64, printed: bool) -> CellReport {
     panics::begin();
@@ -103,7 +103,7 @@ pub fn run(cell: Cell, seed: u64, printed: bool) -> CellReport {
     report
 }
 
-/// Short leases: most of a cell's time is waiting for them.
+/// Returns the cell's plan. Leases are short, since a cell spends most of its time waiting for them.
 fn plan(cell: Cell, seed: u64) -> Plan {
     Plan {
         seed,
@@ -202,7 +202,7 @@ impl Rig {
         self.read_back().await
     }
 
-    /// The cluster's state, for the report of a cell that got stuck.
+    /// Describes the cluster's state, for the report of a cell that got stuck.
     pub(super) fn describe(&self) -> String {
         let state = self.cluster.newest_state();
         let shards = state.map(|state| {
@@ -218,7 +218,7 @@ impl Rig {
         format!("{:?}; {}", self.witness.row(), shards.unwrap_or_default())
     }
 
-    /// Time passes, and everything is looked at.
+    /// Sleeps for one polling interval, and runs the monitor when it is due.
     pub(super) async fn look(&mut self) {
         tokio::time::sleep(LOOK_EVERY).await;
         self.looks += 1;
@@ -236,7 +236,7 @@ impl Rig {
         }
     }
 
-    /// Waits until something holds of the newest state; says whether it came to that.
+    /// Waits up to `bound` until `holds` is true for the newest state. Returns whether it became true.
     pub(super) async fn wait(&mut self, bound: Duration, holds: impl Fn(&Self, &Metadata) -> bool) -> bool {
         let until = Instant::now() + bound;
         loop {
@@ -250,7 +250,7 @@ impl Rig {
         }
     }
 
-    /// An operator asks until he is answered.
+    /// Sends an operator's request, retrying until the status is below 500.
     pub(super) async fn ask(&mut self, ask: Ask) -> Step<ruvector_cluster_witness::Reply> {
         let cluster = self.cluster.clone();
         let answered = |reply: &ruvector_cluster_witness::Reply| reply.status < 500;
@@ -261,7 +261,7 @@ impl Rig {
         }
     }
 
-    /// A founded cluster with all copies, and clients at work.
+    /// Waits until the cluster is bootstrapped with all copies, then starts the clients.
     async fn found(&mut self) -> Step {
         let founded = self
             .wait(REACHED_WITHIN, |rig, state| state.num_nodes() == DATA_NODES && rig.unrest(state).is_none())
@@ -270,7 +270,7 @@ impl Rig {
             return broken("the cluster is founded", self.describe());
         }
         let policy = RebalancePolicy {
-            // What is levelled is not what is tested here.
+            // Automatic balancing is not under test here.
             enabled: false,
             max_migrations: if self.cell.stage == Stage::Queued { 1 } else { 8 },
             down_grace_ms: 500,
@@ -289,7 +289,7 @@ impl Rig {
         Ok(())
     }
 
-    /// Brings the migration to its phase, where it stays until the gate is opened.
+    /// Drives the migration to the cell's phase, where it stays until the held reports are released.
     async fn begin(&mut self) -> Step {
         let Some(state) = self.cluster.newest_state() else { return broken("a state", "there is none") };
         let Some(parties) = state.shard(SHARDS.0).and_then(|row| parties(self.cell.kind, &state, row)) else {
@@ -379,11 +379,11 @@ impl Rig {
         started.map_or_else(|| broken("a migration is queued", format!("{outcome:?}")), Ok)
     }
 
-    /// The shard is no worse for it: its primary moves once more.
+    /// Moves the primary once more, to check that the shard can still migrate.
     async fn migrate_again(&mut self) -> Step {
         let mut asked = self.ask_to_move_on().await?;
         if asked.as_ref().is_err_and(|refused| refused.code == RejectionCode::AlreadyMigrating) {
-            // The coordinator had planned one before the operator took a wish back.
+            // The coordinator had planned a migration before the operator undid the drain or maintenance.
             self.rest_again().await?;
             asked = self.ask_to_move_on().await?;
         }
@@ -424,7 +424,7 @@ impl Rig {
     }
 }
 
-/// Which reports end the stage.
+/// Selects the reports that would end the stage.
 fn withheld(stage: Stage, to: Option<NodeId>) -> Withheld {
     let done =
         |report: &Report, shard, phase| report.shard == shard && report.done && report.phase == Some(phase);
@@ -447,7 +447,7 @@ fn rack(state: &Metadata, node: &NodeId) -> Option<String> {
     state.node(node).and_then(|row| row.rack.clone())
 }
 
-/// A node without a copy on the rack of `copy`: the plan finds nothing to put right after such a move.
+/// Returns a node without a copy in the same rack as `copy`. A move there leaves the planner nothing to fix.
 fn neighbour(state: &Metadata, shard: &ShardRow, copy: &NodeId) -> Option<NodeId> {
     let mut nodes = state.nodes().map(|row| &row.id);
     nodes.find(|node| shard.role_of(node).is_none() && rack(state, node) == rack(state, copy)).cloned()
@@ -466,7 +466,7 @@ fn parties(kind: Kind, state: &Metadata, shard: &ShardRow) -> Option<Parties> {
     Some(Parties { primary, from, to })
 }
 
-/// A replica and a possible new node for it. If possible, both are other nodes than those of the cell's migration.
+/// Returns a replica and a possible target for it, avoiding the nodes of the cell's migration if possible.
 fn bystanders(state: &Metadata, shard: &ShardRow, avoided: &[Option<&NodeId>]) -> Option<(NodeId, NodeId)> {
     let pair = |from: &NodeId| Some((from.clone(), neighbour(state, shard, from)?));
     let pairs = shard.replicas.iter().filter_map(pair);

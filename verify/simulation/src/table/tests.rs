@@ -1,4 +1,4 @@
-//! The table's own rules: that it is complete, and that what the witness looks for is found when it is there.
+//! Tests the table itself: that it is complete, and that the witness detects violations.
 
 use ruvector_cluster::client::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster::client::wire::{MigrationKind, Phase};
@@ -46,7 +46,7 @@ fn shard(epoch: u64, primary: &str) -> ShardRow {
 }
 
 #[test]
-fn every_cell_has_its_place_and_its_right_ends() {
+fn table_is_complete() {
     let cells = Cell::all();
     assert_eq!(cells.len(), 526);
     for fault in Fault::ALL {
@@ -78,7 +78,7 @@ fn phases_out_of_order_are_found() {
 }
 
 #[test]
-fn an_epoch_that_stays_or_falls_and_a_kept_slot_are_found() {
+fn bad_epoch_and_unreleased_slot_are_detected() {
     let state = Metadata::new();
     let rules = |before: &ShardRow, row: &ShardRow| -> Vec<&'static str> {
         wrong_shard(Some(before), row, &state).into_iter().map(|violation| violation.rule).collect()
@@ -93,8 +93,8 @@ fn an_epoch_that_stays_or_falls_and_a_kept_slot_are_found() {
 }
 
 #[test]
-fn a_migration_that_is_called_done_and_is_not_and_one_aborted_without_a_word_are_found() {
-    // A founded cluster whose shard has no copies: nobody took anything.
+fn false_done_and_abort_without_error_are_detected() {
+    // A bootstrapped cluster whose shard has no copies, so the target received nothing.
     let mut state = Metadata::new();
     let settings = ruvector_cluster::metadata::Settings {
         num_shards: 1,
@@ -113,9 +113,9 @@ fn a_migration_that_is_called_done_and_is_not_and_one_aborted_without_a_word_are
     assert_eq!(wrong_end(&watched, &aborted, &state), []);
 }
 
-/// The whole table is run by scripts/simulate.sh, on a faster build; of each kind one cell is run here.
+/// scripts/simulate.sh runs the whole table on a faster build. This test runs one cell per kind of migration.
 #[test]
-fn some_cells_end_as_they_may() {
+fn sample_cells_have_valid_results() {
     let cells = [
         (Kind::MovePrimary, Stage::HandingOver, Fault::PrimaryGone),
         (Kind::MoveReplica, Stage::Copying, Fault::TargetRestarts),

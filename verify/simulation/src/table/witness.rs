@@ -1,7 +1,8 @@
-//! Looks at each committed state, in order, and at what the disks hold at that moment.
+//! Checks each committed state in order, together with the content of the disks at that moment.
 //!
-//! What is seen of the disks when a state comes happened under the state before it: so a copy that is gone by then must have been
-//! retired, or nobody's, in that one. That is how a deletion ahead of its intent is noticed, however soon the intent follows.
+//! The disk changes that are visible when a state commits happened under the previous state. So a copy that is gone by then must
+//! have been retiring or unassigned in that previous state. This detects a premature deletion, however soon its retirement is
+//! committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -35,7 +36,7 @@ struct Seen {
     found: Vec<Violation>,
 }
 
-/// Clones share what was seen.
+/// The observer of a cell. Clones share the observations.
 #[derive(Clone)]
 pub(super) struct Witness {
     cluster: Weak<Cluster>,
@@ -54,19 +55,19 @@ impl Witness {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on this migration is looked at, too.
+    /// Starts tracking this migration.
     pub(super) fn watch(&self, watched: Watched) {
         let mut seen = self.seen();
         seen.row = seen.newest.as_ref().and_then(|state| state.migration(watched.id)).cloned();
         seen.watched = Some(watched);
     }
 
-    /// What the fault takes from this node is no deletion.
+    /// Exempts a node from the check for premature deletions, since the fault destroys its copies.
     pub(super) fn excuse(&self, node: &NodeId) {
         self.seen().excused.insert(node.clone());
     }
 
-    /// How the migration ended, if it did.
+    /// Returns how the migration ended, if it has.
     pub(super) fn end(&self) -> Option<End> {
         self.seen().end
     }
@@ -76,17 +77,17 @@ impl Witness {
         self.seen().target_was_down
     }
 
-    /// The migration's row, as it was last.
+    /// Returns the migration's last known row.
     pub(super) fn row(&self) -> Option<MigrationRow> {
         self.seen().row.clone()
     }
 
-    /// What is wrong so far.
+    /// Takes the violations found so far.
     pub(super) fn take(&self) -> Vec<Violation> {
         std::mem::take(&mut self.seen().found)
     }
 
-    /// What the disks have lost since the last state is judged by that.
+    /// Checks the deletions since the last committed state against that state.
     pub(super) fn look_at_disks(&self) {
         let mut seen = self.seen();
         self.judge_disks(&mut seen);
@@ -139,7 +140,8 @@ impl Witness {
     }
 }
 
-/// Epochs rise with each change of the primary, in-sync copies never run out, and a slot is taken by what runs.
+/// Checks a shard: its epoch increases with each change of primary, the primary is in sync and not lost, and only an active
+/// migration holds its slot.
 pub(super) fn wrong_shard(before: Option<&ShardRow>, row: &ShardRow, state: &Metadata) -> Vec<Violation> {
     let mut wrong = Vec::new();
     let mut say = |rule, detail: String| wrong.push(Violation { rule, detail });
@@ -159,7 +161,7 @@ pub(super) fn wrong_shard(before: Option<&ShardRow>, row: &ShardRow, state: &Met
     wrong
 }
 
-/// Phases come in their order, unless the migration is put back, which counts.
+/// Checks that phases advance in order. A reset to `preparing` is allowed if it increments `attempts`.
 pub(super) fn wrong_step(before: &MigrationRow, row: &MigrationRow) -> Option<Violation> {
     let went_back = row.phase < before.phase;
     let skipped = matches!(
@@ -174,7 +176,7 @@ pub(super) fn wrong_step(before: &MigrationRow, row: &MigrationRow) -> Option<Vi
     wrong.then(|| Violation { rule: "order of phases", detail: format!("{row:?} after {before:?}") })
 }
 
-/// What the command that ends a migration leaves behind.
+/// Checks the state that results from the command that ends a migration.
 pub(super) fn wrong_end(watched: &Watched, row: &MigrationRow, state: &Metadata) -> Vec<Violation> {
     let mut wrong = Vec::new();
     let Some(shard) = state.shard(row.shard) else { return wrong };
@@ -216,7 +218,7 @@ pub(super) fn wrong_end(watched: &Watched, row: &MigrationRow, state: &Metadata)
     wrong
 }
 
-/// Which copies there are on disks.
+/// Returns the shards on each data node's disk.
 #[must_use]
 pub(super) fn copies_on_disks(cluster: &Cluster) -> BTreeMap<NodeId, BTreeSet<ShardId>> {
     let mut copies = BTreeMap::new();

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+from functools import partial
 from types import TracebackType
-from typing import Iterable, Optional, Union
+from typing import Any, AsyncIterable, Iterable, Optional, Union
 
 from ..access import Access
+from ..batch import DELETE, PUT, Operation
 from ..client import Client
 from ..held import Freshness
-from ..model import Route
+from ..model import Point, Route
 from ..paths import Consistency
 from ..vectors import Vectors
 from .mirror import Mirror, awaited, paged
@@ -20,17 +23,46 @@ from .workers import Workers, run_to_end
 MAX_CALLS = 64
 #: Watches and long polls that wait at once: the usual limit of open files.
 MAX_WAITS = 1_024
+#: Items of an async iterable that are encoded before other tasks get a turn. One of 384 dimensions takes about 0.2 ms.
+_ITEMS_PER_TURN = 16
 
 
 class AsyncVectors(Mirror):
     """`AsyncClient.vectors`, as `Vectors`."""
 
+    _blocking: Vectors
+
     put = awaited(Vectors.put)
-    put_many = awaited(Vectors.put_many)
     get = awaited(Vectors.get)
     delete = awaited(Vectors.delete)
-    delete_many = awaited(Vectors.delete_many)
     search = awaited(Vectors.search)
+
+    async def put_many(self, points: Union[Iterable[Point], AsyncIterable[Point]]) -> int:
+        """As `Vectors.put_many`. A plain iterable is read on a thread of the client, an async one by the calling task."""
+        if not isinstance(points, AsyncIterable) or isinstance(points, Iterable):
+            return await self._calls.run(lambda: self._blocking.put_many(points))
+        return await self._stream(PUT, points)
+
+    async def delete_many(self, ids: Union[Iterable[str], AsyncIterable[str]]) -> int:
+        """As `Vectors.delete_many`, also for an async iterable."""
+        if not isinstance(ids, AsyncIterable) or isinstance(ids, Iterable):
+            return await self._calls.run(lambda: self._blocking.delete_many(ids))
+        return await self._stream(DELETE, ids)
+
+    async def _stream(self, operation: Operation, items: AsyncIterable[Any]) -> int:
+        batch, count = self._blocking._batch(operation), 0
+        try:
+            async for item in items:
+                count += 1
+                if batch.add(item):
+                    await self._calls.run(batch.flush)
+                elif count % _ITEMS_PER_TURN == 0:
+                    await asyncio.sleep(0)
+        except Exception as error:
+            if batch.failure is None:
+                await self._calls.run(partial(batch.interrupt, error))
+            raise
+        return await self._calls.run(batch.flush)
 
 
 class AsyncClient(Mirror):

@@ -6,6 +6,7 @@ import functools
 from itertools import islice
 from typing import TYPE_CHECKING, Any, AsyncIterator, Callable, Coroutine, Iterator, TypeVar
 
+from ..scalars import plain
 from .workers import Workers
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ def paged(method: Callable[Concatenate[Any, P], Iterator[T]]) -> Callable[Concat
 
     @functools.wraps(method)
     def call(self: Mirror, /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[T]:
-        size = kwargs.get("page_size")
+        size = plain(kwargs.get("page_size"))
         rows = method(self._blocking, *args, **kwargs)
         return _pages(self._calls, rows, size if isinstance(size, int) and size > 0 else 1_000)
 

@@ -22,9 +22,10 @@ from .explain import CopyExplained, Explanation, NodeExplained, Origin, PendingM
 from .nodes import BlockedCopy, Drain, Node
 from .plans import Balance, HotNode, HotShard, Hotspots, Infeasible, Move, Plan, Policy
 from .points import Hit, Point
-from .shards import MapNode, MapShard, Migration, NodeAddr, Route, Shard, ShardMap
+from .shards import AwaitedReport, MapNode, MapShard, Migration, NodeAddr, Route, Shard, ShardMap
 
 __all__ = [
+    "AwaitedReport",
     "Balance",
     "BlockedCopy",
     "Cluster",

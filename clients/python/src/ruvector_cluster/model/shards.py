@@ -10,6 +10,15 @@ from ..decode import Extra, extra_field
 from .enums import MigrationKind, MigrationPhase, NodeStatus, Open, ShardStatus, open_dataclass
 
 
+@dataclass(frozen=True)
+class AwaitedReport:
+    """A message that a data node owes. `report`: done, in_sync_set, retired or heartbeat."""
+
+    node: str
+    report: str
+    detail: str
+
+
 @open_dataclass
 class Shard:
     """`GET /v1/shards/{id}`. `status`: unassigned, active, degraded, migrating or unavailable."""
@@ -31,6 +40,8 @@ class Shard:
     vectors: Optional[int]
     revision: int
     extra: Extra = extra_field()
+    #: The reports that it waits for, including those of its migration. Empty in watches.
+    waiting_for: tuple[AwaitedReport, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True)
@@ -116,6 +127,8 @@ class Migration:
     updated_at: datetime
     revision: int
     extra: Extra = extra_field()
+    #: The reports that end its phase. Empty in watches.
+    waiting_for: tuple[AwaitedReport, ...] = field(default=(), compare=False)
 
     @property
     def is_ended(self) -> bool:

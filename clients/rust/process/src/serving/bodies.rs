@@ -1,4 +1,4 @@
-//! Bodies that keep their request in progress.
+//! Body wrappers that track whether their request is in progress.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use hyper::body::{Frame, Incoming, SizeHint};
 
 use super::RequestGuard;
 
-/// The body of a request, which is in progress once all of the body has arrived.
+/// A request body that marks its request as in progress once it has fully arrived.
 pub(super) struct RequestBody {
     pub(super) body: Incoming,
     pub(super) guard: Arc<RequestGuard>,
@@ -41,8 +41,8 @@ impl HttpBody for RequestBody {
     }
 }
 
-/// A chunk of a response. Its request is in progress until hyper has written the chunk and drops it: where the response is one large
-/// chunk, the body is gone long before.
+/// A response chunk that keeps its request in progress until hyper has written and dropped it. If the response is one large
+/// chunk, hyper drops the body much earlier.
 pub(super) struct ResponseChunk {
     bytes: Bytes,
     _guard: Arc<RequestGuard>,
@@ -62,7 +62,7 @@ impl Buf for ResponseChunk {
     }
 }
 
-/// The body of a response, whose request is in progress until the body and its chunks are gone.
+/// A response body. Its request is in progress until the body and all its chunks are dropped.
 pub(super) struct ResponseBody {
     pub(super) body: Body,
     pub(super) guard: Arc<RequestGuard>,

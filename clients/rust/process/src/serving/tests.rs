@@ -4,11 +4,11 @@ use tokio::task::JoinSet;
 
 use super::*;
 
-/// Long enough for anything here, on a loaded machine.
+/// A timeout that is long enough for any step, even on a loaded machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 const SLOTS: usize = 64;
 
-/// How a test reaches its listener, and steers it.
+/// The address of a test listener, and the handles that control it.
 struct Rig {
     addr: std::net::SocketAddr,
     /// Requests to `/held` that have arrived.
@@ -18,11 +18,11 @@ struct Rig {
     stop: CancellationToken,
 }
 
-/// More than the sockets of both sides take.
+/// Larger than the socket buffers of both sides.
 const LARGE_BYTES: usize = 64 << 20;
 
-/// A listener with `SLOTS` slots, which answers `/` at once, `/large` too, with much, `/held` once released, and `/body` when it
-/// has the whole body.
+/// Starts a listener with `SLOTS` slots. It answers `/` and `/large` (with a large body) immediately, `/held` once released, and
+/// `/body` once the whole body has arrived.
 async fn served() -> Rig {
     served_with(None).await
 }
@@ -52,7 +52,7 @@ async fn send(stream: &mut TcpStream, text: &str) {
     stream.write_all(text.as_bytes()).await.unwrap();
 }
 
-/// What arrives until the other side closes, or `end` has come.
+/// Reads until `end` has arrived or the peer closes.
 async fn read_to(stream: &mut TcpStream, end: &str) -> String {
     let reading = async {
         let (mut received, mut piece) = (String::new(), [0; 1_024]);
@@ -77,7 +77,7 @@ async fn connect(addr: std::net::SocketAddr) -> TcpStream {
 }
 
 #[tokio::test]
-async fn connections_that_send_nothing_or_little_lock_out_nobody() {
+async fn idle_and_slow_connections_do_not_lock_out_others() {
     let Rig { addr, .. } = served().await;
     let mut idle = Vec::new();
     for n in 0..SLOTS * 4 {
@@ -88,7 +88,7 @@ async fn connections_that_send_nothing_or_little_lock_out_nobody() {
             2 => "POST /body HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\nsome",
             _ => "PRI * HTTP/2.0\r\n",
         };
-        // Those before it may have been closed meanwhile; this one was just accepted, or waits to be.
+        // Earlier connections may have been evicted by now, but this one was just accepted or is still in the backlog.
         send(&mut stream, begun).await;
         idle.push(stream);
     }
@@ -98,7 +98,7 @@ async fn connections_that_send_nothing_or_little_lock_out_nobody() {
 }
 
 #[tokio::test]
-async fn a_connection_with_a_request_in_progress_is_not_evicted_and_further_ones_are_refused() {
+async fn busy_connections_are_not_evicted_and_new_ones_are_refused() {
     let Rig { addr, entered, release, .. } = served().await;
     let mut held = JoinSet::new();
     for _ in 0..SLOTS {
@@ -119,9 +119,9 @@ async fn a_connection_with_a_request_in_progress_is_not_evicted_and_further_ones
     assert!(ask(&mut connect(addr).await, "/", "here").await.ends_with("here"));
 }
 
-/// The connection counted as idle as soon as hyper had the answer, and a slow download of a large map was cut.
+/// A connection must not count as idle once hyper has the response, or a slow download of a large map would be cut off.
 #[tokio::test]
-async fn a_large_answer_that_is_read_slowly_is_not_cut_for_others() {
+async fn slow_download_is_not_evicted() {
     let builder = || reqwest::Client::builder().no_proxy();
     for client in [builder().http1_only(), builder().http2_prior_knowledge()] {
         let Rig { addr, .. } = served().await;
@@ -137,7 +137,7 @@ async fn a_large_answer_that_is_read_slowly_is_not_cut_for_others() {
 }
 
 #[tokio::test]
-async fn the_longest_idle_goes_first() {
+async fn longest_idle_connection_is_evicted_first() {
     let Rig { addr, .. } = served().await;
     let mut old = Vec::new();
     for _ in 0..SLOTS - 1 {
@@ -145,7 +145,7 @@ async fn the_longest_idle_goes_first() {
         ask(&mut stream, "/", "here").await;
         old.push(stream);
     }
-    // It is the oldest connection, and the one with the latest request.
+    // Make the oldest connection the most recently used one.
     tokio::time::sleep(Duration::from_millis(20)).await;
     let mut first = old.remove(0);
     ask(&mut first, "/", "here").await;
@@ -162,7 +162,7 @@ async fn the_longest_idle_goes_first() {
 }
 
 #[tokio::test]
-async fn requests_in_progress_are_finished_when_it_stops() {
+async fn shutdown_finishes_requests_in_progress() {
     let Rig { addr, entered, release, stop } = served().await;
     let (mut busy, mut idle) = (connect(addr).await, connect(addr).await);
     ask(&mut idle, "/", "here").await;
@@ -174,21 +174,20 @@ async fn requests_in_progress_are_finished_when_it_stops() {
     assert!(read_to(&mut busy, "never").await.starts_with("HTTP/1.1 200"));
 }
 
-/// The server waited for its rest without end.
 #[tokio::test]
-async fn half_a_request_does_not_hold_up_the_end() {
+async fn partial_request_does_not_block_shutdown() {
     let Rig { addr, stop, .. } = served().await;
     let mut half = connect(addr).await;
     send(&mut half, "GET / HTTP/1.1\r\nHost:").await;
-    // Accepted behind it.
+    // Once this later connection is served, the first one has been accepted.
     ask(&mut connect(addr).await, "/", "here").await;
     stop.cancel();
     assert_eq!(read_to(&mut half, "never").await, "", "it is closed");
 }
 
-/// A peer that had lost its power kept its slot for ever.
+/// Otherwise a peer that lost power would keep its slot forever.
 #[tokio::test]
-async fn a_silent_connection_is_probed_and_given_up() {
+async fn keepalive_and_user_timeout_are_set() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let _client = connect(listener.local_addr().unwrap()).await;
     let (stream, _) = listener.accept().await.unwrap();
@@ -196,16 +195,17 @@ async fn a_silent_connection_is_probed_and_given_up() {
     let socket = SockRef::from(&stream);
     assert!(socket.keepalive().unwrap());
     assert_eq!(socket.tcp_keepalive_time().unwrap(), KEEPALIVE_EVERY);
+    #[cfg(target_os = "linux")]
     assert_eq!(socket.tcp_user_timeout().unwrap(), Some(UNREAD_TIMEOUT));
 }
 
 #[tokio::test]
-async fn a_head_without_end_is_refused() {
+async fn oversized_headers_are_rejected() {
     let Rig { addr, .. } = served().await;
     let mut stream = connect(addr).await;
     send(&mut stream, "GET / HTTP/1.1\r\nHost: x\r\n").await;
     for n in 0..4_096 {
-        // It may be closed before all is written.
+        // The server may close the connection before everything is written.
         if stream.write_all(format!("x-{n}: {}\r\n", "y".repeat(100)).as_bytes()).await.is_err() {
             break;
         }
@@ -214,9 +214,9 @@ async fn a_head_without_end_is_refused() {
     assert!(received.is_empty() || received.starts_with("HTTP/1.1 431"), "{received}");
 }
 
-/// Answers to other nodes waited 40 ms for an acknowledgement now and then, and with them every hand-over.
+/// With Nagle's algorithm, responses to other nodes sometimes wait 40 ms for an ACK, which delays hand-overs.
 #[tokio::test]
-async fn no_connection_waits_to_fill_a_packet() {
+async fn tcp_nodelay_is_set() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (accepted, _) = listener.accept().await.unwrap();
@@ -225,7 +225,7 @@ async fn no_connection_waits_to_fill_a_packet() {
 }
 
 #[tokio::test]
-async fn handshakes_that_stall_lock_out_nobody() {
+async fn stalled_handshakes_do_not_lock_out_others() {
     let (authority, key) = (Authority::generate(now_ms()).unwrap(), NodeKey::generate().unwrap());
     let issued = authority.issue(NodeKind::Control, "n1", key.public_pem(), now_ms()).unwrap();
     let credentials = Credentials::of_node(&key, &issued).unwrap();

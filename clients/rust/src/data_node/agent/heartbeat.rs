@@ -1,6 +1,7 @@
 //! The heartbeat loop.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -10,16 +11,16 @@ use super::{AgentError, Session, SessionEnd, is_unknown};
 use crate::ids::{Revision, ShardId};
 use crate::wire::{FullHeartbeat, Heartbeat, HeartbeatRequest, HeldShard};
 
-/// How often a heartbeat lists all copies, in milliseconds (docs/design.md, "Commands and batches").
+/// How often a heartbeat lists all copies, in milliseconds (docs/internals/design.md, "Commands and batches").
 const FULL_EVERY_MS: u64 = 60_000;
 
-/// A heartbeat for new primaries waits this long, so that it covers all that begin within that time.
+/// A heartbeat for new primaries is delayed this long, so that it covers all primaries that start within that time.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// The state of this node's copies that the control nodes have acknowledged. Heartbeats list only what differs from it.
 #[derive(Default)]
 struct Acknowledged {
-    /// `None` for a copy whose last listing got no answer: the control nodes may have the old or the new state.
+    /// `None` for a copy whose last listing got no response: the control nodes may have the old or the new state.
     copies: BTreeMap<ShardId, Option<HeldShard>>,
     /// When all copies were last listed.
     full_at: Option<Instant>,
@@ -28,8 +29,8 @@ struct Acknowledged {
 }
 
 impl Session<'_> {
-    /// Sends a heartbeat at each interval, and at once when this node becomes primary of a shard with its epoch on disk: the
-    /// control nodes keep the copies that it replaces until they know. Ends with the session.
+    /// Sends a heartbeat at each interval, until the session ends. Also sends one immediately when this node has become a shard's
+    /// primary and persisted the epoch, because the control nodes keep the replaced copies until they learn that.
     pub(super) async fn heartbeats(&self) -> Result<SessionEnd, AgentError> {
         let mut ticks = tokio::time::interval(Duration::from_millis(self.heartbeat_interval_ms));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -39,8 +40,8 @@ impl Session<'_> {
                 _ = ticks.tick() => {}
                 () = self.agent.lease.renewal_requested() => tokio::time::sleep(BATCH_DELAY).await,
             }
-            // If the answer showed that the node was behind, another heartbeat follows once it has caught up. Only that one
-            // reports the installed revision, and only that one lets the leader take a node that is down for alive.
+            // If the response showed that the node was behind, send another heartbeat once it has caught up. Only that one
+            // reports the installed revision, which the leader needs to mark a down node as alive.
             while let Beat::CaughtUp = match self.heartbeat(&mut acknowledged).await? {
                 Ok(beat) => beat,
                 Err(ended) => return Ok(ended),
@@ -48,11 +49,30 @@ impl Session<'_> {
         }
     }
 
+    /// Has the host persist the session's incarnation. Runs separately from heartbeats, so that a slow disk doesn't delay the
+    /// lease. Never returns.
+    pub(super) async fn store_incarnation(&self) -> Infallible {
+        let mut is_logged = false;
+        loop {
+            match self.agent.host.store_incarnation(self.incarnation).await {
+                Ok(true) => break,
+                Err(error) if !std::mem::replace(&mut is_logged, true) => {
+                    tracing::warn!(node = %self.agent.config.node, %error, "trying again");
+                }
+                Ok(false) | Err(_) => {}
+            }
+            tokio::time::sleep(Duration::from_millis(self.heartbeat_interval_ms)).await;
+        }
+        self.is_stored.store(true, Ordering::Relaxed);
+        self.agent.lease.renew_soon();
+        std::future::pending().await
+    }
+
     async fn heartbeat(
         &self,
         acknowledged: &mut Acknowledged,
     ) -> Result<Result<Beat, SessionEnd>, AgentError> {
-        // Read before the copies, whose state then holds under these assignments.
+        // Read the revision first, so that the state of the copies reflects at least these assignments.
         let installed = self.installer.revision();
         let now = self.agent.host.held();
         acknowledged.want_all |= self.list_all.swap(false, Ordering::Relaxed);
@@ -67,7 +87,7 @@ impl Session<'_> {
             .filter(|held| full || acknowledged.copies.get(&held.id) != Some(&Some(**held)))
             .copied()
             .collect();
-        // Until an answer comes the listed state counts as unknown. So it is listed again, even if it returns to the last
+        // Until a response arrives, the listed state counts as unknown. So it is listed again, even if it reverts to the last
         // acknowledged state.
         shards.iter().for_each(|held| acknowledged.mark_unknown(held.id));
         let request = HeartbeatRequest {
@@ -79,7 +99,8 @@ impl Session<'_> {
         };
         let mut request = FullHeartbeat::from(Heartbeat::new(request, self.agent.host.trouble()));
         request.disk_total_bytes = self.agent.host.disk_total_bytes();
-        // Counting the lease from the first attempt is on the safe side.
+        request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);
+        // Counting the lease from the first attempt is conservative.
         let sent_ms = self.agent.clock.boot_ms();
         let (attempt_ms, call_ms) = self.timeouts_ms();
         let node = &self.agent.config.node;
@@ -101,13 +122,14 @@ impl Session<'_> {
         self.catch_up_after(installed, answer.assigned_revision, answered.by).await
     }
 
-    /// The timeouts of an attempt and of a whole heartbeat: after half an interval without an answer the next control node is tried.
+    /// Returns the timeouts of one attempt and of a whole heartbeat. After half an interval without a response, the next control
+    /// node is tried.
     pub(super) fn timeouts_ms(&self) -> (u64, u64) {
         let attempt_ms = (self.heartbeat_interval_ms / 2).max(5);
         (attempt_ms, attempt_ms.saturating_mul(2 * self.agent.control.coordinators() as u64))
     }
 
-    /// Fetches assignments if the heartbeat's answer names newer ones.
+    /// Fetches assignments if the heartbeat's response names a newer revision.
     async fn catch_up_after(
         &self,
         sent_installed: Revision,

@@ -1,4 +1,4 @@
-//! Assignments: the long poll, and installing the answers one after the other.
+//! Long-polls for assignments, and installs them sequentially.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use crate::control::{Backoff, ControlError};
 use crate::ids::{Incarnation, Revision, ShardId};
 use crate::wire::{Assignment, AssignmentsResponse, Role};
 
-/// After so many failures in a row to put assignments in force the agent ends.
+/// The agent exits after this many consecutive failures to install assignments.
 const MAX_INSTALL_FAILURES: u32 = 100;
 
-/// The assignments in force. The lock is held while newer ones are installed, so that answers are installed one after the other.
+/// The installed assignments. The lock is held during an installation, which serializes installations.
 pub(super) struct Installer {
     incarnation: Incarnation,
     in_force: Mutex<InForce>,
@@ -28,12 +28,12 @@ struct InForce {
     failures: u32,
 }
 
-/// The result of installing an answer.
+/// The result of installing a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Installed {
-    /// The assignments are in force, or changed nothing.
+    /// The assignments are installed, or changed nothing.
     Yes,
-    /// They are older than those in force, or of an older generation.
+    /// They are older than the installed ones, or from an older generation.
     Older,
     /// The host failed. The assignments have to be fetched again.
     Failed,
@@ -46,25 +46,25 @@ impl Installer {
         Self { incarnation, in_force: Mutex::default(), revision: watch::channel(Revision(0)).0 }
     }
 
-    /// The revision in force.
+    /// Returns the installed revision.
     pub(super) fn revision(&self) -> Revision {
         *self.revision.borrow()
     }
 
-    /// Changes with each revision that is put in force.
+    /// Subscribes to the installed revision.
     pub(super) fn revisions(&self) -> watch::Receiver<Revision> {
         self.revision.subscribe()
     }
 
-    /// The assignments in force.
+    /// Returns the installed assignments.
     pub(super) async fn assignments(&self) -> Arc<BTreeMap<ShardId, Assignment>> {
         self.in_force.lock().await.assignments.clone()
     }
 }
 
 impl Session<'_> {
-    /// The long poll of assignments; ends with the session. It uses the control node that answers heartbeats, and changes with
-    /// it. A control node that hangs with open connections would otherwise delay new assignments for half a minute.
+    /// Long-polls for assignments until the session ends. Always polls the control node that currently responds to heartbeats.
+    /// Otherwise a control node that hangs with open connections would delay new assignments for half a minute.
     pub(super) async fn poll_assignments(&self) -> Result<SessionEnd, AgentError> {
         let mut backoff = Backoff::new(20, 1_000);
         let mut since = Revision(0);
@@ -94,7 +94,7 @@ impl Session<'_> {
                 Err(error) if is_unknown(&error) => return Ok(SessionEnd::Unknown),
                 Err(error) => {
                     tracing::debug!(%node, %error, "assignments could not be read");
-                    // There is no delta since a compacted revision, so the whole set is read.
+                    // A compacted revision has no delta, so fetch the whole set.
                     since = if is_compacted(&error) { Revision(0) } else { self.installer.revision() };
                 }
             }
@@ -102,7 +102,8 @@ impl Session<'_> {
         }
     }
 
-    /// Fetches assignments of at least the revision `assigned`. Tries the control node `by` first, since it has named that revision.
+    /// Fetches assignments of at least the revision `assigned`. Tries the control node `by` first, since it returned that
+    /// revision.
     pub(super) async fn catch_up(
         &self,
         assigned: Revision,
@@ -120,7 +121,7 @@ impl Session<'_> {
                 },
                 Err(error) if is_unknown(&error) => return Ok(Some(SessionEnd::Unknown)),
                 Err(error) if is_compacted(&error) => since = Revision(0),
-                // The next heartbeat names the revision again, and the control node that answers it is tried then.
+                // The next heartbeat's response names the revision again, and the fetch is then retried at that control node.
                 Err(_) => return Ok(None),
             }
             if self.installer.revision() < assigned {
@@ -143,6 +144,9 @@ impl Session<'_> {
         let update = in_force.merge(answer);
         let is_news =
             !update.changed.is_empty() || !update.removed.is_empty() || in_force.revision == Revision(0);
+        if is_news {
+            self.agent.memory.note_assignments(&self.agent.config.node, &update).await;
+        }
         if is_news && let Err(error) = self.agent.host.install(&update).await {
             in_force.failures += 1;
             tracing::error!(node = %self.agent.config.node, %error, "assignments could not be put in force");
@@ -172,8 +176,8 @@ impl Session<'_> {
 }
 
 impl InForce {
-    /// Applies `answer` to the assignments in force. A delta since an older revision than theirs will do, since it has the newest
-    /// state of each shard that it names.
+    /// Merges `answer` into the installed assignments. A delta from an older revision works too, since it has the latest state of
+    /// each shard that it lists.
     fn merge(&self, answer: AssignmentsResponse) -> AssignmentUpdate {
         let mut all = if answer.full { BTreeMap::new() } else { self.assignments.as_ref().clone() };
         for shard in &answer.removed {

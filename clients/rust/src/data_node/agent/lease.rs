@@ -6,11 +6,12 @@ use tokio::sync::Notify;
 use crate::clock::Clock;
 use crate::ids::{Incarnation, Revision};
 
-/// Grants that wait for assignments. Usually there are few: one for each heartbeat until the node has caught up, and only the
-/// newest for each revision. Beyond this limit the oldest is dropped, which can only shorten the lease.
+/// The maximum number of grants that wait for assignments. Usually there are few: one per heartbeat until the node has caught up,
+/// and only the newest for each revision. Beyond this limit the oldest is dropped, which can only shorten the lease.
 const MAX_PENDING_GRANTS: usize = 64;
 
-/// The lease of one session, by rule 4 of docs/design.md, "Leases". Pure: times are passed in, in milliseconds of the boot clock.
+/// The lease of one session, following rule 4 of docs/internals/design.md, "Leases". It reads no clock: callers pass times in
+/// milliseconds of the boot clock.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Lease {
     installed: Revision,
@@ -25,8 +26,8 @@ struct Grant {
 }
 
 impl Lease {
-    /// Takes a grant of `lease_ms`, the answer to a heartbeat that was sent at `sent_ms`. It counts once the assignments of
-    /// revision `assigned` are in force.
+    /// Records a grant of `lease_ms` in response to a heartbeat that was sent at `sent_ms`. The grant takes effect once the
+    /// assignments of revision `assigned` are installed.
     pub fn granted(&mut self, sent_ms: u64, lease_ms: u64, assigned: Revision) {
         let grant = Grant { assigned, until_ms: sent_ms.saturating_add(lease_ms) };
         if assigned <= self.installed || is_on(Mutant::GrantBeforeInstalled) {
@@ -44,7 +45,8 @@ impl Lease {
         }
     }
 
-    /// Notes that assignments of `revision` are in force. Grants that waited for them count now, from the sending of their heartbeat.
+    /// Records that the assignments of `revision` are installed. Grants that waited for them take effect, counted from when their
+    /// heartbeat was sent.
     pub fn installed(&mut self, revision: Revision) {
         self.installed = self.installed.max(revision);
         let (now_count, still_wait) = self.pending.iter().partition(|grant| grant.assigned <= self.installed);
@@ -55,23 +57,23 @@ impl Lease {
         }
     }
 
-    /// The end of the lease; 0 before the first grant counts.
+    /// Returns the lease expiry, or 0 until the first grant takes effect.
     pub fn until_ms(&self) -> u64 {
         self.until_ms
     }
 
-    /// The revision of the assignments in force.
+    /// Returns the revision of the installed assignments.
     pub fn installed_revision(&self) -> Revision {
         self.installed
     }
 
-    /// Whether the lease runs at `now_ms`, which has to be before its end.
+    /// Whether the lease is valid at `now_ms`. The expiry time itself is excluded.
     pub fn runs(&self, now_ms: u64) -> bool {
         now_ms < self.until_ms
     }
 }
 
-/// The node's lease, for all code that answers requests. Cloning is cheap.
+/// A shared handle to the node's lease, for all code that serves requests. Cloning is cheap.
 #[derive(Clone)]
 pub struct LeaseWatch {
     clock: Arc<dyn Clock>,
@@ -80,23 +82,23 @@ pub struct LeaseWatch {
 }
 
 impl LeaseWatch {
-    /// No lease yet.
+    /// Creates a handle without a lease.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, held: Arc::default(), renewal: Arc::default() }
     }
 
-    /// Whether the lease of the current session runs now. A primary checks this right before it answers.
+    /// Whether the current session's lease is valid now. A primary checks this right before it responds.
     pub fn runs(&self) -> bool {
         let now_ms = self.clock.boot_ms();
         self.held().1.runs(now_ms)
     }
 
-    /// The end of the lease on the boot clock; 0 while there is none.
+    /// Returns the lease expiry on the boot clock, or 0 if there is no lease.
     pub fn until_ms(&self) -> u64 {
         self.held().1.until_ms()
     }
 
-    /// The session's incarnation; 0 while there is none.
+    /// Returns the session's incarnation, or 0 if there is no session.
     pub fn incarnation(&self) -> Incarnation {
         self.held().0
     }
@@ -138,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_is_counted_from_the_sending() {
+    fn lease_counts_from_heartbeat_send_time() {
         let mut lease = Lease::default();
         assert!(!lease.runs(0), "there is none before the first grant");
         lease.installed(Revision(5));
@@ -148,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_waits_for_the_assignments_that_it_names_and_then_counts_from_its_sending() {
+    fn grant_waits_for_its_assignments() {
         let mut lease = Lease::default();
         lease.installed(Revision(5));
         lease.granted(100, 4_000, Revision(5));
@@ -162,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_comes_late_shortens_nothing() {
+    fn late_response_does_not_shorten_lease() {
         let mut lease = Lease::default();
         lease.granted(2_000, 4_000, Revision(0));
         lease.granted(1_000, 4_000, Revision(0));
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn grants_that_wait_are_bounded_and_the_newest_are_kept() {
+    fn pending_grants_are_bounded_and_newest_kept() {
         let mut lease = Lease::default();
         for n in 1..=200 {
             lease.granted(n, 4_000, Revision(n));

@@ -1,12 +1,12 @@
-//! An orderly stop: the node ends its lease early and reports that, so that no other node has to wait until the lease runs out.
+//! Graceful shutdown: the node ends its lease early and reports that, so that no other node has to wait for the lease to expire.
 //!
-//! 1. Requests under way are answered while heartbeats go on ([`ShardHost::finish`](super::ShardHost::finish)).
-//! 2. The lease ends, and from then on nothing is answered under it.
-//! 3. The node reports that it has stopped. The control nodes take it for down at once: they promote in-sync copies on other
-//!    nodes, and primaries no longer wait for its copies.
-//! 4. The node goes on answering other nodes until its assignments show that none waits for it.
+//! 1. Requests in flight complete while heartbeats continue ([`ShardHost::finish`](super::ShardHost::finish)).
+//! 2. The lease ends, and the node serves nothing under it from then on.
+//! 3. The node reports that it has stopped. The control nodes mark it down immediately. They promote in-sync copies on other
+//!    nodes, and primaries stop waiting for its copies.
+//! 4. The node keeps responding to other nodes until its assignments show that none waits for it.
 //!
-//! The steps after 2 only save time. If the report is lost, the other nodes wait until the lease has run out, as after a crash.
+//! Steps 3 and 4 only save time. If the report is lost, the other nodes wait for the lease to expire, as after a crash.
 
 use std::time::Duration;
 
@@ -17,15 +17,15 @@ use super::{AgentError, Session, SessionEnd};
 use crate::ids::NodeId;
 use crate::wire::{Assignment, Heartbeat, HeartbeatRequest};
 
-/// How long a node that has ended its lease waits until others have taken over.
+/// How long a node that has ended its lease waits for others to take over.
 const LEAVE_WAIT: Duration = Duration::from_secs(2);
 
 /// Timeout for reading the assignments, since an installation may hang.
 const READ_WAIT: Duration = Duration::from_millis(500);
-/// Timeout for finishing the requests under way, since the host may hang.
+/// Timeout for completing the requests in flight, since the host may hang.
 const FINISH_WAIT: Duration = Duration::from_secs(15);
 
-/// The report is repeated after so long, since a new leader may not have it.
+/// The interval at which the report is repeated, since a new leader may not have it.
 const REPORT_AGAIN: Duration = Duration::from_millis(500);
 
 impl Session<'_> {
@@ -58,14 +58,15 @@ impl Session<'_> {
         while self.report_stop().await && timeout(REPORT_AGAIN, self.until_unfollowed()).await.is_err() {}
     }
 
-    /// Reports the end of the lease. Returns whether the control nodes took that in; those of older builds don't, and wait for
-    /// the lease.
+    /// Reports the end of the lease. Returns whether the control nodes accepted that. Older builds don't, and wait for the lease
+    /// to expire.
     async fn report_stop(&self) -> bool {
         let request = HeartbeatRequest {
             incarnation: self.incarnation,
             installed_revision: self.installer.revision(),
             partial: true,
-            shards: Vec::new(),
+            // The final positions become checkpoints.
+            shards: self.agent.host.held(),
             disk_free_bytes: None,
         };
         let mut trouble = self.agent.host.trouble();
@@ -75,7 +76,7 @@ impl Session<'_> {
         let node = &self.agent.config.node;
         match self.agent.control.report_heartbeat(node, &request, attempt_ms, call_ms).await {
             Ok(answered) => {
-                // The long poll of assignments changes to the control node that answered.
+                // Switch the long poll for assignments to the control node that responded.
                 self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by));
                 answered.body.lease_ms == 0
             }

@@ -10,10 +10,10 @@ use crate::control::{Backoff, ControlClient};
 use crate::ids::Incarnation;
 use crate::wire::{Report, ReportsRequest, ReportsResponse};
 
-/// Most reports in one request. Control nodes take up to 1,000 changes in one command.
+/// The maximum number of reports in one request. Control nodes accept up to 1,000 changes in one command.
 const MAX_BATCH: usize = 500;
 
-/// Most reports in the queue. A host repeats a report that found it full.
+/// The queue's capacity. If the queue is full, the host repeats the report later.
 const MAX_QUEUED: usize = 8_192;
 
 #[derive(Debug)]
@@ -30,8 +30,8 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    /// Queues a report of the session of `incarnation`. The answer comes back with `tag`. A report of an older session is dropped
-    /// unsent. Returns whether it was queued; if not, the host has to repeat it.
+    /// Queues a report for the session of `incarnation`. Its result is delivered with `tag`. A report of an older session is
+    /// dropped unsent. Returns whether the report was queued; if not, the host has to repeat it.
     pub fn send(&self, incarnation: Incarnation, tag: u64, report: Report) -> bool {
         self.queue.try_send(Queued { incarnation, tag, report }).is_ok()
     }
@@ -44,7 +44,7 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// The two ends of a queue.
+    /// Creates a queue, and returns both ends.
     pub fn new() -> (Reporter, Self) {
         let (queue, receiver) = mpsc::channel(MAX_QUEUED);
         (Reporter { queue }, Self { queue: Some(receiver) })
@@ -64,13 +64,13 @@ impl Outbox {
         Some((queued.incarnation, queued.tag, queued.report))
     }
 
-    /// The next reports of the session, at least one, with their tags.
+    /// Waits for at least one report of the session, and returns a batch with its tags.
     async fn next_batch(&mut self, incarnation: Incarnation) -> (Vec<u64>, Vec<Report>) {
         let Some(queue) = &mut self.queue else { return std::future::pending().await };
         loop {
             let mut taken = Vec::new();
             if queue.recv_many(&mut taken, MAX_BATCH).await == 0 {
-                // The host has dropped its end. The session goes on without reports.
+                // The host has dropped its end. The session continues without reports.
                 return std::future::pending().await;
             }
             taken.retain(|queued: &Queued| queued.incarnation == incarnation);
@@ -93,7 +93,7 @@ impl Session<'_> {
         }
     }
 
-    /// Sends a batch until it is answered, since a lost report would delay a migration until its timeout.
+    /// Retries a batch until it gets a response, since a lost report would stall a migration until its timeout.
     async fn send_batch(
         &self,
         tags: &[u64],

@@ -26,17 +26,17 @@ impl Clock for ManualClock {
 struct Control {
     incarnation: AtomicU64,
     generation: AtomicU64,
-    /// Named by grants.
+    /// The revision that grants name.
     assigned: AtomicU64,
-    /// Of the assignments that it gives out.
+    /// The revision of the assignments that it serves.
     published: AtomicU64,
-    /// Registrations that are answered with 503, followed by one that is refused.
+    /// How many registrations fail. The last of them is rejected with 409, the others get 503.
     failing: AtomicU64,
     /// Heartbeats are answered with 503 while it is not 0.
     rejecting: AtomicU64,
-    /// The control node of this number, from 1, hangs: its connections stay open, and it answers nothing.
+    /// The number, counted from 1, of the control node that hangs: its connections stay open, and it never responds.
     paused: AtomicU64,
-    /// The node's lease, and whether it ran each time the node reported its stop.
+    /// The node's lease, and whether it was still valid each time the node reported its stop.
     lease: Mutex<Option<LeaseWatch>>,
     ran_as_it_stopped: Mutex<Vec<bool>>,
 }
@@ -44,14 +44,14 @@ struct Control {
 #[derive(Default)]
 struct Host {
     generation: AtomicU64,
-    /// Thousandths a second of its one copy.
+    /// The read rate of its one copy, in thousandths per second.
     reads: AtomicU64,
     /// Whether there is another copy, of shard 4.
     has_another: AtomicBool,
     begun: Mutex<Vec<u64>>,
     installed: Mutex<Vec<AssignmentUpdate>>,
     results: Mutex<Vec<(Report, ReportResult)>>,
-    /// Has something to report as soon as a session begins.
+    /// If set, the host sends a report as soon as a session starts.
     reporter: Mutex<Option<Reporter>>,
     /// Which of `finish` and `pause` were called.
     calls: Mutex<Vec<&'static str>>,
@@ -139,6 +139,9 @@ impl Control {
             };
             return Response::Json(200, serde_json::to_string(&answer).unwrap());
         }
+        if request.target.ends_with("/history") {
+            return Response::Json(200, format!(r#"{{"generation":{generation}}}"#));
+        }
         if request.target.ends_with("/reports") {
             let request: ReportsRequest = serde_json::from_str(&request.body).unwrap();
             let results = vec![r#"{"accepted":true}"#; request.reports.len()].join(",");
@@ -196,7 +199,7 @@ async fn rig() -> Rig {
     rig_with(0, 15_000, 1).await
 }
 
-/// `failing` as in [`Control`]; calls are given up after `deadline_ms`; so many control nodes.
+/// Starts `count` control nodes. `failing` is as in [`Control`]. Calls time out after `deadline_ms`.
 async fn rig_with(failing: u64, deadline_ms: u64, count: u64) -> Rig {
     let control = Arc::new(Control::default());
     for field in [&control.generation, &control.assigned, &control.published] {
@@ -242,13 +245,13 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn the_lease_begins_with_the_first_answered_heartbeat_and_runs_out_by_itself() {
+async fn lease_starts_with_first_grant_and_expires() {
     let rig = rig().await;
     until("a lease", || rig.lease.runs()).await;
     assert_eq!(rig.lease.until_ms(), 6_000);
     rig.clock.0.store(5_700, Ordering::SeqCst);
     until("an extension", || rig.lease.until_ms() == 6_700).await;
-    // From here the control node grants nothing that counts: it names assignments that nobody publishes.
+    // From here on, grants have no effect: they name a revision that is never published.
     rig.control.assigned.store(50, Ordering::SeqCst);
     let beats = rig.node.requests().len();
     until("two more requests", || rig.node.requests().len() > beats + 1).await;
@@ -258,7 +261,7 @@ async fn the_lease_begins_with_the_first_answered_heartbeat_and_runs_out_by_itse
     assert!(!rig.lease.runs());
 }
 
-/// A paused leader held the long poll, and with it what this node was to lead, for half a minute.
+/// A paused leader must not hold the long poll, and with it new assignments, for half a minute.
 #[tokio::test]
 async fn assignments_come_from_the_control_node_that_answers_heartbeats() {
     let rig = rig_with(0, 15_000, 2).await;
@@ -275,7 +278,7 @@ async fn assignments_come_from_the_control_node_that_answers_heartbeats() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_behind_fetches_and_reports_that_with_its_next_heartbeat() {
+async fn lagging_node_fetches_and_reports_revision() {
     let rig = rig().await;
     until("a lease", || rig.lease.runs()).await;
     rig.control.published.store(9, Ordering::SeqCst);
@@ -292,7 +295,7 @@ async fn a_node_that_is_behind_fetches_and_reports_that_with_its_next_heartbeat(
 }
 
 #[tokio::test]
-async fn heartbeats_after_the_first_name_only_what_changed() {
+async fn later_heartbeats_list_only_changes() {
     let rig = rig().await;
     let beats = || -> Vec<HeartbeatRequest> {
         let requests = rig.node.requests();
@@ -305,10 +308,10 @@ async fn heartbeats_after_the_first_name_only_what_changed() {
     assert!(beats()[2].partial && beats()[2].shards.is_empty());
 }
 
-/// A control node may have taken in a heartbeat whose answer was lost. The rate in it stayed for up to a minute, since the node
-/// compared the next one with the last acknowledged rate.
+/// A control node may have applied a heartbeat whose response was lost. Comparing only with the last acknowledged rate would
+/// leave that heartbeat's rate in place for up to a minute.
 #[tokio::test]
-async fn a_listing_without_an_answer_is_corrected() {
+async fn unanswered_listing_is_corrected() {
     let rig = rig().await;
     until("a lease", || rig.lease.runs()).await;
     let rates = || -> Vec<u64> {
@@ -329,9 +332,9 @@ async fn a_listing_without_an_answer_is_corrected() {
     assert_eq!(rates().last(), Some(&0));
 }
 
-/// The control nodes may have taken in the heartbeat, and would have kept the copy in their list.
+/// The control nodes may have applied the heartbeat, and would keep the copy in their list.
 #[tokio::test]
-async fn a_copy_that_only_a_heartbeat_without_an_answer_listed_is_taken_back() {
+async fn copy_from_unanswered_heartbeat_is_withdrawn() {
     let rig = rig().await;
     let last = || {
         let requests = rig.node.requests();
@@ -347,10 +350,10 @@ async fn a_copy_that_only_a_heartbeat_without_an_answer_listed_is_taken_back() {
     until("a whole list", || last() == (false, vec![3])).await;
 }
 
-/// A copy that was deleted and made anew between two heartbeats looked as it had before, and was not listed: the leader, which
-/// had forgotten the old one, let a hand-over to it wait for a minute.
+/// A copy that is deleted and recreated between two heartbeats looks unchanged. The leader has forgotten it, so without a full
+/// list a hand-over to it would wait for a minute.
 #[tokio::test]
-async fn after_a_copy_was_reported_as_deleted_all_are_listed_again() {
+async fn deletion_report_triggers_full_listing() {
     let rig = rig().await;
     let full = || {
         let requests = rig.node.requests();
@@ -365,7 +368,7 @@ async fn after_a_copy_was_reported_as_deleted_all_are_listed_again() {
 }
 
 #[tokio::test]
-async fn an_incarnation_that_is_no_longer_known_ends_the_lease_and_registers_again() {
+async fn unknown_incarnation_triggers_registration() {
     let rig = rig().await;
     until("a lease", || rig.lease.runs()).await;
     rig.control.incarnation.store(7, Ordering::SeqCst);
@@ -374,7 +377,7 @@ async fn an_incarnation_that_is_no_longer_known_ends_the_lease_and_registers_aga
 }
 
 #[tokio::test]
-async fn a_lower_generation_grants_nothing_and_a_higher_one_is_saved_first() {
+async fn lower_generation_is_ignored_and_higher_is_saved() {
     let rig = rig().await;
     until("a lease", || rig.lease.runs()).await;
     assert_eq!(rig.host.generation(), 1);
@@ -391,7 +394,7 @@ async fn a_lower_generation_grants_nothing_and_a_higher_one_is_saved_first() {
 }
 
 #[tokio::test]
-async fn reports_are_sent_in_order_and_those_of_an_older_session_are_not() {
+async fn reports_keep_order_and_old_sessions_are_dropped() {
     let rig = rig().await;
     until("a session", || rig.lease.incarnation() == Incarnation(1)).await;
     assert!(rig.reporter.send(Incarnation(0), 0, Report::new(ShardId(1), Epoch(1))));
@@ -405,7 +408,7 @@ async fn reports_are_sent_in_order_and_those_of_an_older_session_are_not() {
 }
 
 #[tokio::test]
-async fn a_registration_without_an_answer_is_repeated_under_its_key_and_a_refused_one_is_not() {
+async fn registration_reuses_key_unless_rejected() {
     let rig = rig_with(4, 60, 1).await;
     until("a session", || rig.lease.incarnation() == Incarnation(1)).await;
     let requests = rig.node.requests();
@@ -420,14 +423,14 @@ async fn a_registration_without_an_answer_is_repeated_under_its_key_and_a_refuse
 }
 
 #[tokio::test]
-async fn what_is_reported_as_a_session_begins_is_answered() {
+async fn report_at_session_start_gets_result() {
     let rig = rig_with(1, 15_000, 1).await;
     until("a result", || !rig.host.results.lock().unwrap().is_empty()).await;
     assert_eq!(rig.host.results.lock().unwrap()[0].0.shard, ShardId(7));
 }
 
 #[tokio::test]
-async fn a_node_that_stops_reports_it_once_its_lease_is_over_and_nothing_is_answered_any_more() {
+async fn stop_is_reported_after_lease_ends() {
     let rig = rig().await;
     until("a lease", || rig.lease.runs()).await;
     rig.host.calls.lock().unwrap().clear();
@@ -439,7 +442,7 @@ async fn a_node_that_stops_reports_it_once_its_lease_is_over_and_nothing_is_answ
 
 /// A node that stops does not wait for control nodes that are gone.
 #[tokio::test]
-async fn a_node_that_stops_without_control_nodes_ends_all_the_same() {
+async fn node_stops_without_control_nodes() {
     let rig = rig().await;
     until("a lease", || rig.lease.runs()).await;
     rig.control.rejecting.store(1, Ordering::SeqCst);

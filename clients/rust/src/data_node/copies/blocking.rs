@@ -1,7 +1,7 @@
-//! An adapter for stores whose calls block: it runs them on tokio's threads for blocking calls.
+//! An adapter that runs the calls of a blocking store on tokio's blocking threads.
 //!
-//! Caveats: panics of a store are caught only in builds where panics don't abort the process, unlike this workspace's release
-//! profile. A call runs to its end even if its caller has gone. The shell always waits.
+//! Caveats: a store's panics are caught only in builds that unwind; this workspace's release profile aborts. A call runs to
+//! completion even if its caller has cancelled. The shell always waits for the result.
 
 use std::sync::Arc;
 
@@ -14,17 +14,16 @@ use crate::replica::store::{ReplicaStore, StoreAction, StoreError, StoreResult, 
 
 /// A [`ReplicaStore`] for the shell. All calls but [`size`](BlockingStore::size) may block.
 pub trait BlockingStore: ReplicaStore + 'static {
-    /// As [`CopyStore::size`].
+    /// See [`CopyStore::size`].
     fn size(&self) -> Option<CopySize>;
 
-    /// As [`CopyStore::failing`].
+    /// See [`CopyStore::failing`].
     fn failing(&self) -> Option<Failing> {
         None
     }
 
-    /// Carries out `actions` in order, and returns their results. Fewer results than actions mean that the next action found no
-    /// space, or the fault that [`failing`](BlockingStore::failing) names. A store whose appends can share an fsync overrides
-    /// this.
+    /// Executes `actions` in order, and returns their results. Fewer results than actions mean that the next action hit a full
+    /// disk, or the fault that [`failing`](BlockingStore::failing) returns. Override this if appends can share an fsync.
     fn carry_out_all(&self, actions: &[StoreAction]) -> Vec<StoreResult> {
         let mut results = Vec::new();
         for action in actions {
@@ -40,24 +39,24 @@ pub trait BlockingStore: ReplicaStore + 'static {
         results
     }
 
-    /// As [`CopyStore::tend`].
+    /// See [`CopyStore::tend`].
     ///
     /// # Errors
-    /// If that failed. The results of later actions show the consequences.
+    /// If the maintenance failed. The results of later actions show the consequences.
     fn tend(&self, _idle: Idle) -> Result<bool, StoreError> {
         Ok(false)
     }
 
-    /// As [`CopyStore::close`].
+    /// See [`CopyStore::close`].
     ///
     /// # Errors
-    /// When that failed.
+    /// If closing failed.
     fn close(&self) -> Result<(), StoreError> {
         Ok(())
     }
 }
 
-/// A [`BlockingStore`] as a [`CopyStore`].
+/// Adapts a [`BlockingStore`] to [`CopyStore`].
 #[derive(Debug)]
 pub struct Blocking<S>(Arc<S>);
 
@@ -67,7 +66,7 @@ impl<S: BlockingStore> Blocking<S> {
         Self(Arc::new(store))
     }
 
-    /// Runs `call` on a thread for blocking calls. `None` if it panicked, or the process ends.
+    /// Runs `call` on a blocking thread. Returns `None` if it panicked, or the process is exiting.
     pub async fn run<T, F>(&self, call: F) -> Option<T>
     where
         T: Send + 'static,

@@ -1,4 +1,4 @@
-//! The fault of a store that can't be written or read for now.
+//! Temporary faults that keep a store from being written or read.
 
 use crate::ids::ShardId;
 use crate::wire::{CopyFault, FailingCopy};
@@ -6,7 +6,7 @@ use crate::wire::{CopyFault, FailingCopy};
 /// The longest detail that a heartbeat can carry, in bytes (`FailingCopy::detail`).
 const MAX_DETAIL_BYTES: usize = 256;
 
-/// Causes by words in the text of an error, in lower case. Databases often pass the system's errors on as text only.
+/// The lower-case substrings of error messages that identify each cause. Databases often pass system errors on only as text.
 const WORDS: &[(CopyFault, &[&str])] = &[
     (
         CopyFault::DiskFull,
@@ -24,7 +24,7 @@ pub struct Failing {
 }
 
 impl Failing {
-    /// A fault with the store's description, of which the beginning is kept.
+    /// Creates a fault with the store's description, truncated if it is too long.
     #[must_use]
     pub fn new(cause: CopyFault, detail: impl Into<String>) -> Self {
         let mut detail = detail.into();
@@ -32,7 +32,7 @@ impl Failing {
         Self { cause, detail }
     }
 
-    /// The fault that the text of an error describes. `None` if the error does not come from the system, since then it is permanent.
+    /// Classifies an error by its message. Returns `None` if it is not a system error, and therefore permanent.
     #[must_use]
     pub fn told_by(error: &str) -> Option<Self> {
         let lower = error.to_lowercase();
@@ -40,24 +40,24 @@ impl Failing {
         WORDS.iter().find(says).map(|(cause, _)| Self::new(*cause, error))
     }
 
-    /// The cause, for programs.
+    /// Returns the machine-readable cause.
     #[must_use]
     pub fn cause(&self) -> CopyFault {
         self.cause
     }
 
-    /// The store's description, for people; at most 256 bytes.
+    /// Returns the store's human-readable description, at most 256 bytes.
     #[must_use]
     pub fn detail(&self) -> &str {
         &self.detail
     }
 
-    /// The failing copy of `shard`, for a heartbeat.
+    /// Returns the heartbeat entry for the failing copy of `shard`.
     pub(crate) fn of(&self, shard: ShardId) -> FailingCopy {
         FailingCopy { shard, cause: self.cause, detail: self.detail.clone() }
     }
 
-    /// What an operator can do about it.
+    /// Returns what an operator can do about the fault.
     pub(super) fn remedy(&self) -> &'static str {
         match self.cause {
             CopyFault::DiskFull => "make room on its disk",
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cause_is_found_in_what_a_database_says() {
+    fn cause_is_derived_from_error_message() {
         let full = std::io::Error::from_raw_os_error(28);
         for (error, cause) in [
             (format!("Storage error: I/O error: {full}"), Some(CopyFault::DiskFull)),
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_detail_is_cut_between_letters() {
+    fn long_detail_is_truncated_at_char_boundary() {
         let failing = Failing::new(CopyFault::Store, "ä".repeat(200));
         assert_eq!(failing.detail().len(), 256);
         assert!(Failing::new(CopyFault::Store, format!("x{}", "ä".repeat(200))).detail().len() == 255);

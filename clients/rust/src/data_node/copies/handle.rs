@@ -13,10 +13,10 @@ use crate::ids::{Epoch, ShardId};
 use crate::replica::event::{Operation, Refusal, Reply, ReportOutcome};
 use crate::replica::{Limits, Replica, ReportId};
 
-/// Most requests in the queue of a task. The replica holds a bounded number of its own.
+/// The capacity of a task's request queue. The replica has its own bounded queue in addition.
 const MAX_QUEUED: usize = 4_096;
-/// How long a request waits for a primary that can't answer yet, in milliseconds. Shorter than the timeout of a request, so that
-/// the sender can route it again, perhaps to the next primary.
+/// How long a request waits for a primary that can't serve yet, in milliseconds. It is shorter than a request's timeout, so that
+/// the sender can route the request again, perhaps to the next primary.
 const HOLD_MS: u64 = 2_000;
 
 /// The task of one copy, and its store.
@@ -26,7 +26,7 @@ pub(super) struct CopyHandle<S> {
     pub(super) health: Arc<Health>,
     changes: watch::Sender<()>,
     requests: mpsc::Sender<Input>,
-    /// Results of the replica's own effects, which the task takes first.
+    /// Results of the replica's own effects, which the task processes first.
     completions: mpsc::UnboundedSender<Input>,
 }
 
@@ -65,7 +65,7 @@ impl<S: CopyStore> CopyHandle<S> {
         Self { store, published, health, changes, requests, completions }
     }
 
-    /// Takes in the store's state after a client's read failed, and lets the store repair itself.
+    /// Checks the store's health after a client's read failed, and triggers its recovery.
     pub(super) fn check_store(&self) {
         let failing = self.store.failing();
         if failing.is_some() {
@@ -81,14 +81,14 @@ impl<S: CopyStore> CopyHandle<S> {
         }
     }
 
-    /// Queues `input`, and waits for room. If the task has ended, `input` is dropped with its channel for the answer.
+    /// Queues `input`, waiting for capacity. If the task has exited, `input` is dropped together with its response channel.
     pub(super) async fn send(&self, input: Input) {
         if self.requests.send(input).await.is_err() {
             tracing::debug!("the shard's task has ended");
         }
     }
 
-    /// Queues a client's operation. It is refused if there is no room.
+    /// Queues a client's operation. It is refused if the queue is full.
     pub(super) fn request(&self, epoch: Option<Epoch>, operation: Operation) -> PendingReply {
         let (reply, answered) = oneshot::channel();
         let queued = self.requests.try_send(Input::Client { epoch, operation, reply });
@@ -103,14 +103,13 @@ impl<S: CopyStore> CopyHandle<S> {
     }
 }
 
-/// The reply to a client's operation, which is still to come; `None` if the operation found no room. If this is dropped, the
-/// client counts as gone.
+/// The pending reply to a client's operation; `None` if the queue was full. Dropping this counts as a client disconnect.
 pub(super) struct PendingReply(Option<oneshot::Receiver<Reply>>);
 
 impl PendingReply {
     pub(super) async fn receive(self) -> Reply {
         let Some(answered) = self.0 else { return Reply::Refused(Refusal::Unavailable) };
-        // The task ends only with the node, so how far the operation came is unknown.
+        // The task exits only with the node, and it is then unknown how far the operation got.
         answered.await.unwrap_or(Reply::Refused(Refusal::OutcomeUnknown))
     }
 }

@@ -1,4 +1,4 @@
-//! Whether a copy's store works. Changes are logged and reported, but not each single failure.
+//! Tracks whether a copy's store works. State changes are logged and reported, but individual failures are not.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,11 +11,11 @@ use crate::agent::LeaseWatch;
 use crate::ids::ShardId;
 use crate::wire::{CopyFault, FailingCopy};
 
-/// The first and the longest wait before a failing store is tried again.
+/// The initial and maximum backoff for retrying a failing store.
 const FIRST_WAIT: Duration = Duration::from_millis(250);
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
-/// Waits that double.
+/// Exponential backoff.
 pub(super) struct Waits(Duration);
 
 impl Default for Waits {
@@ -42,9 +42,9 @@ pub(super) struct Health {
 
 #[derive(Default)]
 struct Faults {
-    /// Why actions of the replica can't be carried out.
+    /// Why the replica's actions can't be executed.
     stuck: Option<Failing>,
-    /// The fault that the store itself names.
+    /// The fault that the store itself reports.
     store: Option<Failing>,
 }
 
@@ -55,28 +55,28 @@ impl Faults {
 }
 
 impl Health {
-    /// The health of the store of `shard`. `task` is the queue of the copy's task.
+    /// Creates the health tracker for the store of `shard`. `task` is the queue of the copy's task.
     pub(super) fn new(shard: ShardId, lease: LeaseWatch, task: mpsc::UnboundedSender<Input>) -> Arc<Self> {
         Arc::new(Self { shard, lease, task, faults: Mutex::default() })
     }
 
-    /// Notes that no action could be carried out. `store` is the fault that the store names.
+    /// Records that no action could be executed. `store` is the fault that the store reports.
     pub(super) fn set_stuck(&self, store: Option<Failing>) {
         let stuck = store.clone().unwrap_or_else(|| Failing::new(CopyFault::DiskFull, "there is no room"));
         self.update(|faults| *faults = Faults { stuck: Some(stuck), store });
     }
 
-    /// Notes that actions were carried out. `store` is the fault that the store still names.
+    /// Records that actions were executed. `store` is the fault that the store still reports.
     pub(super) fn set_working(&self, store: Option<Failing>) {
         self.update(|faults| *faults = Faults { stuck: None, store });
     }
 
-    /// Notes the fault that the store names now.
+    /// Records the fault that the store currently reports.
     pub(super) fn set_store_failing(&self, store: Option<Failing>) {
         self.update(|faults| faults.store = store);
     }
 
-    /// The copy as heartbeats list it, if it fails.
+    /// Returns the heartbeat entry for the copy, if it is failing.
     pub(super) fn failing_copy(&self) -> Option<FailingCopy> {
         let faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
         Some(faults.failing()?.of(self.shard))

@@ -1,6 +1,6 @@
 //! The [`ShardHost`] that the agent drives.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -8,16 +8,16 @@ use async_trait::async_trait;
 use tokio::sync::oneshot;
 
 use super::handle::CopyHandle;
-use super::store::{CopySize, CopyStore, NodeStore};
+use super::store::{CopySize, CopyStore, DiskAge, NodeStore};
 use super::task::Input;
 use super::{Copies, unpoison};
 use crate::agent::{AssignmentUpdate, HostError, ShardHost};
 use crate::ids::{Incarnation, ShardId, Thousandths};
 use crate::replica::ReportId;
 use crate::replica::event::ReportOutcome;
-use crate::wire::{HeldShard, Report, ReportResult, Trouble};
+use crate::wire::{Checkpoints, HeldShard, Report, ReportResult, Trouble};
 
-/// Counts of answered requests as of a heartbeat, for rates.
+/// The counts of served requests as of a heartbeat, used to compute rates.
 #[derive(Default)]
 pub(super) struct Counted {
     at_ms: u64,
@@ -47,7 +47,7 @@ impl<S: CopyStore> Round<S> {
         self.acknowledged.push((shard, acknowledge));
     }
 
-    /// Sends all inputs, and returns once every task has taken its own.
+    /// Sends all inputs, and returns once every task has processed its input.
     ///
     /// # Errors
     /// The shards whose tasks have ended.
@@ -99,9 +99,47 @@ impl<N: NodeStore> ShardHost for Copies<N> {
             round.add(shard, handle, Input::LeaseLost);
         }
         if let Err(ended) = round.send().await {
-            // A task that has ended answers nothing anyway.
+            // A task that has exited serves nothing anyway.
             tracing::error!(node = %self.parts.node, ?ended, "the tasks of some shards have ended");
         }
+    }
+
+    async fn check_copies(&self, checkpoints: &Checkpoints) {
+        let (age, remembered) = (self.store.age(), checkpoints.stored_incarnation);
+        self.incarnation_to_reach.store(remembered.0, Ordering::Relaxed);
+        let mut round = Round::new();
+        for checkpoint in &checkpoints.shards {
+            let Some(handle) = self.get(checkpoint.shard) else { continue };
+            // Mark the shard as assigned, so that its task is notified if the first assignments no longer include it.
+            unpoison(&self.assigned).insert(checkpoint.shard);
+            let is_set_back = age.as_ref().is_some_and(|age| age.is_set_back(checkpoint.shard, remembered));
+            let position = Some(checkpoint.position).filter(|_| !is_set_back);
+            round.add(checkpoint.shard, handle, |done| Input::Checkpoint(position, done));
+        }
+        if let Err(ended) = round.send().await {
+            tracing::error!(node = %self.parts.node, ?ended, "the tasks of some shards have ended");
+        }
+    }
+
+    async fn store_incarnation(&self, incarnation: Incarnation) -> Result<bool, HostError> {
+        let Some(stored) = self.store.age() else { return Ok(false) };
+        let remembered = Incarnation(self.incarnation_to_reach.load(Ordering::Relaxed));
+        let all = self.all();
+        let recovered =
+            all.iter().filter(|(_, handle)| !handle.published.may_be_set_back.load(Ordering::Acquire));
+        let recovered: BTreeSet<ShardId> = recovered.map(|(shard, _)| *shard).collect();
+        // A copy below its checkpoint counts too. If a newer incarnation were stored here, the up-to-date disk would look like
+        // the older one.
+        let is_set_back = recovered.len() < all.len();
+        let age = if is_set_back {
+            DiskAge { incarnation: stored.incarnation, set_back_from: remembered, recovered }
+        } else {
+            DiskAge { incarnation, ..DiskAge::default() }
+        };
+        if age != stored {
+            self.store.save_age(age).await?;
+        }
+        Ok(!is_set_back)
     }
 
     async fn begin(&self, incarnation: Incarnation) {
@@ -115,8 +153,8 @@ impl<N: NodeStore> ShardHost for Copies<N> {
             let assignment = Box::new(assignment.clone());
             round.add(*shard, self.start(*shard).await?, |done| Input::Assigned(assignment, done));
         }
-        // Including shards of an earlier session, which the update doesn't name. A shard is removed from the list only once its
-        // task has taken the change, since the agent may drop this future at any await.
+        // This includes shards of an earlier session, which the update doesn't list. A shard is removed from the list only once
+        // its task has processed the change, since the agent may drop this future at any await.
         let left: Vec<ShardId> = {
             let mut assigned = unpoison(&self.assigned);
             assigned.extend(update.all.keys());
@@ -169,7 +207,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
     }
 
     fn trouble(&self) -> Trouble {
-        // Asks every store, since one without requests has not reported its state lately.
+        // Poll every store, since one without requests has not reported its state recently.
         let failing = |handle: Arc<CopyHandle<N::Copy>>| {
             handle.health.set_store_failing(handle.store.failing());
             handle.health.failing_copy()

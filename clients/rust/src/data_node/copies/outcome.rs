@@ -10,33 +10,33 @@ use crate::wire::NodeAddr;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Outcome<T> {
-    /// It was carried out.
+    /// The request was executed.
     Done {
-        /// The epoch under which it was carried out.
+        /// The epoch under which it was executed.
         epoch: Epoch,
         /// The result.
         body: T,
     },
     /// The request names an older epoch than this one. Nothing was done.
     StaleEpoch {
-        /// The newer one.
+        /// The newer epoch.
         epoch: Epoch,
     },
     /// Another node is primary. Nothing was done.
     NotPrimary {
-        /// The epoch of which that is known.
+        /// The epoch for which this is known.
         epoch: Epoch,
         /// The primary, if it is known.
         primary: Option<NodeAddr>,
     },
-    /// It can't be carried out now. Nothing was done.
+    /// The request can't be executed now. Nothing was done.
     Unavailable,
     /// It may or may not have taken effect.
     Unknown,
 }
 
 impl<T> Outcome<T> {
-    /// For a shard that was never assigned to this node and has no copy here.
+    /// Returns the outcome for a shard that was never assigned to this node and has no copy here.
     pub(super) fn nowhere() -> Self {
         Self::NotPrimary { epoch: Epoch(0), primary: None }
     }
@@ -54,7 +54,7 @@ impl<T> From<Refusal> for Outcome<T> {
 }
 
 impl Outcome<Position> {
-    /// The outcome of a write.
+    /// Converts the reply to a write into an outcome.
     pub(super) fn of_write(reply: Reply) -> Self {
         match reply {
             Reply::Written { position } => Self::Done { epoch: position.epoch, body: position },

@@ -10,19 +10,19 @@ use crate::wire::NodeAddr;
 /// The transport to other data nodes.
 #[async_trait]
 pub trait Messenger: Send + Sync + 'static {
-    /// Sends a message from `from` about `shard` to the node `to`, and returns the answer. `None` if there is none; the message
-    /// may still have arrived. The protocol allows every message to be lost, repeated or delayed.
+    /// Sends a message about `shard` from `from` to the node `to`, and returns the response. Returns `None` if there is no
+    /// response; the message may still have arrived. The protocol tolerates lost, duplicated and delayed messages.
     ///
-    /// To ensure correctness, an answer has to belong to this message, and to come from a node of that name. To ensure progress,
-    /// the call has to end within a bounded time, a few times the 1 s after which a primary gives up on an answer.
+    /// To ensure correctness, a response must belong to this message, and come from a node with that name. To ensure progress,
+    /// the call must return within a bounded time: a few times the 1 s after which a primary stops waiting for a response.
     async fn message(&self, to: &NodeAddr, shard: ShardId, from: &NodeId, request: Request)
     -> Option<Answer>;
 }
 
 /// A runtime for tasks.
 ///
-/// To ensure correctness, all tasks of a node have to end with its process, so that none goes on answering. Until then each task
-/// is scheduled at once, and runs to its end.
+/// To ensure correctness, all tasks of a node must stop with its process, so that none keeps serving. Until then, each task must
+/// be scheduled immediately and run to completion.
 pub trait Spawn: Send + Sync + 'static {
     /// Runs `future`. `what` describes it, for logs.
     fn spawn(&self, what: &str, future: BoxFuture<'static, ()>);

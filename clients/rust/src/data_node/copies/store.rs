@@ -1,10 +1,13 @@
-//! The stores that the shell needs: one for each copy, and one for the node, which has all of them.
+//! The store traits that the shell needs: one for each copy, and one for the node that holds all copies.
+
+use std::collections::BTreeSet;
 
 use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
 
 use super::failing::Failing;
 use crate::agent::HostError;
-use crate::ids::ShardId;
+use crate::ids::{Incarnation, ShardId};
 use crate::replica::store::{StoreAction, StoreError, StoreResult, StoreState};
 use crate::replica::wire::Write;
 
@@ -15,6 +18,29 @@ pub struct CopySize {
     pub vectors: u64,
     /// Bytes of keys and values.
     pub bytes: u64,
+}
+
+/// State that a node stores with its copies, so that a later process can detect a rollback of their disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DiskAge {
+    /// The node's incarnation. If it is lower than the one that the cluster remembers, the disk was rolled back. It is not raised
+    /// while any copy is rolled back, so that the up-to-date disk is still accepted if it returns.
+    pub incarnation: Incarnation,
+    /// While any copy is rolled back: the incarnation that the cluster remembers.
+    pub set_back_from: Incarnation,
+    /// While any copy is rolled back: the shards whose copies have recovered.
+    pub recovered: BTreeSet<ShardId>,
+}
+
+impl DiskAge {
+    /// Whether the copy of `shard` is rolled back, given that the cluster remembers the incarnation `remembered` for this disk.
+    #[must_use]
+    pub fn is_set_back(&self, shard: ShardId, remembered: Incarnation) -> bool {
+        self.incarnation < remembered
+            && !(self.set_back_from == remembered && self.recovered.contains(&shard))
+    }
 }
 
 /// Whether a copy is idle.
@@ -29,15 +55,15 @@ pub enum Idle {
 /// The maintenance that a store still has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PutOff {
-    /// None.
+    /// No maintenance is pending.
     Nothing,
-    /// Some, for when the copy is idle.
+    /// Some maintenance is deferred until the copy is idle.
     Some,
-    /// Some that failed, and is retried after a while.
+    /// Some maintenance failed, and is retried after a delay.
     Stuck,
 }
 
-/// The results of some actions, and those that were not carried out.
+/// The results of the executed actions, and the actions that remain.
 #[derive(Debug)]
 pub struct Carried {
     /// The results of the first actions, in order.
@@ -46,13 +72,13 @@ pub struct Carried {
     pub left: Vec<StoreAction>,
 }
 
-/// The most actions that share an fsync.
+/// The maximum number of actions that share an fsync.
 const MAX_GROUP: usize = 64;
-/// The most bytes of keys and values that share an fsync, exceeded by at most one action.
+/// The maximum bytes of keys and values that share an fsync, exceeded by at most one action.
 const MAX_GROUP_BYTES: usize = 16 << 20;
 
-/// How many of the first `actions` a store may make durable with one fsync; at least one, if there is any. Only the kinds that
-/// clients wait for are grouped, since the others are few.
+/// Returns how many of the first `actions` a store may make durable with one fsync: at least one, unless there are none. Only the
+/// kinds that clients wait for are grouped, since the others are rare.
 #[must_use]
 pub fn group_of(actions: &[StoreAction]) -> usize {
     let shares = |action: &&StoreAction| {
@@ -86,44 +112,45 @@ fn writes_of(action: &StoreAction) -> &[Write] {
 /// The store of one copy, which need not exist.
 ///
 /// To ensure correctness:
-/// - The shell carries out actions one call after the other. Each is atomic, and durable before its result is returned.
-/// - After an action that failed the later ones are still carried out, or fail too; a create makes everything good again.
-/// - An action that finds no space on the disk does not fail: it is returned as left, and the shell retries it. The same holds
-///   for any other temporary fault that the store names ([`failing`](CopyStore::failing)). The shell may drop left actions before
-///   a delete.
-/// - Reads of the store may run beside the actions. They see each action wholly or not at all, and only once it is durable.
+/// - The shell submits actions one call at a time. Each action is atomic, and durable before its result is returned.
+/// - After a failed action, later ones are still executed or fail too. A create resets the store to a working state.
+/// - An action that hits a full disk does not fail. It is returned in `left`, and the shell retries it. The same applies to any
+///   other temporary fault that the store reports ([`failing`](CopyStore::failing)). The shell may drop remaining actions that
+///   precede a delete.
+/// - Reads may run concurrently with actions. They see each action completely or not at all, and only once it is durable.
 ///
-/// [`ReplicaStore`](crate::replica::store::ReplicaStore) defines each action. [`Blocking`](super::Blocking) makes a `CopyStore`
-/// of a store whose calls block.
+/// [`ReplicaStore`](crate::replica::store::ReplicaStore) defines each action. [`Blocking`](super::Blocking) adapts a store with
+/// blocking calls to `CopyStore`.
 #[async_trait]
 pub trait CopyStore: Send + Sync + 'static {
-    /// The state of the copy when the store was opened; `None` if there is no copy.
+    /// Returns the state of the copy when the store was opened, or `None` if there is no copy.
     ///
     /// # Errors
-    /// If there is a copy that can't be read. It then counts as lost, unless [`failing`](CopyStore::failing) names a temporary
-    /// fault: then the shell retries.
+    /// If a copy exists but can't be read. It then counts as lost, unless [`failing`](CopyStore::failing) reports a temporary
+    /// fault, in which case the shell retries.
     async fn found(&self) -> Result<Option<StoreState>, StoreError>;
 
-    /// Carries out some or all of `actions`, in order; they may share an fsync. No result at all means that the first action
-    /// found no space or another temporary fault: the shell waits, and retries.
+    /// Executes some or all of `actions`, in order. They may share an fsync. An empty result means that the first action hit a
+    /// full disk or another temporary fault. The shell then waits and retries.
     async fn carry_out(&self, actions: Vec<StoreAction>) -> Carried;
 
-    /// Does maintenance. Called now and then, one call at a time, but beside actions. Returns what is left to do.
+    /// Runs maintenance, and returns what remains to be done. Called periodically, one call at a time, but concurrently with
+    /// actions.
     async fn tend(&self, _idle: Idle) -> PutOff {
         PutOff::Nothing
     }
 
-    /// The size of the copy; `None` without a readable one. Has to be quick, since each heartbeat needs it.
+    /// Returns the size of the copy, or `None` if there is no readable copy. Must be fast, since each heartbeat calls it.
     fn size(&self) -> Option<CopySize>;
 
-    /// The temporary fault for which the store can't be written or read now; `None` once it works again. Such a store is reported
-    /// and retried after a while, and other copies take over. For a store that never names a fault, only a lack of space is
-    /// noticed, by the actions that [`carry_out`](CopyStore::carry_out) leaves. Has to be quick.
+    /// Returns the temporary fault that keeps the store from being written or read, or `None` once it works again. The shell
+    /// reports a failing store and retries it later, and other copies take over. If a store never reports a fault, the shell
+    /// detects only a full disk, from the actions that [`carry_out`](CopyStore::carry_out) leaves. Must be fast.
     fn failing(&self) -> Option<Failing> {
         None
     }
 
-    /// Closes the store when the node stops in an orderly way. Later calls may fail. Nothing may depend on this, since nodes can
+    /// Closes the store on a graceful shutdown. Later calls may fail. Correctness must not depend on this call, since nodes can
     /// also be killed.
     async fn close(&self) {}
 }
@@ -134,7 +161,7 @@ pub trait NodeStore: Send + Sync + 'static {
     /// The store of a copy.
     type Copy: CopyStore;
 
-    /// The shards that have something on disk, ascending.
+    /// Returns the shards that have data on disk, in ascending order.
     ///
     /// # Errors
     /// If they can't be listed. The node must not start as if it held nothing.
@@ -146,29 +173,43 @@ pub trait NodeStore: Send + Sync + 'static {
     /// If it is unknown whether there is a copy. For a copy that can't be read, [`CopyStore::found`] returns the error instead.
     async fn open(&self, shard: ShardId) -> Result<Self::Copy, HostError>;
 
-    /// The highest generation of the cluster that is on disk; 0 for none.
+    /// Returns the highest persisted cluster generation, or 0 if there is none.
     fn generation(&self) -> u64;
 
-    /// Stores a generation that is higher than the one on disk.
+    /// Persists a generation that is higher than the stored one.
     ///
     /// # Errors
-    /// If it is not on disk.
+    /// If the generation can't be made durable.
     async fn save_generation(&self, generation: u64) -> Result<(), HostError>;
 
-    /// The id of the cluster that the copies belong to, from disk. `None` if there is no copy: the node may then join any
-    /// cluster. If a store never names one, a restarted node may join another cluster, which has its copies deleted.
+    /// Returns the persisted id of the copies' cluster. Returns `None` if there are no copies: the node may then join any
+    /// cluster. If a store never returns an id, a restarted node may join another cluster, which would order its copies deleted.
     fn cluster_id(&self) -> Option<String> {
         None
     }
 
-    /// Stores the id of the cluster that all further copies belong to.
+    /// Persists the id of the cluster that all future copies belong to.
     ///
     /// # Errors
-    /// If it is not on disk.
+    /// If the id can't be made durable.
     async fn save_cluster_id(&self, _cluster_id: &str) -> Result<(), HostError> {
         Ok(())
     }
 
-    /// Free bytes on the disk of the copies, if known.
+    /// Returns the last persisted age, or the default before the first save. Returns `None` if the store doesn't persist an age.
+    /// A disk rollback is then detected only from the positions of the copies.
+    fn age(&self) -> Option<DiskAge> {
+        None
+    }
+
+    /// Persists the age on the disk that holds the copies.
+    ///
+    /// # Errors
+    /// If the age can't be made durable.
+    async fn save_age(&self, _age: DiskAge) -> Result<(), HostError> {
+        Ok(())
+    }
+
+    /// Returns the free bytes on the disk that holds the copies, if known.
     fn free_bytes(&self) -> Option<u64>;
 }

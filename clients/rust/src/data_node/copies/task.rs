@@ -1,10 +1,10 @@
-//! The task around one shard's [`Replica`]: it feeds events to the replica, one at a time, and carries out its effects.
+//! The task that runs one shard's [`Replica`]. It feeds events to the replica one at a time, and executes its effects.
 //!
-//! There are two queues. The results of the replica's own effects (store actions, calls, reports) come first; their number is
-//! bounded by what the replica has under way. Requests of others come second.
+//! There are two queues. Results of the replica's own effects (store actions, calls, reports) have priority. Their number is
+//! bounded by what the replica has in flight. Incoming requests come second.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use tokio::time::MissedTickBehavior;
 
 use super::Parts;
 use crate::fail_point::{self, Go};
-use crate::ids::{Epoch, Incarnation, NodeId, ShardId};
+use crate::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
 use crate::replica::event::{Effect, Event, Operation, Reply, ReportOutcome};
 use crate::replica::store::{StoreAction, StoreResult, StoreState};
 use crate::replica::wire::{Answer, Request};
 use crate::replica::{CallId, OpId, Replica, ReportId, Status, Ticket};
-use crate::wire::{Assignment, NodeAddr, Phase, Report};
+use crate::wire::{Assignment, NodeAddr, PEER_AHEAD, Phase, Report, SET_BACK};
 
 /// The interval of the replica's ticks.
 const TICK: Duration = Duration::from_millis(50);
@@ -26,9 +26,11 @@ const TICK: Duration = Duration::from_millis(50);
 /// An input of a shard's task.
 pub(super) enum Input {
     Assigned(Box<Assignment>, oneshot::Sender<()>),
+    /// The shard's checkpoint from a registration; `None` if the whole disk was rolled back.
+    Checkpoint(Option<Position>, oneshot::Sender<()>),
     Unassigned(oneshot::Sender<()>),
     LeaseLost(oneshot::Sender<()>),
-    /// Begin no more requests, and acknowledge once no write is under way.
+    /// Start no more requests, and acknowledge once no write is in flight.
     Finish(oneshot::Sender<()>),
     Client {
         epoch: Option<Epoch>,
@@ -56,13 +58,15 @@ pub(super) enum Input {
 /// The state that a shard's task publishes for the rest of the node.
 pub(super) struct Published {
     status: Mutex<Status>,
-    /// Requests answered since the start.
+    /// Requests served since the start.
     pub(super) reads: AtomicU64,
     pub(super) writes: AtomicU64,
+    /// The copy is rolled back and still in the in-sync set, or could not be checked yet.
+    pub(super) may_be_set_back: AtomicBool,
 }
 
 impl Published {
-    /// The replica's status as of the last event.
+    /// Returns the replica's status as of the last event.
     pub(super) fn status(&self) -> Status {
         self.lock().clone()
     }
@@ -72,7 +76,7 @@ impl Published {
     }
 }
 
-/// The channel to a sender that waits for an answer.
+/// The response channel of a waiting sender.
 enum Waiter {
     Client(oneshot::Sender<Reply>),
     Node(oneshot::Sender<Answer>),
@@ -99,16 +103,17 @@ pub(super) struct CopyTask {
     /// Reports of this session without an outcome yet.
     reports: BTreeSet<ReportId>,
     last_ticket: u64,
-    /// The end of the lease that the replica was last given.
+    /// The lease expiry that the replica last received.
     lease_until_ms: u64,
-    /// The last assignment. The replica gets it again once a store that could not be opened is open.
+    /// The last assignment. If the store could not be opened at first, it is replayed to the replica once the store opens.
     assigned: Option<Box<Assignment>>,
-    /// Acknowledgements of [`Input::Finish`], to be sent once no write is under way.
+    /// Acknowledgements of [`Input::Finish`], to be sent once no write is in flight.
     finishing: Vec<oneshot::Sender<()>>,
+    age_logged_under: Epoch,
 }
 
 impl CopyTask {
-    /// The task of `shard`. It sends store actions to `actions`; the results of all effects come back through `completions`.
+    /// Creates the task of `shard`. It sends store actions to `actions`. The results of all effects return through `completions`.
     pub(super) fn new(
         parts: Arc<Parts>,
         shard: ShardId,
@@ -120,6 +125,7 @@ impl CopyTask {
             status: Mutex::new(replica.status()),
             reads: AtomicU64::new(0),
             writes: AtomicU64::new(0),
+            may_be_set_back: AtomicBool::new(false),
         };
         Self {
             parts,
@@ -134,6 +140,7 @@ impl CopyTask {
             lease_until_ms: 0,
             assigned: None,
             finishing: Vec::new(),
+            age_logged_under: Epoch(0),
         }
     }
 
@@ -160,21 +167,16 @@ impl CopyTask {
                 },
             }
         }
-        // Requests that wait for the store would never be answered. A process that ends drops both tasks, this one during the sleep.
+        // Without the store's task, requests that wait for the store would never complete. If the process is exiting, it drops
+        // this task during the sleep, before the error is logged.
         tokio::time::sleep(TICK).await;
         tracing::error!(shard = %self.shard, "the shard's store task has ended, and so does the shard's");
     }
 
     fn take(&mut self, input: Input) {
         match input {
-            Input::Assigned(assignment, done) => {
-                if let Some(migration) = assignment.migration.as_ref() {
-                    fail_point::pass("assigned", migration.phase.name());
-                }
-                self.assigned = Some(assignment.clone());
-                self.step(Event::Assigned(assignment));
-                self.answer(done, ());
-            }
+            Input::Assigned(assignment, done) => self.assign(assignment, done),
+            Input::Checkpoint(checkpoint, done) => self.require(checkpoint, done),
             Input::Unassigned(done) => {
                 self.assigned = None;
                 self.step(Event::Unassigned);
@@ -235,6 +237,23 @@ impl CopyTask {
         self.publish();
     }
 
+    fn assign(&mut self, assignment: Box<Assignment>, done: oneshot::Sender<()>) {
+        if let Some(migration) = assignment.migration.as_ref() {
+            fail_point::pass("assigned", migration.phase.name());
+        }
+        self.assigned = Some(assignment.clone());
+        self.step(Event::Assigned(assignment));
+        self.answer(done, ());
+    }
+
+    fn require(&mut self, checkpoint: Option<Position>, done: oneshot::Sender<()>) {
+        match checkpoint {
+            Some(checkpoint) => self.replica.require(checkpoint),
+            None => self.replica.mark_set_back(),
+        }
+        self.answer(done, ());
+    }
+
     fn acknowledge_finish(&mut self) {
         if !self.finishing.is_empty() && !self.replica.has_writes_under_way() {
             std::mem::take(&mut self.finishing).into_iter().for_each(|done| self.answer(done, ()));
@@ -249,7 +268,7 @@ impl CopyTask {
             }
         }
         self.step(Event::Tick);
-        // The tick may have given up late writes.
+        // The tick may have timed out overdue writes.
         self.acknowledge_finish();
         self.publish();
     }
@@ -261,7 +280,7 @@ impl CopyTask {
         ticket
     }
 
-    /// Gives the replica the present end of the lease, if that was extended.
+    /// Passes the current lease expiry to the replica, if the lease was extended.
     fn update_lease(&mut self) {
         let until_ms = self.parts.lease.until_ms();
         if until_ms > self.lease_until_ms {
@@ -272,8 +291,8 @@ impl CopyTask {
     }
 
     fn step(&mut self, event: Event) {
-        // An assignment that takes a primaryship away has to come before the lease that was granted with it. The agent counts a
-        // grant only once the assignments that it names were taken in here.
+        // An assignment that revokes the primary role must arrive before the lease that was granted with it. The agent applies a
+        // grant only once this task has processed the assignments that the grant names.
         if !matches!(event, Event::Assigned(_) | Event::LeaseLost) {
             self.update_lease();
         }
@@ -325,6 +344,7 @@ impl CopyTask {
     fn report(&mut self, report: ReportId, body: Report) {
         let incarnation = self.parts.lease.incarnation();
         self.reports.insert(report);
+        self.log_age(&body);
         let is_sent = fail_point::pass("report", point_of(&body)) == Go::On;
         let is_queued =
             is_sent && incarnation > Incarnation(0) && self.parts.reporter.send(incarnation, report.0, body);
@@ -333,8 +353,26 @@ impl CopyTask {
         }
     }
 
-    /// Sends an answer, if the sender still waits. Publishes the replica's status first, so that others see the state that the
-    /// answer rests on.
+    /// Logs once for each epoch that the copy is older than it should be.
+    fn log_age(&mut self, report: &Report) {
+        let (shard, position) = (self.shard, self.replica.status().position);
+        let is_new = self.age_logged_under < report.epoch;
+        match report.error.as_deref() {
+            Some(SET_BACK) if is_new => tracing::error!(
+                %shard, ?position,
+                "the copy is older than the cluster remembers it, and does not serve: was the disk restored from a snapshot or a \
+                 backup? Another in-sync copy replaces it; if there is none, see `ruvector-cluster health`"
+            ),
+            Some(PEER_AHEAD) if is_new => {
+                tracing::info!(%shard, ?position, "another copy has a longer log, and is to become primary");
+            }
+            Some(_) | None => return,
+        }
+        self.age_logged_under = report.epoch;
+    }
+
+    /// Sends a response, if the sender is still waiting. Publishes the replica's status first, so that others see the state that
+    /// the response is based on.
     fn answer<T>(&self, waiter: oneshot::Sender<T>, answer: T) {
         self.publish();
         if waiter.send(answer).is_err() {
@@ -344,6 +382,7 @@ impl CopyTask {
 
     fn publish(&self) {
         let (now, shard, node) = (self.replica.status(), self.shard, &self.parts.node);
+        self.published.may_be_set_back.store(self.replica.may_be_set_back(), Ordering::Release);
         let mut published = self.published.lock();
         if (now.role, now.epoch, now.serving) != (published.role, published.epoch, published.serving) {
             let Status { role, epoch, serving, .. } = &now;
@@ -356,7 +395,7 @@ impl CopyTask {
     }
 }
 
-/// The fail point that a report passes.
+/// Returns the name of the fail point for a report.
 fn point_of(report: &Report) -> &'static str {
     match report.phase {
         _ if report.in_sync_set.is_some() => "in_sync_set",

@@ -1,4 +1,4 @@
-//! Tests of the shell: nodes over stores in memory, on virtual time.
+//! Tests of the shell, with in-memory stores and virtual time.
 
 mod world;
 
@@ -19,7 +19,7 @@ use world::{Net, Node, SHARD, assignment, handing_over};
 /// A lease that outlives the test.
 const LONG_MS: u64 = 1_000_000;
 
-/// A node that is primary of an open shard, alone.
+/// Starts a node that is the primary and only copy of an open shard.
 async fn alone() -> Node {
     let mut node = Node::start(1, &Net::default(), Arc::new(TokioSpawn)).await;
     node.install(Some(assignment(1, 1, 1, true))).await.unwrap();
@@ -31,7 +31,7 @@ async fn alone() -> Node {
     node
 }
 
-/// The primary and the replica of an open shard.
+/// Starts the primary and the replica of an open shard.
 async fn pair() -> (Node, Node) {
     let net = Net::default();
     let mut primary = Node::start(1, &net, Arc::new(TokioSpawn)).await;
@@ -46,7 +46,7 @@ async fn pair() -> (Node, Node) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_is_on_disk_on_both_copies_when_it_is_acknowledged() {
+async fn acknowledged_write_is_durable_on_both_copies() {
     let (primary, replica) = pair().await;
     let Outcome::Done { epoch, body } = primary.write("k", None).await else { panic!("not acknowledged") };
     assert_eq!((epoch, body), (Epoch(1), Position { epoch: Epoch(1), n: 1 }));
@@ -61,7 +61,7 @@ async fn a_write_is_on_disk_on_both_copies_when_it_is_acknowledged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_are_taken_in_the_order_in_which_they_came() {
+async fn writes_are_applied_in_arrival_order() {
     let node = alone().await;
     let write =
         |n| Write { position: Position::default(), key: format!("k{n}").as_str().into(), value: None };
@@ -84,7 +84,7 @@ async fn nothing_is_answered_without_a_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_read_under_a_lease_that_ended_meanwhile_is_not_answered() {
+async fn read_fails_if_lease_ends_during_it() {
     let node = alone().await;
     let read = |_| async {
         node.end().await;
@@ -99,7 +99,7 @@ async fn a_read_is_tried_three_times() {
     node.end().await;
     node.begin(2).await;
     let tries = AtomicU64::new(0);
-    // Each lease ends while the store is read, and the next comes later.
+    // Each lease expires during the store read, and the next one arrives later.
     let reading = node.copies.read_with(SHARD, None, |_| async {
         tries.fetch_add(1, Ordering::SeqCst);
         tokio::time::sleep(Duration::from_millis(150)).await;
@@ -119,7 +119,7 @@ async fn a_read_is_tried_three_times() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reports_of_a_session_that_ended_are_unknown_and_repeated_in_the_next() {
+async fn pending_reports_are_repeated_in_next_session() {
     let mut node = Node::start(1, &Net::default(), Arc::new(TokioSpawn)).await;
     node.install(Some(assignment(1, 1, 1, true))).await.unwrap();
     node.grant(LONG_MS);
@@ -138,7 +138,7 @@ async fn reports_of_a_session_that_ended_are_unknown_and_repeated_in_the_next() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_report_that_finds_no_session_is_unknown_and_repeated() {
+async fn report_without_session_is_repeated() {
     let mut node = Node::start(1, &Net::default(), Arc::new(TokioSpawn)).await;
     node.end().await;
     node.install(Some(assignment(1, 1, 1, true))).await.unwrap();
@@ -164,7 +164,7 @@ async fn a_full_disk_delays_a_write_and_loses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_hangs_up_is_gone_and_its_request_with_it() {
+async fn disconnected_clients_request_is_dropped() {
     let node = alone().await;
     node.end().await;
     node.begin(2).await;
@@ -190,7 +190,7 @@ async fn assignments_are_acknowledged_once_they_are_in_force() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_starts_again_lists_its_copies_and_leads_nothing_that_it_led() {
+async fn restarted_node_lists_copies_and_needs_new_epoch() {
     let left = alone().await.disk().await;
     let mut node = Node::restart(1, &Net::default(), Arc::new(TokioSpawn), Some(left)).await;
     let held = node.copies.held();
@@ -203,19 +203,19 @@ async fn a_node_that_starts_again_lists_its_copies_and_leads_nothing_that_it_led
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_assignment_comes_before_the_lease_that_goes_with_it() {
+async fn assignment_arrives_before_its_lease() {
     let (mut primary, replica) = pair().await;
     primary.end().await;
     primary.begin(2).await;
     primary.grant(300);
-    // A write waits for a copy that answers nothing any more.
+    // A write waits for a copy that no longer responds.
     drop(replica);
     let copies = primary.copies.clone();
     let write = Write { position: Position::default(), key: "k".into(), value: None };
     let writing = tokio::spawn(async move { copies.write(SHARD, None, vec![write]).await });
-    // Between two ticks: at a tick the replica would get the next lease before the assignment, which the agent never lets happen.
+    // Stop between two ticks. A tick would give the replica the next lease before the assignment, which the agent prevents.
     tokio::time::sleep(Duration::from_millis(120)).await;
-    // The primaryship is being given away: what is under way may be answered only as long as the lease before lasts.
+    // During a hand-over, writes in flight may be acknowledged only while the previous lease lasts.
     primary.grant(LONG_MS);
     primary.install(Some(handing_over(assignment(1, 2, 1, false)))).await.unwrap();
     assert!(primary.copies.statuses()[0].1.serving, "the write is under way");
@@ -232,14 +232,14 @@ impl Spawn for Drops {
 }
 
 #[tokio::test(start_paused = true)]
-async fn assignments_of_a_shard_whose_task_has_ended_are_not_in_force() {
+async fn install_fails_if_shard_task_has_exited() {
     let mut node = Node::start(1, &Net::default(), Arc::new(Drops)).await;
     assert!(node.install(Some(assignment(1, 1, 1, true))).await.is_err());
     assert_eq!(node.write("k", None).await, Outcome::Unavailable);
     assert_eq!(node.read("k").await, Outcome::Unavailable);
 }
 
-/// Runs all tasks but those that carry out store actions.
+/// Runs all tasks except those that execute store actions.
 struct NothingIsStored;
 
 impl Spawn for NothingIsStored {
@@ -251,7 +251,7 @@ impl Spawn for NothingIsStored {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_whose_store_task_has_ended_keeps_nobody_waiting() {
+async fn requests_fail_if_store_task_has_exited() {
     let mut node = Node::start(1, &Net::default(), Arc::new(NothingIsStored)).await;
     let installed = node.install(Some(assignment(1, 1, 1, true))).await;
     assert!(installed.unwrap_err().0.contains("ended"));
@@ -259,11 +259,11 @@ async fn a_shard_whose_store_task_has_ended_keeps_nobody_waiting() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_install_that_is_dropped_half_way_forgets_no_shard() {
+async fn cancelled_install_forgets_no_shard() {
     let mut node = alone().await;
     let write =
         |n| Write { position: Position::default(), key: format!("k{n}").as_str().into(), value: None };
-    // More than a queue holds, so that the install waits for room.
+    // Overfill the queue, so that the install has to wait.
     let copies = node.copies.clone();
     let crowd = copies.write(SHARD, None, (0..5_000).map(write).collect());
     let mut crowd = Box::pin(crowd);
@@ -280,7 +280,7 @@ async fn an_install_that_is_dropped_half_way_forgets_no_shard() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_that_was_never_here_is_answered_so() {
+async fn unknown_shard_is_refused() {
     let node = Node::start(1, &Net::default(), Arc::new(TokioSpawn)).await;
     assert_eq!(node.write("k", None).await, Outcome::NotPrimary { epoch: Epoch(0), primary: None });
     let request = Request::Adopt { epoch: Epoch(1), marks: Vec::new() };
@@ -289,7 +289,7 @@ async fn a_shard_that_was_never_here_is_answered_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_panics_has_failed() {
+async fn store_panic_counts_as_failure() {
     let node = alone().await;
     node.trouble.panics.store(true, Ordering::SeqCst);
     let store = node.copies.get(SHARD).unwrap().store.clone();
@@ -306,7 +306,7 @@ fn failing(node: &Node) -> Vec<(ShardId, CopyFault)> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failing_copy_is_reported_at_once_until_it_works_again() {
+async fn failing_copy_is_reported_until_it_recovers() {
     let node = alone().await;
     assert_eq!(failing(&node), []);
     node.lease.renewal_requested().now_or_never();
@@ -321,7 +321,7 @@ async fn a_failing_copy_is_reported_at_once_until_it_works_again() {
     });
     asked.await.expect("a heartbeat is asked for at once");
     assert_eq!(failing(&node), [(SHARD, CopyFault::DiskFull)]);
-    // Reads go on, and another write is not begun.
+    // Reads continue, but no further write starts.
     assert!(matches!(node.read("first").await, Outcome::Done { body: Some(_), .. }));
     let refused = node.write("later", None).await;
     assert_eq!(refused, Outcome::Unavailable, "nothing of it was done");
@@ -334,7 +334,7 @@ async fn a_failing_copy_is_reported_at_once_until_it_works_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_fails_is_tried_later_and_later_and_within_a_bound() {
+async fn failing_store_is_retried_with_bounded_backoff() {
     let node = alone().await;
     node.trouble.is_full.store(true, Ordering::SeqCst);
     assert_eq!(node.write("k", None).await, Outcome::Unknown, "it was begun");
@@ -350,7 +350,7 @@ async fn a_store_that_fails_is_tried_later_and_later_and_within_a_bound() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retiring_copy_is_deleted_from_a_disk_that_takes_no_write() {
+async fn retiring_copy_is_deleted_from_full_disk() {
     let mut node = alone().await;
     node.trouble.is_full.store(true, Ordering::SeqCst);
     assert_eq!(node.write("k", None).await, Outcome::Unknown);
@@ -362,7 +362,7 @@ async fn a_retiring_copy_is_deleted_from_a_disk_that_takes_no_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_cannot_be_opened_yet_is_kept_reported_and_opened_later() {
+async fn unopenable_copy_is_kept_reported_and_retried() {
     let left = alone().await.disk().await;
     let disk = world::TestDisk::left(left);
     disk.trouble.is_closed.store(true, Ordering::SeqCst);

@@ -1,7 +1,7 @@
-//! The tasks around one copy's store: one carries out the replica's actions in order, the other does maintenance.
+//! The two tasks of a copy's store: one executes the replica's actions in order, the other runs maintenance.
 //!
-//! Actions that wait go to the store together, so that they can share an fsync. An action that fails for now is retried with
-//! growing waits.
+//! Queued actions go to the store as a batch, so that they can share an fsync. An action that fails temporarily is retried with
+//! backoff.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::clock::Clock;
 use crate::replica::OpId;
 use crate::replica::store::{StoreAction, StoreResult};
 
-/// Most actions that are taken from the queue at a time.
+/// The maximum number of actions taken from the queue at a time.
 const MAX_TAKEN: usize = 256;
 /// A copy without actions for this time counts as idle.
 const IDLE: Duration = Duration::from_millis(500);
@@ -32,7 +32,7 @@ impl<S> Clone for Tended<S> {
     }
 }
 
-/// Actions that wait, oldest first, with their ids.
+/// Pending actions with their ids, oldest first.
 #[derive(Default)]
 struct Waiting {
     ops: Vec<OpId>,
@@ -45,7 +45,7 @@ impl Waiting {
         self.actions.push(action);
     }
 
-    /// Removes the actions before the last deletion, which makes them moot. So the deletion can go first, and make room.
+    /// Removes the actions before the last deletion, which makes them obsolete. The deletion can then run first and free space.
     fn take_moot(&mut self) -> Vec<OpId> {
         let last = self.actions.iter().rposition(|action| *action == StoreAction::Delete).unwrap_or(0);
         self.actions.drain(..last);
@@ -53,7 +53,7 @@ impl Waiting {
     }
 }
 
-/// Carries out actions until the copy's task is gone. The replica bounds their number: its window, one fill, one hand-over.
+/// Executes actions until the copy's task has exited. The replica bounds their number: its window, one fill, one hand-over.
 pub(super) async fn run<S: CopyStore>(
     Tended { store, health }: Tended<S>,
     is_unread: bool,
@@ -104,8 +104,8 @@ pub(super) async fn run<S: CopyStore>(
     }
 }
 
-/// Waits before the next attempt, and takes further actions meanwhile. Ends early for a deletion, which may make room. Returns
-/// false if the copy's task has ended.
+/// Waits before the next attempt, queueing further actions meanwhile. Returns early for a deletion, which may free space. Returns
+/// false if the copy's task has exited.
 async fn wait_to_retry(
     actions: &mut mpsc::UnboundedReceiver<(OpId, StoreAction)>,
     waiting: &mut Waiting,
@@ -128,7 +128,7 @@ async fn wait_to_retry(
     }
 }
 
-/// Tries to open a copy until its state is known, and passes that on. Returns false if the copy's task has ended.
+/// Retries opening a copy until its state is known, and sends that to the copy's task. Returns false if the task has exited.
 async fn open<S: CopyStore>(store: &S, health: &Health, done: &mpsc::UnboundedSender<Input>) -> bool {
     let mut waits = Waits::default();
     loop {
@@ -149,8 +149,8 @@ async fn open<S: CopyStore>(store: &S, health: &Health, done: &mpsc::UnboundedSe
     }
 }
 
-/// Does the store's maintenance beside the actions: after some were carried out, and while the copy is idle. It takes at most
-/// half of the time, since the actions need the disk and the processors too.
+/// Runs the store's maintenance concurrently with actions: after some were executed, and while the copy is idle. Maintenance runs
+/// at most half of the time, since actions need the disk and CPU too.
 pub(super) async fn tend<S: CopyStore>(
     Tended { store, health }: Tended<S>,
     clock: Arc<dyn Clock>,
@@ -159,7 +159,7 @@ pub(super) async fn tend<S: CopyStore>(
     let (mut left, mut wait, mut waits) = (PutOff::Some, IDLE, Waits::default());
     loop {
         if left == PutOff::Stuck {
-            // Not retried at once, even if actions succeed meanwhile.
+            // Back off, even if actions succeed in the meantime.
             tokio::time::sleep(waits.next()).await;
         } else {
             waits = Waits::default();

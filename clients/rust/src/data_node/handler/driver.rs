@@ -1,7 +1,7 @@
 //! Calls the handler, and sends the reports of its shards.
 //!
-//! Each shard is reconciled on its own ([`HandlerHost::reconcile`]): the duty that its assignment asks for is started, and its
-//! reports are sent. That happens when something changes, and now and then for what changes without notice.
+//! Each shard is reconciled independently ([`HandlerHost::reconcile`]): the driver starts the task that the assignment requires,
+//! and sends the shard's reports. That happens on every change, and periodically to catch changes without a notification.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -20,26 +20,27 @@ use crate::copies::Spawn;
 use crate::ids::{Incarnation, NodeId, ShardId};
 use crate::wire::{Assignment, Report};
 
-/// Bounds and waits of a [`HandlerHost`]; those in `_ms` are milliseconds.
+/// The limits and timeouts of a [`HandlerHost`]. Fields that end in `_ms` are in milliseconds.
 #[derive(Clone, Debug)]
 pub struct HandlerOptions {
-    /// Duties that run at once, of all shards.
+    /// The maximum number of concurrent tasks across all shards.
     pub max_duties: usize,
-    /// Copyings and deletions among them; fewer, so that what clients wait for doesn't wait for these.
+    /// The maximum number of those that are transfers or deletions. It is lower, so that they don't block tasks that clients wait
+    /// for.
     pub max_long_duties: usize,
-    /// Shards whose assignments are put in force at once.
+    /// The maximum number of shards whose assignments are installed concurrently.
     pub max_installs: usize,
-    /// The wait before a look at all shards: whether something is to be repeated, or the handler has something to say.
+    /// The interval at which all shards are checked for due retries and for new state from the handler.
     pub look_ms: u64,
-    /// The wait before a report is repeated while what it says still holds.
+    /// The interval at which a report is repeated while it applies.
     pub repeat_ms: u64,
-    /// The wait between reports of bytes copied.
+    /// The interval between progress reports.
     pub progress_ms: u64,
-    /// The wait before a duty that failed is tried again, at first.
+    /// The initial backoff for retrying a failed task.
     pub retry_ms: u64,
-    /// That wait, at most.
+    /// The maximum backoff.
     pub max_retry_ms: u64,
-    /// A cancelled duty that takes longer to end is complained of in the log; it is waited for all the same.
+    /// If a cancelled task takes longer than this to exit, the driver logs a warning and keeps waiting.
     pub cancel_ms: u64,
 }
 
@@ -67,28 +68,28 @@ pub struct HandlerHost {
     pub(super) lease: LeaseWatch,
     reporter: Reporter,
     spawn: Arc<dyn Spawn>,
-    /// Locked while assignments are put in force.
+    /// Locked while assignments are installed.
     pub(super) installing: tokio::sync::Mutex<()>,
     pub(super) state: Mutex<State>,
     duties: Semaphore,
     long_duties: Semaphore,
     /// The handler has listed copies, so an empty list from it means that it holds none.
     pub(super) lists_copies: AtomicBool,
-    /// The highest generation of this process, for handlers that keep none.
+    /// The highest generation that this process has seen, for handlers that don't store it.
     pub(super) generation: AtomicU64,
-    /// Notified when a duty ends.
+    /// Notified when a task exits.
     pub(super) ended: Notify,
     this: Weak<Self>,
 }
 
 #[derive(Default)]
 pub(super) struct State {
-    /// Of the session; 0 between sessions.
+    /// The session's incarnation; 0 between sessions.
     pub(super) incarnation: Incarnation,
-    /// No duty begins any more.
+    /// No more tasks are started.
     pub(super) is_closed: bool,
     pub(super) shards: BTreeMap<ShardId, Shard>,
-    /// Duties and reports are numbered together.
+    /// The counter for both task ids and report tags.
     last_id: u64,
 }
 
@@ -100,8 +101,8 @@ impl State {
 }
 
 impl HandlerHost {
-    /// A host for `node`, whose tasks run on `spawn`; to be given to an [`Agent`](crate::agent::Agent) with the same lease, and
-    /// the other end of `reporter`.
+    /// Starts a host for `node`, whose tasks run on `spawn`. Pass it to an [`Agent`](crate::agent::Agent) with the same lease and
+    /// the receiving end of `reporter`.
     pub fn start(
         node: NodeId,
         handler: Arc<dyn ShardHandler>,
@@ -131,17 +132,17 @@ impl HandlerHost {
         host
     }
 
-    /// Shards whose duty was cancelled [`HandlerOptions::cancel_ms`] ago and still runs; ascending.
+    /// Returns the shards whose task is still running [`HandlerOptions::cancel_ms`] after its cancellation, in ascending order.
     pub fn overdue(&self) -> Vec<ShardId> {
         self.state().shards.iter().filter(|(_, shard)| shard.is_overdue()).map(|(id, _)| *id).collect()
     }
 
-    /// Has a look at a shard at once: its handler has something new to say in [`standing`](ShardHandler::standing).
+    /// Reconciles a shard immediately. Call this when the result of [`standing`](ShardHandler::standing) has changed.
     pub fn nudge(&self, shard: ShardId) {
         self.reconcile(shard);
     }
 
-    /// Cancels all duties, begins no other, and waits for their end. To be called once the agent has ended.
+    /// Cancels all tasks, prevents new ones, and waits for them to exit. Call this once the agent has exited.
     pub async fn close(&self) {
         loop {
             let ended = self.ended.notified();
@@ -161,16 +162,16 @@ impl HandlerHost {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        // Valid between any two statements, so a panic elsewhere doesn't spoil it.
+        // The state is valid between any two statements, so a panic elsewhere can't corrupt it.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The duty that `assignment` asks for once it is in force.
+    /// Returns the task that `assignment` requires once it is installed.
     pub(super) fn due(&self, incarnation: Incarnation, assignment: &Assignment) -> Option<Work> {
         Work::due(&self.node, incarnation, assignment)
     }
 
-    /// Starts the duty that is due for a shard, and sends its reports.
+    /// Starts the task that is due for a shard, and sends the shard's reports.
     pub(super) fn reconcile(&self, id: ShardId) {
         let in_force = self.state().shards.get(&id).and_then(|shard| shard.in_force.clone());
         // Called without the lock, since it is the handler's code.
@@ -188,7 +189,7 @@ impl HandlerHost {
             _ => false,
         };
         let mut start = None;
-        // A newer assignment reconciles the shard once it is in force.
+        // If a newer assignment has arrived, it reconciles the shard once it is installed.
         if is_still_in_force && !is_closed && incarnation != Incarnation(0) {
             start = shard.start(&self.node, incarnation, duty, now, &self.options);
             self.report(shard, incarnation, &standing.unwrap_or_default(), now, &mut tag);
@@ -216,7 +217,7 @@ impl HandlerHost {
                 continue;
             }
             *last_tag += 1;
-            // A report that finds the queue full is sent the next time.
+            // If the queue is full, the next reconciliation sends the report.
             if self.reporter.send(incarnation, *last_tag, report.clone()) {
                 tracing::debug!(node = %self.node, what = reports::summary(report.shard, &report), "reported");
                 shard.reports.note_sent(topic, *last_tag, report, now);
@@ -245,7 +246,7 @@ impl HandlerHost {
         self.spawn.spawn(&what, Box::pin(future));
     }
 
-    /// Runs a duty once there is a place for it; `None` if it was cancelled before.
+    /// Runs a task once it has its permits. Returns `None` if it was cancelled before that.
     async fn carry_out(&self, kind: Kind, duty: &Duty, progress: &Progress) -> Option<DutyResult> {
         let _permits = tokio::select! {
             biased;
@@ -256,7 +257,8 @@ impl HandlerHost {
         Some(call.await.unwrap_or_else(|_| Err(DutyError::Failed("the handler panicked".to_owned()))))
     }
 
-    /// A long duty first waits for one of the places for long duties, so that it takes no other duty's place while it waits.
+    /// Acquires a task's permits. A long task acquires the long-task permit first, so that it holds no general permit while it
+    /// waits.
     async fn permits(&self, kind: Kind) -> (Option<SemaphorePermit<'_>>, Option<SemaphorePermit<'_>>) {
         // The semaphores are never closed.
         let long = if kind.is_long() { self.long_duties.acquire().await.ok() } else { None };
@@ -277,7 +279,7 @@ impl HandlerHost {
         Ok(Vec::new())
     }
 
-    /// Notes that a report was answered.
+    /// Records that a report got a response.
     pub(super) fn note_answered(&self, tag: u64, report: &Report) {
         if let Some(shard) = self.state().shards.get_mut(&report.shard) {
             shard.reports.note_answered(tag);

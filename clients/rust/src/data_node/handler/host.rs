@@ -17,11 +17,11 @@ use crate::ids::{Incarnation, ShardId};
 use crate::wire::{Assignment, CopyFault, FailingCopy, HeldShard, Report, ReportResult, Role, Trouble};
 
 impl HandlerHost {
-    /// Has the handler put an assignment in force. A duty that it no longer asks for is cancelled before, a new one starts
+    /// Has the handler install an assignment. A task that the assignment no longer requires is cancelled first. A new task starts
     /// afterwards.
     ///
-    /// If the handler's disk refuses the assignment for now, it is retried later ([`HandlerHost::retry_refused`]), and other
-    /// shards don't wait for it. Meanwhile nothing is answered for the shard.
+    /// If the handler has a temporary disk fault, the assignment is retried later ([`HandlerHost::retry_refused`]), and other
+    /// shards don't wait for it. The shard is not served in the meantime.
     async fn put_in_force(&self, assignment: Arc<Assignment>, mut backoff: Backoff) -> Result<(), HostError> {
         let (id, now) = (assignment.shard, Instant::now());
         {
@@ -47,7 +47,7 @@ impl HandlerHost {
         Ok(())
     }
 
-    /// Retries the assignments that the handler refused, once their wait is over.
+    /// Retries the assignments that the handler refused, once their backoff has elapsed.
     pub(super) async fn retry_refused(&self) {
         let now = Instant::now();
         let take_due = || {
@@ -61,14 +61,14 @@ impl HandlerHost {
         if !self.state().shards.values().any(|shard| shard.refused.is_some()) {
             return;
         }
-        // Not while newer assignments are being installed.
+        // Don't retry while newer assignments are being installed.
         let _installing = self.installing.lock().await;
         for (assignment, backoff) in take_due() {
             let shard = assignment.shard;
             match self.put_in_force(assignment.clone(), backoff.clone()).await {
                 Ok(()) => self.lease.renew_soon(),
                 Err(error) => {
-                    // Another error than a refusal of the disk: it is logged, and retried at the longest interval.
+                    // This is not a temporary disk fault. Log it, and retry at the maximum interval.
                     tracing::error!(node = %self.node, %shard, %error, "an assignment could not be put in force");
                     let failing = Failing::new(CopyFault::Store, error.0);
                     let retry_at = now + Duration::from_millis(self.options.max_retry_ms);
@@ -95,9 +95,9 @@ impl HandlerHost {
 }
 
 impl HandlerHost {
-    /// The copies to list for a handler that lists none: those that are committed as in sync and whose assignment is in force,
-    /// unless the handler says that they are lost. The coordinator keeps the copy that a new primary replaces until the new one
-    /// is listed.
+    /// Infers the copies of a handler that lists none: those that are committed as in sync and whose assignment is installed,
+    /// unless the handler reports them as lost. The coordinator keeps the copy that a new primary replaces until the new one is
+    /// listed.
     fn assumed_copies(&self) -> Vec<HeldShard> {
         let in_force: Vec<Arc<Assignment>> = {
             let state = self.state();
@@ -154,8 +154,8 @@ impl ShardHost for HandlerHost {
             // The node stops: the session has ended, and the handler does nothing more.
             return Ok(());
         }
-        // Including shards of an earlier session, which the update doesn't name. A shard counts as assigned until the handler has
-        // taken the change, since the agent may drop this future at any await.
+        // This includes shards of an earlier session, which the update doesn't list. A shard counts as assigned until the handler
+        // has processed the change, since the agent may drop this future at any await.
         let left: Vec<ShardId> = {
             let state = self.state();
             let assigned = state.shards.iter().filter(|(_, shard)| shard.is_assigned).map(|(id, _)| *id);
@@ -184,7 +184,7 @@ impl ShardHost for HandlerHost {
         self.handler.disk_free_bytes()
     }
 
-    /// The copies that the handler names as failing, and the shards whose assignment it refused.
+    /// Returns the copies that the handler reports as failing, and the shards whose assignment it refused.
     fn trouble(&self) -> Trouble {
         let mut failing: BTreeMap<ShardId, FailingCopy> =
             self.handler.failing().into_iter().map(|copy| (copy.shard, copy)).collect();

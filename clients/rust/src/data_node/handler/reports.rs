@@ -1,4 +1,4 @@
-//! One shard's reports: computed anew from the current state each time, and repeated while they hold.
+//! One shard's reports. They are recomputed from the current state each time, and repeated while they apply.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use super::{DutyError, HandlerOptions, Progress, Standing};
 use crate::ids::{NodeId, ShardId};
 use crate::wire::{Assignment, InSyncMember, InSyncProposal, Phase, Report, Role};
 
-/// A report without an answer for so long gets none: its batch was refused as a whole.
+/// A report without a response for this long will get none, because its whole batch was rejected.
 const UNANSWERED_MS: u64 = 30_000;
 
-/// The subject of a report. One report of each topic is under way at a time.
+/// The subject of a report. At most one report per topic is in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Topic {
     Lost,
@@ -29,7 +29,7 @@ struct Sent {
     answered: bool,
 }
 
-/// The reports of one shard that were sent in this session, the last one of each topic.
+/// The last report of each topic that one shard has sent in this session.
 #[derive(Default)]
 pub(super) struct Reports {
     sent: BTreeMap<Topic, Sent>,
@@ -38,7 +38,7 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    /// Whether `report` is to be sent now.
+    /// Whether `report` should be sent now.
     pub(super) fn is_due(
         &self,
         topic: Topic,
@@ -60,7 +60,7 @@ impl Reports {
         }
     }
 
-    /// Notes that `report` was queued under `tag`.
+    /// Records that `report` was queued with `tag`.
     pub(super) fn note_sent(&mut self, topic: Topic, tag: u64, report: Report, now: Instant) {
         if let Some(proposal) = &report.in_sync_set {
             let members = proposal.members.iter().map(|member| member.node.clone()).collect();
@@ -69,14 +69,14 @@ impl Reports {
         self.sent.insert(topic, Sent { tag, report, at: now, answered: false });
     }
 
-    /// Notes that the report of that tag was answered.
+    /// Records that the report with `tag` got a response.
     pub(super) fn note_answered(&mut self, tag: u64) {
         if let Some(sent) = self.sent.values_mut().find(|sent| sent.tag == tag) {
             sent.answered = true;
         }
     }
 
-    /// The reports that hold now: of the last duty, the one that runs, and what the handler says of the shard (`standing`).
+    /// Returns the reports that apply now, based on the last task, the running task and the handler's `standing`.
     pub(super) fn current(
         &self,
         node: &NodeId,
@@ -121,7 +121,7 @@ impl Reports {
         current
     }
 
-    /// The proposal of an in-sync set, if this node is primary and wants another set than the committed one.
+    /// Returns an in-sync set proposal, if this node is primary and wants a set other than the committed one.
     fn in_sync(
         &self,
         assignment: &Assignment,
@@ -139,7 +139,7 @@ impl Reports {
         let wanted = standing.in_sync.as_deref().map_or_else(|| committed.clone(), sorted);
         let members = match done {
             Some((Kind::Found, _, members)) => sorted(members),
-            // A primary that has handed over answers nothing, and proposes nothing either.
+            // A primary that has handed over neither serves nor proposes.
             Some((Kind::HandOver, ..)) => return None,
             Some((Kind::Admit, Some(of), _)) => {
                 report = about(report, of);
@@ -155,13 +155,13 @@ impl Reports {
             let incarnation = copy_on(node)?.incarnation;
             Some(InSyncMember { node: node.clone(), incarnation })
         };
-        // The incarnation of a node without a copy is unknown: nothing is proposed before a newer assignment names it.
+        // The incarnation of a node without a copy is unknown, so propose nothing until a newer assignment lists it.
         let members: Vec<InSyncMember> = members.iter().map(member).collect::<Option<_>>()?;
         report.in_sync_set = Some(InSyncProposal { if_version: assignment.in_sync_version, members });
         Some(report)
     }
 
-    /// Whether another set than the committed one was proposed, and may still be accepted.
+    /// Whether a set other than the committed one was proposed, and may still be accepted.
     fn is_undecided(&self, assignment: &Assignment, committed: &[NodeId]) -> bool {
         let proposed = self.proposed.as_ref();
         proposed
@@ -180,7 +180,7 @@ fn about(report: Report, (migration, phase): (crate::ids::MigrationId, Phase)) -
     Report { migration: Some(migration), phase: Some(phase), ..report }
 }
 
-/// The report of a duty that was this node's part of a migration's phase.
+/// Returns the report for a task that was this node's part of a migration phase.
 fn phase_report(report: Report, finished: &Finished) -> Option<Report> {
     let report = about(report, finished.work.migration?);
     match &finished.result {
@@ -191,7 +191,7 @@ fn phase_report(report: Report, finished: &Finished) -> Option<Report> {
     }
 }
 
-/// The error as a report names it; `None` for one that is only retried here.
+/// Returns the error text for a report, or `None` if the error is only retried locally.
 fn reported_error(error: &DutyError) -> Option<String> {
     match error {
         DutyError::Gap | DutyError::NoAnswer | DutyError::Failed(_) => Some(error.to_string()),
@@ -199,7 +199,7 @@ fn reported_error(error: &DutyError) -> Option<String> {
     }
 }
 
-/// The error by which the handler says that a migration that has begun to copy can't go on.
+/// Returns the handler's error for a migration that has started copying and can't continue.
 fn broken(node: &NodeId, assignment: &Assignment, standing: &Standing) -> Option<String> {
     let migration = assignment.migration.as_ref()?;
     let is_target = migration.target.as_ref().is_some_and(|target| target.node == *node);
@@ -208,7 +208,7 @@ fn broken(node: &NodeId, assignment: &Assignment, standing: &Standing) -> Option
     standing.broken.as_ref().filter(|_| takes_part && has_begun).and_then(reported_error)
 }
 
-/// A report in a few words, for the log.
+/// Summarizes a report for the log.
 pub(super) fn summary(shard: ShardId, report: &Report) -> String {
     let what = match report {
         Report { lost: true, .. } => "its copy is lost",

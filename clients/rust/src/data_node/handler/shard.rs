@@ -1,4 +1,4 @@
-//! One shard's duties: the one that runs, the result of the last one, and the one that is due. Pure: the driver makes the calls.
+//! One shard's tasks: the running one, the result of the last one, and the one that is due. Pure: the driver makes the calls.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::copies::Failing;
 use crate::ids::{Incarnation, NodeId};
 use crate::wire::{Assignment, Report};
 
-/// A duty that runs, or waits for a place.
+/// A task that is running or waiting for a permit.
 struct Running {
     id: u64,
     work: Work,
@@ -21,19 +21,19 @@ struct Running {
     progress: Progress,
     backoff: Backoff,
     cancelled_at: Option<Instant>,
-    /// It was cancelled long ago, and the log says so.
+    /// The task is overdue after its cancellation, and that has been logged.
     is_overdue: bool,
 }
 
-/// The last duty, as long as the assignment still asks for it.
+/// The last task, kept as long as the assignment still requires it.
 struct Last {
     finished: Finished,
-    /// When it is repeated if it failed.
+    /// When to retry it, if it failed.
     retry_at: Instant,
     backoff: Backoff,
 }
 
-/// A duty that the driver is to start.
+/// A task for the driver to start.
 pub(super) struct Start {
     pub(super) id: u64,
     pub(super) kind: Kind,
@@ -42,7 +42,7 @@ pub(super) struct Start {
     pub(super) progress: Progress,
 }
 
-/// An assignment that the handler can't put in force for now, for example because its disk is full.
+/// An assignment that the handler temporarily can't install, for example because its disk is full.
 pub(super) struct Refused {
     pub(super) assignment: Arc<Assignment>,
     pub(super) failing: Failing,
@@ -50,12 +50,12 @@ pub(super) struct Refused {
     pub(super) backoff: Backoff,
 }
 
-/// A shard that is assigned to this node, or was and still has a duty running.
+/// A shard that is assigned to this node, or was and still has a running task.
 #[derive(Default)]
 pub(super) struct Shard {
     /// The handler may hold an assignment of it.
     pub(super) is_assigned: bool,
-    /// The assignment in force; none while one is being put in force.
+    /// The installed assignment; `None` during an installation.
     pub(super) in_force: Option<Arc<Assignment>>,
     pub(super) refused: Option<Refused>,
     running: Option<Running>,
@@ -64,7 +64,7 @@ pub(super) struct Shard {
 }
 
 impl Shard {
-    /// Takes the assignment out of force, and cancels the running duty unless the next assignment asks for the same one (`due`).
+    /// Suspends the assignment, and cancels the running task unless the next assignment requires the same one (`due`).
     pub(super) fn suspend(&mut self, due: Option<&Work>, now: Instant) {
         self.in_force = None;
         self.refused = None;
@@ -77,13 +77,13 @@ impl Shard {
         }
     }
 
-    /// Ends the session. Its reports get no answer any more, and the next session sends its own.
+    /// Ends the session. Its reports get no more responses, and the next session sends its own.
     pub(super) fn end_session(&mut self, now: Instant) {
         self.suspend(None, now);
         self.reports = Reports::default();
     }
 
-    /// Takes in that the duty `id` has ended. `result` is `None` if it was cancelled before it began.
+    /// Records that the task `id` has exited. `result` is `None` if it was cancelled before it started.
     pub(super) fn finish(
         &mut self,
         id: u64,
@@ -95,7 +95,7 @@ impl Shard {
         let (None, Some(result)) = (running.cancelled_at, result) else { return };
         let mut wait_ms = running.backoff.next_ms();
         if matches!(&result, Err(DutyError::Gap | DutyError::NoAnswer | DutyError::Failed(_))) {
-            // These failures are reported, and the coordinator usually answers with another assignment.
+            // These failures are reported, and the coordinator usually responds with a new assignment.
             wait_ms = wait_ms.max(options.repeat_ms);
         }
         let retry_at = now + Duration::from_millis(wait_ms);
@@ -103,7 +103,7 @@ impl Shard {
         self.last = Some(Last { finished, retry_at, backoff: running.backoff });
     }
 
-    /// The duty to start now, if one is due and none runs. It counts as running from here on.
+    /// Returns the task to start, if one is due and none is running, and marks it as running.
     pub(super) fn start(
         &mut self,
         node: &NodeId,
@@ -138,7 +138,7 @@ impl Shard {
         Some(Start { id, kind, assignment, cancel, progress })
     }
 
-    /// The reports that hold now, whether they were sent already or not.
+    /// Returns the reports that apply now, whether or not they were already sent.
     pub(super) fn current_reports(&self, node: &NodeId, standing: &Standing) -> Vec<(Topic, Report)> {
         let Some(assignment) = &self.in_force else { return Vec::new() };
         let running = self.running.as_ref().filter(|running| running.cancelled_at.is_none());
@@ -147,7 +147,7 @@ impl Shard {
         self.reports.current(node, assignment, finished, progress, standing)
     }
 
-    /// Whether a duty was cancelled `patience` ago and still runs. True once for each duty, so that it is logged once.
+    /// Whether a task is still running `patience` after its cancellation. Returns true once per task, so that it is logged once.
     pub(super) fn becomes_overdue(&mut self, now: Instant, patience: Duration) -> bool {
         let is_late = |running: &&mut Running| {
             !running.is_overdue && running.cancelled_at.is_some_and(|since| now >= since + patience)
@@ -155,12 +155,12 @@ impl Shard {
         self.running.as_mut().filter(is_late).map(|running| running.is_overdue = true).is_some()
     }
 
-    /// Whether a cancelled duty still runs after its patience.
+    /// Whether a cancelled task is still running after its timeout.
     pub(super) fn is_overdue(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.is_overdue)
     }
 
-    /// Whether a duty runs or waits for a place.
+    /// Whether a task is running or waiting for a permit.
     pub(super) fn is_busy(&self) -> bool {
         self.running.is_some()
     }

@@ -15,7 +15,7 @@ fn done(report: &Report) -> (bool, Option<Phase>, Option<MigrationId>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_role_and_phase_is_one_call_and_its_report() {
+async fn each_role_and_phase_maps_to_call_and_report() {
     let (lead, take) = (Role::Primary, Role::Learner);
     let table = [
         (in_phase(take, Phase::Preparing), "create"),
@@ -76,9 +76,9 @@ async fn founding_retiring_and_admitting_have_reports_of_their_own() {
     assert_eq!(rig.handler.calls(), ["assigned 0", "delete 0"]);
 }
 
-/// The coordinator kept the copy that a move replaced until the new primary's was listed, or for the whole failure timeout.
+/// The coordinator keeps the copy that a move replaces until the new primary's copy is listed, or for the whole failure timeout.
 #[tokio::test(start_paused = true)]
-async fn copies_in_sync_count_as_held_where_the_handler_lists_none_and_says_that_none_is_lost() {
+async fn held_copies_are_inferred_if_handler_lists_none() {
     let held = |rig: &Rig| rig.host.held().iter().map(|held| held.id.0).collect::<Vec<_>>();
     for (assignment, expected) in [
         (assigned(Role::Primary), vec![0]),
@@ -101,7 +101,7 @@ async fn copies_in_sync_count_as_held_where_the_handler_lists_none_and_says_that
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_moot_call_is_cancelled_and_its_result_is_not_reported() {
+async fn obsolete_call_is_cancelled_and_not_reported() {
     let mut rig = Rig::new();
     rig.handler.does("copy", Does::WaitForCancel);
     rig.install(&[in_phase(Role::Learner, Phase::Copying)]).await;
@@ -114,7 +114,7 @@ async fn a_moot_call_is_cancelled_and_its_result_is_not_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_newer_assignment_leaves_as_it_is_goes_on() {
+async fn unchanged_task_survives_new_assignment() {
     let mut rig = Rig::new();
     rig.handler.does("copy", Does::WaitForRelease);
     let copying = in_phase(Role::Learner, Phase::Copying);
@@ -126,7 +126,7 @@ async fn what_a_newer_assignment_leaves_as_it_is_goes_on() {
     assert_eq!(rig.handler.count("copy 0"), 1);
     rig.handler.release();
     assert!(rig.report().await.2.done);
-    // Another source is another call; so is a source that was restarted.
+    // A different source means a new call, and so does a restarted source.
     let mut moved = copying;
     moved.copies[0].incarnation = Incarnation(99);
     rig.install(&[moved]).await;
@@ -135,7 +135,7 @@ async fn what_a_newer_assignment_leaves_as_it_is_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_does_not_end_when_cancelled_is_waited_for_and_complained_of() {
+async fn overdue_cancelled_call_is_awaited_and_flagged() {
     let mut rig = Rig::new();
     rig.handler.does("copy", Does::WaitForRelease);
     rig.install(&[in_phase(Role::Learner, Phase::Copying)]).await;
@@ -153,7 +153,7 @@ async fn a_call_that_does_not_end_when_cancelled_is_waited_for_and_complained_of
 }
 
 #[tokio::test(start_paused = true)]
-async fn failures_are_reported_where_there_is_a_place_and_tried_again() {
+async fn failures_are_retried_and_reported_in_migrations() {
     let words = || DutyError::Failed("the disk is on fire".to_owned());
     for (error, reported) in
         [(DutyError::Gap, "gap"), (DutyError::NoAnswer, "no_answer"), (words(), "the disk is on fire")]
@@ -164,7 +164,7 @@ async fn failures_are_reported_where_there_is_a_place_and_tried_again() {
         let report = rig.report().await;
         assert_eq!(report.2.error.as_deref(), Some(reported));
         rig.accept(&report).await;
-        // Put back while preparing the assignment is the same: only another call can go on from there.
+        // A restart during `preparing` leaves the assignment unchanged, so only a retry of the call can make progress.
         assert!(rig.report().await.2.done, "{reported}");
         assert_eq!(rig.handler.count("forward 0"), 2);
     }
@@ -185,7 +185,7 @@ async fn failures_are_reported_where_there_is_a_place_and_tried_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_panics_has_failed() {
+async fn handler_panic_counts_as_failure() {
     let mut rig = Rig::new();
     rig.handler.does("copy", Does::Panic);
     rig.install(&[in_phase(Role::Learner, Phase::Copying)]).await;
@@ -194,7 +194,7 @@ async fn a_handler_that_panics_has_failed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reports_are_repeated_while_they_hold_and_no_faster_than_they_are_answered() {
+async fn reports_repeat_only_after_response_or_timeout() {
     let mut rig = Rig::new();
     rig.install(&[in_phase(Role::Learner, Phase::Preparing)]).await;
     let first = rig.report().await;
@@ -216,7 +216,7 @@ async fn reports_are_repeated_while_they_hold_and_no_faster_than_they_are_answer
 }
 
 #[tokio::test(start_paused = true)]
-async fn progress_is_reported_now_and_then() {
+async fn progress_is_reported_periodically() {
     let mut rig = Rig::new();
     rig.handler.does("copy", Does::Progress(vec![(10, 100), (20, 100), (30, 100)], 400));
     rig.handler.does("copy", Does::Nothing);
@@ -230,7 +230,7 @@ async fn progress_is_reported_now_and_then() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn duties_are_bounded_and_copying_leaves_room_for_hand_overs() {
+async fn task_limits_reserve_capacity_for_hand_overs() {
     let options = HandlerOptions { max_duties: 4, max_long_duties: 2, ..HandlerOptions::default() };
     let mut rig = Rig::with(options);
     (0..10).for_each(|_| rig.handler.does("copy", Does::WaitForRelease));
@@ -245,7 +245,7 @@ async fn duties_are_bounded_and_copying_leaves_room_for_hand_overs() {
     rig.passes(1_000).await;
     let handed = rig.reports().iter().filter(|report| report.phase == Some(Phase::HandingOver)).count();
     assert_eq!(handed, 20);
-    // One that waits for its turn is not begun once it is moot.
+    // A queued task does not start once it is obsolete.
     let (moot, rest) = (all.remove(9), all);
     rig.install(&rest).await;
     for _ in 0..9 {
@@ -258,7 +258,7 @@ async fn duties_are_bounded_and_copying_leaves_room_for_hand_overs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_session_starts_all_duties_again_and_ends_old_assignments() {
+async fn new_session_restarts_tasks_and_unassigns_old_shards() {
     let mut rig = Rig::new();
     rig.handler.does("copy", Does::WaitForCancel);
     let other = Assignment { shard: ShardId(1), ..in_phase(Role::Learner, Phase::Preparing) };
@@ -276,7 +276,7 @@ async fn a_new_session_starts_all_duties_again_and_ends_old_assignments() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_begun_before_the_assignment_is_in_force() {
+async fn no_task_starts_before_assignment_is_installed() {
     let mut rig = Rig::new();
     rig.handler.does("assigned", Does::Fail(DutyError::Gap));
     let copying = in_phase(Role::Learner, Phase::Copying);
@@ -288,7 +288,7 @@ async fn nothing_is_begun_before_the_assignment_is_in_force() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_primary_proposes_the_set_that_its_handler_wants_and_takes_it_back() {
+async fn primary_proposes_and_withdraws_in_sync_set() {
     let mut rig = Rig::new();
     rig.install(&[assigned(Role::Primary)]).await;
     rig.handler.stands(Standing { in_sync: Some(vec![me()]), ..Standing::default() });
@@ -299,7 +299,7 @@ async fn a_primary_proposes_the_set_that_its_handler_wants_and_takes_it_back() {
         set.members.iter().map(|member| member.node.clone()).collect()
     };
     assert_eq!(members(&asked.2), [me()]);
-    // Its outcome is not known, so nothing else is proposed. Then it is refused, and the other copy answers again.
+    // The outcome is unknown, so nothing else is proposed. Then the proposal is rejected, and the other copy responds again.
     rig.handler.stands(Standing::default());
     rig.passes(5_000).await;
     assert_eq!(rig.reports(), []);
@@ -311,7 +311,7 @@ async fn a_primary_proposes_the_set_that_its_handler_wants_and_takes_it_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_copy_and_a_broken_stream_are_reported_without_a_duty() {
+async fn lost_copy_and_broken_stream_are_reported() {
     let mut rig = Rig::new();
     rig.install(&[assigned(Role::Replica)]).await;
     rig.handler.stands(Standing { lost: true, ..Standing::default() });
@@ -333,7 +333,7 @@ async fn a_lost_copy_and_a_broken_stream_are_reported_without_a_duty() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn closing_waits_for_the_end_of_all_duties_and_begins_none() {
+async fn close_awaits_tasks_and_starts_none() {
     let mut rig = Rig::new();
     rig.handler.does("copy", Does::WaitForCancel);
     rig.install(&[in_phase(Role::Learner, Phase::Copying)]).await;
@@ -346,7 +346,7 @@ async fn closing_waits_for_the_end_of_all_duties_and_begins_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_generation_is_kept_also_for_a_handler_that_keeps_none() {
+async fn host_keeps_generation_if_handler_does_not() {
     let rig = Rig::new();
     assert_eq!(rig.host.generation(), 0);
     rig.host.save_generation(3).await.unwrap();
@@ -354,7 +354,7 @@ async fn a_generation_is_kept_also_for_a_handler_that_keeps_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_whose_disk_is_full_for_one_shard_holds_up_no_other_and_is_reported() {
+async fn full_disk_is_reported_and_install_is_retried() {
     let mut rig = Rig::new();
     let full = || Does::Fail(DutyError::Failed("No space left on device (os error 28)".to_owned()));
     (0..5).for_each(|_| rig.handler.does("assigned", full()));

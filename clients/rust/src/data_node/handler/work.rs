@@ -1,10 +1,11 @@
-//! The duty that an assignment asks of this node, as a value. Two assignments ask for the same duty exactly if these are equal.
+//! The task that an assignment requires of this node, as a value. Two assignments require the same task exactly if these values
+//! are equal.
 
 use super::DutyError;
 use crate::ids::{Epoch, Incarnation, MigrationId, NodeId};
 use crate::wire::{Assignment, Phase, Role};
 
-/// The method of the handler that carries a duty out.
+/// The handler method that executes a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Create,
@@ -17,7 +18,8 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// Whether it copies or deletes data. Such duties have fewer places, so that short ones do not wait for them.
+    /// Whether the task copies or deletes data. Such tasks have a lower concurrency limit, so that short ones don't wait for
+    /// them.
     pub(super) fn is_long(self) -> bool {
         match self {
             Self::Copy | Self::Delete => true,
@@ -26,14 +28,15 @@ impl Kind {
     }
 }
 
-/// Another node that takes part: its name, its address, and its incarnation where it has a copy.
+/// Another participating node: its name, its address, and its incarnation if it has a copy.
 type Party = (NodeId, String, Option<Incarnation>);
 
-/// A duty with everything that identifies it. A newer assignment that changes anything else lets the duty go on.
+/// A task with everything that identifies it. If a newer assignment changes none of this, the task keeps running.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Work {
     pub(super) kind: Kind,
-    /// The node's. A new session repeats every duty, since the coordinator has dropped the reports of the one before.
+    /// This node's incarnation. A new session repeats every task, since the coordinator has dropped the previous session's
+    /// reports.
     incarnation: Incarnation,
     pub(super) epoch: Epoch,
     pub(super) migration: Option<(MigrationId, Phase)>,
@@ -42,7 +45,7 @@ pub(super) struct Work {
 }
 
 impl Work {
-    /// The duty that `assignment` asks of `node`, which runs as `incarnation`.
+    /// Returns the task that `assignment` requires of `node`, which runs as `incarnation`.
     pub(super) fn due(node: &NodeId, incarnation: Incarnation, assignment: &Assignment) -> Option<Self> {
         let leads = assignment.role == Role::Primary;
         let plain =
@@ -51,7 +54,7 @@ impl Work {
             Role::Retiring => return Some(plain(Kind::Delete)),
             Role::Primary if assignment.founding => {
                 let copies = assignment.copies.iter();
-                // Founding does not wait for nodes that are down, so a node that goes down changes the duty.
+                // Initialization does not wait for nodes that are down, so a node that goes down changes the task.
                 let up = copies.filter(|copy| !copy.down);
                 let party = up.map(|copy| (copy.node.clone(), copy.addr.clone(), Some(copy.incarnation)));
                 return Some(Self { parties: party.collect(), ..plain(Kind::Found) });
@@ -87,10 +90,10 @@ impl Work {
     }
 }
 
-/// The result of a duty. Founding returns the nodes that have a copy, every other duty an empty list.
+/// The result of a task. Initialization (`Found`) returns the nodes that have a copy. Every other task returns an empty list.
 pub(super) type DutyResult = Result<Vec<NodeId>, DutyError>;
 
-/// A duty that ran to its end.
+/// A task that ran to completion.
 pub(super) struct Finished {
     pub(super) work: Work,
     pub(super) result: DutyResult,

@@ -15,14 +15,15 @@ use crate::control::{CLUSTER_ID, NODE_ID};
 use crate::origin::{self, AllowedOrigins};
 
 impl<S: ShardStore> DataNode<S> {
-    /// Reads the body of a request of a client or another node, within the node's limits. Refuses a request that is meant for
-    /// another node, and a change that a web page of another origin asks for. Call this before anything else is done with the
-    /// request, and keep the returned body until the request is answered.
+    /// Reads the request body of a client or another node, within the node's limits. Rejects requests that are addressed to
+    /// another node, and cross-origin browser requests that would change data. Call this before doing anything else with the
+    /// request, and keep the returned body until you have responded.
     ///
-    /// In a secure cluster `GET` and `HEAD` need a reader, other methods a writer, and paths under [`PEER_PATH`] a data node.
+    /// In a secure cluster, `GET` and `HEAD` require the reader role, and other methods the writer role. Paths under
+    /// [`PEER_PATH`] require a data node.
     ///
     /// # Errors
-    /// [`RequestError`]. The body was read to its end even then, so that the client reads the response.
+    /// [`RequestError`]. The body is drained even on error, so that the client can read the response.
     pub async fn receive<E>(
         &self,
         head: &Parts,
@@ -36,10 +37,10 @@ impl<S: ShardStore> DataNode<S> {
         self.receive_from(need, head, body).await
     }
 
-    /// As [`DataNode::receive`], for a route with another need: [`Need::Reader`] for a search by `POST`.
+    /// Like [`DataNode::receive`], for a route that requires a different role, such as [`Need::Reader`] for a search by `POST`.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for `receive`.
     pub async fn receive_from<E>(
         &self,
         need: Need,
@@ -66,13 +67,26 @@ impl<S: ShardStore> DataNode<S> {
         Ok(body)
     }
 
-    /// Answers another data node's `POST` under [`PEER_PATH`].
+    /// Decodes a client's JSON body to plain UTF-8, as [`decode_json_body`](crate::decode_json_body) does, within the node's limits.
+    /// Keep the result until you have responded.
+    ///
+    /// # Errors
+    /// [`RequestError::Undecodable`] and [`RequestError::Overloaded`].
+    pub async fn decode_json(
+        &self,
+        headers: &HeaderMap,
+        body: ReceivedBody,
+    ) -> Result<ReceivedBody, RequestError> {
+        limits::decode_json(&self.inner.gateway.limits.rooms, headers, body).await
+    }
+
+    /// Handles another data node's `POST` under [`PEER_PATH`].
     pub async fn answer_peer(&self, head: &Parts, body: &[u8]) -> http::Response<Bytes> {
         self.answer_proved(&Peer::proof(&head.headers, &head.extensions), head.uri.path(), body).await
     }
 
-    /// As [`DataNode::answer_peer`], for open clusters: it knows no sender, so it refuses all once security is enforced. `path` may
-    /// or may not begin with [`PEER_PATH`].
+    /// Like [`DataNode::answer_peer`], for open clusters. It can't identify the sender, so it rejects every request once security
+    /// is enforced. The [`PEER_PATH`] prefix of `path` is optional.
     pub async fn answer(&self, path: &str, body: &[u8]) -> http::Response<Bytes> {
         self.answer_proved(&Proof::default(), path, body).await
     }
@@ -97,8 +111,8 @@ impl<S: ShardStore> DataNode<S> {
         }
     }
 
-    /// Checks the headers `X-Cluster-Id` and `X-Node-Id`, if the request has them. The address in a client's map may have passed to
-    /// another node, even one of another cluster, whose shards have the same epochs.
+    /// Checks the `X-Cluster-Id` and `X-Node-Id` headers, if present. The address in a client's map may have been reassigned to
+    /// another node, even to one in another cluster whose shards have the same epochs.
     fn check_addressee(&self, headers: &HeaderMap) -> Result<(), Misdirected> {
         let Inner { node_id, peers, .. } = &*self.inner;
         let named = |name: HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or_default());

@@ -1,8 +1,7 @@
-//! A copy's content in memory: its keys with their stamps, and the values that the database lacks yet.
+//! A copy's in-memory index: its keys with their stamps, and the values that are not yet flushed to the database.
 //!
-//! There is no I/O here. Replaying records over a database that has some of their effects already gives the same content, since
-//! the last record for a key decides, and its effect depends only on earlier records and older rows. So the journal can be
-//! replayed over a database that is ahead of it.
+//! This module does no I/O. The journal can be replayed over a database that already has some of its effects, and yields the same
+//! content. That holds because the last record for a key wins, and its effect depends only on earlier records and older rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -16,11 +15,11 @@ use serde::{Deserialize, Serialize};
 
 use super::row::{Row, Stamp, StoreFault};
 
-/// A change of a copy, as a record of the journal.
+/// A journal record: one change to a copy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Record {
-    /// Begins a journal, with everything of the copy that is not in the database.
+    /// Starts a journal. Holds all of the copy's state that is not in the database.
     Base(Base),
     Adopt(Epoch),
     Append(Vec<Write>),
@@ -36,20 +35,20 @@ pub(super) enum Record {
     EndFill,
 }
 
-/// Most bytes of keys and values in one frame of a new journal, exceeded by at most one value.
+/// The size limit for keys and values in one frame of a new journal, in bytes. Exceeded by at most one value.
 const FRAME_BYTES: usize = 8 << 20;
 
 /// The first record of a journal.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Base {
-    /// The name of the database, beside the journal.
+    /// The name of the database, which is in the journal's directory.
     pub(super) database: String,
     pub(super) adopted: Epoch,
     pub(super) full: bool,
     pub(super) tail: Tail,
-    /// Deleted keys, while the copy is filled.
+    /// Deleted keys, kept while the copy is being filled.
     pub(super) tombstones: Vec<(Key, Position)>,
-    /// Rows that the database lacks.
+    /// Rows that are not yet flushed to the database.
     #[serde(default)]
     pub(super) fresh: Vec<Write>,
     /// Keys whose row in the database is to be deleted, if it has one.
@@ -57,14 +56,14 @@ pub(super) struct Base {
     pub(super) doomed: Vec<Key>,
 }
 
-/// The place of a key's value.
+/// Where a key's value is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Held {
     /// In the journal and in memory.
     Fresh(Value),
     /// In the database.
     InDatabase,
-    /// None, since the key was deleted while the copy is filled.
+    /// Nowhere: the key was deleted while the copy is being filled.
     Tombstone,
 }
 
@@ -72,14 +71,14 @@ pub(super) enum Held {
 pub(super) struct Entry {
     pub(super) position: Position,
     pub(super) held: Held,
-    /// The database has a row of this key, of this or an older write, or may have one while it is flushed.
+    /// The database has a row for this key, from this write or an older one, or may have one because a flush is in progress.
     in_rows: bool,
     /// Bytes of key and value.
     bytes: u64,
 }
 
 impl Entry {
-    /// The row of `key`, whose entry this is, if it has a value. `get` reads a value from the database.
+    /// Returns the row of this entry under `key`, unless it is a tombstone. `get` reads a value from the database.
     pub(super) fn row(
         &self,
         key: &Key,
@@ -100,9 +99,9 @@ impl Entry {
 pub(super) struct Content {
     pub(super) state: StoreState,
     entries: BTreeMap<Key, Entry>,
-    /// Keys whose value the database lacks.
+    /// Keys whose value is not yet flushed to the database.
     fresh: BTreeSet<Key>,
-    /// Those of them whose present value the database has refused.
+    /// The keys in `fresh` whose current value the database has rejected.
     refused: BTreeSet<Key>,
     /// Deleted keys whose row is still in the database.
     doomed: BTreeSet<Key>,
@@ -111,7 +110,7 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// The content from the base of a journal and the rows of the database.
+    /// Builds the content from a journal's base record and the database's rows.
     pub(super) fn new(base: Base, rows: impl IntoIterator<Item = Stamp>) -> Self {
         let state = StoreState { adopted: base.adopted, full: base.full, tail: base.tail };
         let mut content = Self { state, ..Self::default() };
@@ -132,7 +131,7 @@ impl Content {
         content
     }
 
-    /// The base of a new journal.
+    /// Returns the base record for a new journal.
     pub(super) fn base(&self, database: &str) -> Base {
         let dead = self.entries.iter().filter(|(_, entry)| entry.held == Held::Tombstone);
         let write = |Row { key, position, value }| Write { position, key, value: Some(value) };
@@ -147,8 +146,8 @@ impl Content {
         }
     }
 
-    /// The first frames of a new journal: the base with as many of the missing rows as fit into a frame, and the rest of them as
-    /// alignments that change nothing else.
+    /// Returns the first frames of a new journal. The base holds as many unflushed rows as fit into a frame. The remaining rows
+    /// follow as alignments that change nothing else.
     pub(super) fn records(&self, mut base: Base) -> Vec<[Record; 1]> {
         let last = self.state.tail.last();
         let mut parts = vec![Vec::new()];
@@ -171,7 +170,7 @@ impl Content {
     /// Applies a record that is on disk.
     pub(super) fn apply(&mut self, record: Record) {
         match record {
-            // Only the first record is a base, which `new` takes.
+            // Only the first record is a base, and `new` has consumed it.
             Record::Base(_) => {}
             Record::Adopt(epoch) => self.state.adopted = self.state.adopted.max(epoch),
             Record::Append(writes) => {
@@ -250,7 +249,7 @@ impl Content {
     fn fill_range(&mut self, epoch: Epoch, base: Position, chunk: Chunk) {
         let start = chunk.after.map_or(Bound::Unbounded, Bound::Excluded);
         let end = chunk.upto.map_or(Bound::Unbounded, Bound::Included);
-        // A value with the stamp of the own one is set, too: the source sent it because the two differ.
+        // Overwrite a value with an equal stamp too: the source sent it because the two values differ.
         let forwarded = |entry: &Entry| entry.position.epoch == epoch && entry.position > base;
         let in_range = self.entries.range::<Key, _>((start, end));
         let leave: Vec<Key> =
@@ -270,12 +269,12 @@ impl Content {
         self.entries.get_key_value(key)
     }
 
-    /// All keys, ascending.
+    /// Returns all keys, in ascending order.
     pub(super) fn keys(&self) -> Vec<Key> {
         self.entries.keys().cloned().collect()
     }
 
-    /// The row of `key`, if it has a value. `get` reads a value from the database.
+    /// Returns the row of `key`, if it has a value. `get` reads a value from the database.
     pub(super) fn row(
         &self,
         key: &Key,
@@ -284,8 +283,8 @@ impl Content {
         self.entries.get(key).map_or(Ok(None), |entry| entry.row(key, get))
     }
 
-    /// The entries with a value after one key and up to another, ascending, and the key at which they end: after `max_bytes`,
-    /// exceeded by at most one entry, or at `until`.
+    /// Returns the live entries after `after` in ascending order, and the key that ends the range. The range ends at `until`, or
+    /// after `max_bytes`, which is exceeded by at most one entry.
     pub(super) fn range(
         &self,
         after: Option<&Key>,
@@ -310,7 +309,7 @@ impl Content {
         (found, until.cloned())
     }
 
-    /// Up to `limit` rows that the database lacks.
+    /// Returns up to `limit` unflushed rows.
     pub(super) fn fresh(&self, limit: usize) -> Vec<Row> {
         self.rows_of(self.fresh.iter(), limit)
     }
@@ -325,44 +324,44 @@ impl Content {
         keys.filter_map(row).take(limit).collect()
     }
 
-    /// The keys whose value only the database has, ascending.
+    /// Returns the keys whose value is only in the database, in ascending order.
     pub(super) fn keys_in_database(&self) -> impl Iterator<Item = &Key> {
         self.entries.iter().filter(|(_, entry)| entry.held == Held::InDatabase).map(|(key, _)| key)
     }
 
-    /// Bytes of the keys and values that the database lacks.
+    /// Returns the bytes of unflushed keys and values.
     pub(super) fn lacking_bytes(&self) -> u64 {
         self.fresh.iter().filter_map(|key| self.entries.get(key)).map(|entry| entry.bytes).sum()
     }
 
-    /// Up to `limit` keys whose row in the database is to go.
+    /// Returns up to `limit` keys whose row must still be deleted from the database.
     pub(super) fn doomed(&self, limit: usize) -> Vec<Key> {
         self.doomed.iter().take(limit).cloned().collect()
     }
 
-    /// The number of deleted keys whose row is still in the database.
+    /// Returns the number of deleted keys whose row is still in the database.
     pub(super) fn doomed_count(&self) -> u64 {
         self.doomed.len() as u64
     }
 
-    /// The deleted keys whose row is still in the database, without `others`.
+    /// Returns the deleted keys whose row is still in the database, excluding `others`.
     pub(super) fn doomed_besides(&self, others: Vec<Key>) -> BTreeSet<Key> {
         self.doomed.difference(&BTreeSet::from_iter(others)).cloned().collect()
     }
 
-    /// Replaces the list of deleted keys, for a new database that has only these rows of them.
+    /// Replaces the pending deletes, for a new database that has rows for only these deleted keys.
     pub(super) fn set_doomed(&mut self, doomed: BTreeSet<Key>) {
         self.doomed = doomed;
     }
 
-    /// The keys whose value is in the database, with their stamps.
+    /// Returns the keys whose value is in the database, with their stamps.
     pub(super) fn stored(&self) -> Vec<(Key, Position)> {
         let stored = self.entries.iter().filter(|(_, entry)| matches!(entry.held, Held::InDatabase));
         stored.map(|(key, entry)| (key.clone(), entry.position)).collect()
     }
 
-    /// Begins a flush of up to so many rows to write and keys to delete. Until [`end_flush`](Content::end_flush) it is unknown
-    /// which of them the database has. A key that changes meanwhile stays in the list for the next flush.
+    /// Starts a flush of up to `rows` writes and `keys` deletes. Until [`end_flush`](Content::end_flush), it is unknown which of
+    /// them the database has applied. A key that changes in the meantime stays pending for the next flush.
     pub(super) fn begin_flush(&mut self, rows: usize, keys: usize) -> (Vec<Row>, Vec<Key>) {
         let fresh = self.rows_of(self.fresh.difference(&self.refused), rows);
         let doomed = self.doomed(keys);
@@ -374,10 +373,10 @@ impl Content {
         (fresh, doomed)
     }
 
-    /// Ends a flush: the database has these rows now, and no longer has these keys.
+    /// Completes a flush that wrote `rows` and deleted `keys`.
     pub(super) fn end_flush(&mut self, rows: &[Row], keys: &[Key]) {
         for Row { key, position, value } in rows {
-            // A filling may have set another value with the same stamp meanwhile.
+            // A fill may have set another value with the same stamp in the meantime.
             let is_as_flushed = |entry: &&mut Entry| {
                 entry.position == *position && matches!(&entry.held, Held::Fresh(held) if held == value)
             };
@@ -391,8 +390,8 @@ impl Content {
         }
     }
 
-    /// Notes that the database refuses these rows. They stay in the journal, and are not flushed again before they change.
-    /// Returns the number of all refused rows.
+    /// Records that the database rejected these rows. They stay in the journal, and are not flushed again until they change.
+    /// Returns the total number of rejected rows.
     pub(super) fn refuse(&mut self, rows: &[Row]) -> usize {
         let is_there =
             |row: &&Row| self.entries.get(&row.key).is_some_and(|entry| entry.position == row.position);
@@ -401,22 +400,22 @@ impl Content {
         self.refused.len()
     }
 
-    /// The number of rows that the database lacks and has not refused.
+    /// Returns the number of unflushed rows, excluding rejected ones.
     pub(super) fn lacking(&self) -> usize {
         self.fresh.len() - self.refused.len()
     }
 
-    /// The number of changes that can be flushed.
+    /// Returns the number of changes that can be flushed.
     pub(super) fn unflushed(&self) -> usize {
         self.lacking() + self.doomed.len()
     }
 
-    /// Bytes of keys and values.
+    /// Returns the bytes of keys and values.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Keys that have a value.
+    /// Returns the number of keys that have a value.
     pub(super) fn vectors(&self) -> u64 {
         self.vectors
     }

@@ -7,8 +7,8 @@ use crate::ids::Epoch;
 use crate::replica::Key;
 
 impl<S: ShardStore> DataNode<S> {
-    /// Deletes each key, whether it exists or not. It is the same as [`DataNode::write`] without values: the limits and epochs
-    /// are the same, and the keys of a shard are journaled and replicated together.
+    /// Deletes each key, whether or not it exists. Equivalent to [`DataNode::write`] without values: the same limits and epochs
+    /// apply, and the keys of a shard are journaled and replicated together.
     ///
     /// # Errors
     /// [`GatewayError`]. Some of the keys may have been deleted.
@@ -16,10 +16,10 @@ impl<S: ShardStore> DataNode<S> {
         Ok(self.try_delete(keys, epoch).await?)
     }
 
-    /// As [`DataNode::delete`], with an error that names an exceeded limit and has its HTTP status.
+    /// Like [`DataNode::delete`], but the error identifies an exceeded limit and carries an HTTP status.
     ///
     /// # Errors
-    /// [`RequestError`]. If the request was tried, some of the keys may have been deleted.
+    /// [`RequestError`]. If the request was attempted, some of the keys may have been deleted.
     pub async fn try_delete(
         &self,
         keys: Vec<Key>,

@@ -1,6 +1,6 @@
 //! The data directory: its identity, and its lock against other processes.
 //!
-//! Its random `store_id` is made with the directory, so a node that returns with another disk has another one.
+//! The random `store_id` is generated with the directory, so a node that returns with another disk has a different id.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -8,17 +8,23 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use crate::copies::DiskAge;
 use crate::ids::NodeId;
 use crate::metrics::DiskSpace;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The format of the directory.
+/// The format version of the directory.
 const FORMAT: u32 = 1;
+
+/// The file that stores the [`DiskAge`]. It is separate from the identity file, because older builds drop unknown fields when
+/// they rewrite that file.
+const AGE_FILE: &str = "age.json";
 
 /// The identity of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The format of the directory.
+    /// The format version of the directory.
     pub format: u32,
     /// A random id.
     pub store_id: String,
@@ -35,7 +41,8 @@ pub struct Identity {
 struct Stored {
     #[serde(flatten)]
     identity: Identity,
-    /// The cluster of the copies. `None` before the first registration, and in directories of older builds until the next one.
+    /// The cluster that the copies belong to. `None` until the first registration, or until the next one if an older build wrote
+    /// the directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster_id: Option<String>,
 }
@@ -45,6 +52,9 @@ struct Stored {
 pub struct DataDir {
     path: PathBuf,
     stored: Mutex<Stored>,
+    age: Mutex<DiskAge>,
+    /// Held while a file is written.
+    writing: Mutex<()>,
     _lock: File,
 }
 
@@ -63,25 +73,25 @@ pub enum DataDirError {
     /// Another process uses it.
     #[error("{0} is in use by another process: stop that one, or give this node its own data directory")]
     Locked(PathBuf),
-    /// Its identity can't be read.
+    /// Its identity file is corrupt.
     #[error("{path} is damaged ({why}): restore it, or start with an empty data directory as another store")]
     Damaged {
-        /// Where.
+        /// The damaged file.
         path: PathBuf,
         /// What was wrong.
         why: String,
     },
-    /// A newer build made it.
+    /// A newer build created it.
     #[error("{0} has format {1}, newer than this build understands: use the newer build")]
     Newer(PathBuf, u32),
     /// It belongs to another node.
     #[error("{path} belongs to node {held}, not to {asked}: check the node's name and its data directory")]
     OtherNode {
-        /// Where.
+        /// The directory.
         path: PathBuf,
         /// The node that it belongs to.
         held: NodeId,
-        /// The node that was to open it.
+        /// The node that tried to open it.
         asked: NodeId,
     },
     /// Its databases have another layout.
@@ -89,9 +99,9 @@ pub enum DataDirError {
         "{path} holds {held}, not {asked}: start the node with the options that it had, or give it another data directory"
     )]
     OtherLayout {
-        /// Where.
+        /// The directory.
         path: PathBuf,
-        /// Their layout.
+        /// The layout of the existing databases.
         held: String,
         /// The node's layout.
         asked: String,
@@ -102,12 +112,12 @@ impl DataDir {
     /// Opens the directory at `path` for this node, or creates it.
     ///
     /// # Errors
-    /// [`DataDirError`]. Its text says what to do.
+    /// [`DataDirError`], whose message suggests a fix.
     pub fn open(path: &Path, node: &NodeId, layout: &str) -> Result<Self, DataDirError> {
         let io = |error| DataDirError::Io { path: path.to_owned(), error };
         DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io)?;
         match fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700)) {
-            // The volume belongs to another user, as Kubernetes mounts it with `fsGroup`.
+            // The volume belongs to another user, as it does when Kubernetes mounts it with `fsGroup`.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 tracing::warn!(path = %path.display(), %error, "others may read the data directory: it is not this user's");
             }
@@ -117,7 +127,7 @@ impl DataDir {
         let file = path.join("identity.json");
         // An identity file that can't be accessed must not be replaced by a new one.
         let stored = if file.try_exists().map_err(io)? {
-            let stored = read(&file)?;
+            let stored: Stored = read(&file)?;
             check(path, &stored.identity, node, layout)?;
             stored
         } else {
@@ -134,10 +144,24 @@ impl DataDir {
         };
         fs::create_dir_all(path.join("shards")).map_err(io)?;
         File::open(path).and_then(|dir| dir.sync_all()).map_err(io)?;
-        Ok(Self { path: path.to_owned(), stored: Mutex::new(stored), _lock: lock })
+        let age_file = path.join(AGE_FILE);
+        let age: DiskAge =
+            if age_file.try_exists().map_err(io)? { read(&age_file)? } else { DiskAge::default() };
+        Ok(Self {
+            path: path.to_owned(),
+            stored: Mutex::new(stored),
+            age: Mutex::new(age),
+            writing: Mutex::default(),
+            _lock: lock,
+        })
     }
 
-    /// The identity of the directory.
+    /// Returns the directory's path.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the directory's identity.
     pub fn identity(&self) -> Identity {
         self.stored().identity.clone()
     }
@@ -146,21 +170,21 @@ impl DataDir {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The cluster of the copies. `None` if there is no copy: the node may then join any cluster.
+    /// Returns the cluster that the copies belong to. Returns `None` if there are no copies: the node may then join any cluster.
     pub fn cluster_id(&self) -> Option<String> {
         let holds_copies = || self.shards().map_or(true, |shards| !shards.is_empty());
         self.saved_cluster_id().filter(|_| holds_copies())
     }
 
-    /// The cluster that was saved last, for a node whose copies are not in this directory.
+    /// Returns the last saved cluster id, for a node that stores its copies outside this directory.
     pub fn saved_cluster_id(&self) -> Option<String> {
         self.stored().cluster_id.clone()
     }
 
-    /// Stores the cluster of the copies. Blocks.
+    /// Persists the id of the cluster that the copies belong to. Blocks.
     ///
     /// # Errors
-    /// If it is not on disk.
+    /// If the id can't be made durable.
     pub fn save_cluster_id(&self, cluster_id: &str) -> io::Result<()> {
         if self.stored().cluster_id.as_deref() == Some(cluster_id) {
             return Ok(());
@@ -168,29 +192,42 @@ impl DataDir {
         self.update(|stored| stored.cluster_id = Some(cluster_id.to_owned()))
     }
 
-    /// Stores the cluster's generation. Blocks.
+    /// Persists the cluster's generation. Blocks.
     ///
     /// # Errors
-    /// If it is not on disk.
+    /// If the generation can't be made durable.
     pub fn save_generation(&self, generation: u64) -> io::Result<()> {
         self.update(|stored| stored.identity.generation = generation)
     }
 
-    fn update(&self, change: impl FnOnce(&mut Stored)) -> io::Result<()> {
-        let mut held = self.stored();
-        let mut next = held.clone();
-        change(&mut next);
-        write(&self.path.join("identity.json"), &next)?;
-        *held = next;
+    pub(super) fn age(&self) -> DiskAge {
+        self.age.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Persists the age of the disk. Blocks.
+    pub(super) fn save_age(&self, age: DiskAge) -> io::Result<()> {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        write(&self.path.join(AGE_FILE), &age)?;
+        *self.age.lock().unwrap_or_else(PoisonError::into_inner) = age;
         Ok(())
     }
 
-    /// The directory of a shard's copy.
+    fn update(&self, change: impl FnOnce(&mut Stored)) -> io::Result<()> {
+        // Heartbeats read the identity, so its lock is not held during the fsync.
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.stored().clone();
+        change(&mut next);
+        write(&self.path.join("identity.json"), &next)?;
+        *self.stored() = next;
+        Ok(())
+    }
+
+    /// Returns the directory of a shard's copy.
     pub fn shard(&self, shard: u32) -> PathBuf {
         self.path.join("shards").join(format!("{shard:06}"))
     }
 
-    /// The shards that have a directory, ascending. Removes the remains of deleted copies.
+    /// Returns the shards that have a directory, in ascending order. Removes leftover files of deleted copies.
     ///
     /// # Errors
     /// If the directory can't be read.
@@ -209,12 +246,12 @@ impl DataDir {
         Ok(shards)
     }
 
-    /// Free bytes of its file system.
+    /// Returns the free space of the file system, in bytes.
     pub fn free_bytes(&self) -> Option<u64> {
         Some(self.space()?.free_bytes)
     }
 
-    /// The size and free space of its file system.
+    /// Returns the size and free space of the file system.
     pub fn space(&self) -> Option<DiskSpace> {
         DiskSpace::of(&self.path)
     }
@@ -231,7 +268,7 @@ fn lock(path: &Path) -> Result<File, DataDirError> {
     }
 }
 
-fn read(file: &Path) -> Result<Stored, DataDirError> {
+fn read<T: DeserializeOwned>(file: &Path) -> Result<T, DataDirError> {
     let text = fs::read(file).map_err(|error| DataDirError::Io { path: file.to_owned(), error })?;
     serde_json::from_slice(&text)
         .map_err(|e| DataDirError::Damaged { path: file.to_owned(), why: e.to_string() })
@@ -251,7 +288,7 @@ fn check(path: &Path, held: &Identity, node: &NodeId, layout: &str) -> Result<()
     Ok(())
 }
 
-fn write(file: &Path, stored: &Stored) -> io::Result<()> {
+fn write(file: &Path, stored: &impl Serialize) -> io::Result<()> {
     let temporary = file.with_extension("new");
     let mut out = File::create(&temporary)?;
     out.write_all(&serde_json::to_vec_pretty(stored)?)?;
@@ -275,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn the_store_id_stays_and_the_generation_is_kept() {
+    fn store_id_and_generation_survive_reopen() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("d");
         let opened = DataDir::open(&path, &node("d1"), "4 dimensions").unwrap();
@@ -287,6 +324,21 @@ mod tests {
         assert_eq!(identity.generation, 3);
         let mode = std::os::unix::fs::PermissionsExt::mode(&fs::metadata(&path).unwrap().permissions());
         assert_eq!(mode & 0o777, 0o700);
+    }
+
+    #[test]
+    fn recovery_from_rollback_survives_restart() {
+        use crate::ids::{Incarnation, ShardId};
+        let dir = tempfile::tempdir().unwrap();
+        let open = || DataDir::open(dir.path(), &node("d1"), "4 dimensions").unwrap();
+        let recovered = [ShardId(0)].into();
+        open()
+            .save_age(DiskAge { incarnation: Incarnation(1), set_back_from: Incarnation(2), recovered })
+            .unwrap();
+        let age = open().age();
+        let set_back =
+            |remembered| [0, 1].map(|shard| age.is_set_back(ShardId(shard), Incarnation(remembered)));
+        assert_eq!([1, 2, 3].map(set_back), [[false, false], [false, true], [true, true]]);
     }
 
     #[test]
@@ -305,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_an_older_build_is_of_no_cluster_yet() {
+    fn directory_of_older_build_has_no_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let text = r#"{"format":1,"store_id":"5f","node_id":"d1","layout":"4 dimensions","generation":3}"#;
         fs::write(dir.path().join("identity.json"), text).unwrap();
@@ -315,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_that_cannot_be_looked_at_is_not_replaced() {
+    fn inaccessible_identity_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("identity.json");
         std::os::unix::fs::symlink(&file, &file).unwrap();

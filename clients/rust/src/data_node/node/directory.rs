@@ -1,4 +1,4 @@
-//! The data directory as the store of the node's copies, and the reads and searches of a copy for clients.
+//! Implements the node's store on the data directory, and runs client reads and searches on a copy.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -9,16 +9,17 @@ use tokio::task::spawn_blocking;
 
 use super::dir::DataDir;
 use super::kept::{CopyError, Kept};
+use super::limits::StoreThreads;
 use super::store::ShardStore;
 use crate::agent::HostError;
 use crate::clock::{Clock as _, SystemClock};
 use crate::control::Backoff;
-use crate::copies::{Blocking, Copies, NodeStore, Outcome};
+use crate::copies::{Blocking, Copies, DiskAge, NodeStore, Outcome};
 use crate::ids::{Epoch, ShardId};
 use crate::replica::Key;
 use crate::replica::wire::Write;
 
-/// The first and the longest wait before a failed write to the directory is retried, in milliseconds.
+/// The initial and maximum backoff for retrying a failed write to the directory, in milliseconds.
 const FIRST_WAIT_MS: u64 = 100;
 const MAX_WAIT_MS: u64 = 5_000;
 
@@ -33,7 +34,7 @@ pub(super) struct Directory<S: ShardStore> {
 }
 
 impl<S: ShardStore> Directory<S> {
-    /// The store in `dir`.
+    /// Creates the store in `dir`.
     pub(super) fn new(dir: Arc<DataDir>, options: S::Options) -> Self {
         Self { dir, options, of: PhantomData }
     }
@@ -72,16 +73,26 @@ impl<S: ShardStore> NodeStore for Directory<S> {
         keep_cluster_id(&self.dir, cluster_id).await
     }
 
+    fn age(&self) -> Option<DiskAge> {
+        Some(self.dir.age())
+    }
+
+    async fn save_age(&self, age: DiskAge) -> Result<(), HostError> {
+        let dir = self.dir.clone();
+        let saved = spawn_blocking(move || dir.save_age(age)).await.map_err(failed)?;
+        saved.map_err(|error| HostError(format!("the node's incarnation can't be stored: {error}")))
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.dir.free_bytes()
     }
 }
 
-/// Stores the cluster's generation, and retries until that succeeds: the node must not act under the generation before, and
-/// ending the process would not help.
+/// Persists the cluster's generation, retrying until it succeeds. The node must not act under the generation until then, and
+/// exiting would not help.
 ///
 /// # Errors
-/// If the runtime ends.
+/// If the runtime shuts down.
 pub async fn keep_generation(dir: &Arc<DataDir>, generation: u64) -> Result<(), HostError> {
     let mut waits = Backoff::new(FIRST_WAIT_MS, MAX_WAIT_MS);
     let mut is_logged = false;
@@ -97,10 +108,10 @@ pub async fn keep_generation(dir: &Arc<DataDir>, generation: u64) -> Result<(), 
     }
 }
 
-/// Stores the cluster's id.
+/// Persists the cluster's id.
 ///
 /// # Errors
-/// If it is not on disk.
+/// If the id can't be made durable.
 pub async fn keep_cluster_id(dir: &Arc<DataDir>, cluster_id: &str) -> Result<(), HostError> {
     let (dir, id) = (dir.clone(), cluster_id.to_owned());
     let saved = spawn_blocking(move || dir.save_cluster_id(&id)).await.map_err(failed)?;
@@ -119,21 +130,31 @@ pub(super) async fn read<S: ShardStore>(
     key: Key,
 ) -> Outcome<Write> {
     let read = move |store: &Kept<S>| logged(shard, store, store.read(&key)).flatten();
-    read_with(copies, shard, epoch, read).await
+    let on_thread = |store: Arc<Blocking<Kept<S>>>| {
+        let read = read.clone();
+        async move { store.run(read).await.flatten() }
+    };
+    copies.read_with(shard, epoch, on_thread).await
 }
 
-/// Searches `shard`, if this node is primary.
+/// Searches `shard`, if this node is primary. The search takes a thread only once the copy may serve, so a shard without a
+/// lease delays no other.
 pub(super) async fn search<S: ShardStore>(
     copies: &NodeCopies<S>,
+    threads: &StoreThreads,
     shard: ShardId,
     epoch: Option<Epoch>,
     query: Arc<S::Query>,
 ) -> Outcome<S::Found> {
     let search = move |store: &Kept<S>| logged(shard, store, store.search(&query));
-    read_with(copies, shard, epoch, search).await
+    let on_thread = |store: Arc<Blocking<Kept<S>>>| {
+        let search = search.clone();
+        async move { threads.search(async move { store.run(search).await.flatten() }).await.flatten() }
+    };
+    copies.read_with(shard, epoch, on_thread).await
 }
 
-/// The result of a read or a search; its error goes to the log.
+/// Returns the result of a read or search, and logs its error.
 fn logged<S: ShardStore, T>(shard: ShardId, store: &Kept<S>, read: Result<T, CopyError>) -> Option<T> {
     match read {
         Ok(found) => {
@@ -154,31 +175,13 @@ fn logged<S: ShardStore, T>(shard: ShardId, store: &Kept<S>, read: Result<T, Cop
     }
 }
 
-async fn read_with<S, T, F>(
-    copies: &NodeCopies<S>,
-    shard: ShardId,
-    epoch: Option<Epoch>,
-    read: F,
-) -> Outcome<T>
-where
-    S: ShardStore,
-    T: Send + 'static,
-    F: Fn(&Kept<S>) -> Option<T> + Clone + Send + 'static,
-{
-    let on_thread = |store: Arc<Blocking<Kept<S>>>| {
-        let read = read.clone();
-        async move { store.run(read).await.flatten() }
-    };
-    copies.read_with(shard, epoch, on_thread).await
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::ids::NodeId;
 
     #[tokio::test]
-    async fn a_generation_that_cannot_be_kept_is_kept_when_it_can_be() {
+    async fn failed_generation_write_is_retried() {
         let place = tempfile::tempdir().unwrap();
         let dir = Arc::new(DataDir::open(place.path(), &NodeId::new("d1").unwrap(), "").unwrap());
         let in_the_way = place.path().join("identity.new");

@@ -1,4 +1,4 @@
-//! The orderly stop of a node: other nodes take over first, then its server closes and finishes the requests under way.
+//! Graceful shutdown of a node. Other nodes take over first. Then the server closes and completes the requests in flight.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -13,10 +13,10 @@ use crate::agent::Agent;
 /// How long the server may finish requests after it stopped accepting connections.
 const CLOSE_WAIT: Duration = Duration::from_secs(10);
 
-/// How long to wait for writes under way before the lease ends. The outcome of the rest is then unknown to clients.
+/// How long to wait for writes in flight before ending the lease. Clients get an unknown outcome for the remaining writes.
 const FINISH_WAIT: Duration = Duration::from_millis(500);
 
-/// The state of the author's HTTP server. Clones share it.
+/// The shutdown state of the author's HTTP server. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct Doors {
     /// Cancelled when the server has to stop accepting connections.
@@ -30,12 +30,12 @@ pub(super) struct Doors {
 const HOLD_WHEN_CLOSED: Duration = Duration::from_secs(1);
 
 impl Doors {
-    /// Whether to give up requests that have no primary, so that the server can end.
+    /// Whether to abandon requests that have no primary, so that the server can exit.
     pub(super) fn is_closing_for_good(&self) -> bool {
         self.closed_at.get().is_some_and(|at| at.elapsed() >= HOLD_WHEN_CLOSED)
     }
 
-    /// Has the server stop accepting connections. Returns once it has ended, or after a timeout.
+    /// Signals the server to stop accepting connections. Returns once it has exited, or after a timeout.
     pub(super) async fn close(&self) {
         self.closing.cancel();
         let closed_at = *self.closed_at.get_or_init(Instant::now);
@@ -45,7 +45,7 @@ impl Doors {
     }
 }
 
-/// Runs agent and server until `shutdown`, or until one of them ends.
+/// Runs the agent and the server until `shutdown`, or until one of them exits.
 pub(super) async fn serve(
     agent: Agent,
     doors: Doors,
@@ -77,7 +77,7 @@ pub(super) async fn serve(
     served.map_err(NodeError::Serving)
 }
 
-/// Waits for `writes`, within a bounded time.
+/// Waits for `writes`, with a timeout.
 pub(super) async fn finish(writes: impl Future<Output = ()>) {
     if timeout(FINISH_WAIT, writes).await.is_err() {
         tracing::warn!("some writes are left: their outcome is unknown");

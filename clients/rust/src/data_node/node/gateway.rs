@@ -1,54 +1,46 @@
-//! The gateway: it routes clients' requests by the cached map, carries them out here or passes them on to the primary, and holds
-//! them for a bounded time while a shard has no primary that answers.
+//! The gateway routes client requests by the cached map. It executes them locally or forwards them to the primary, and holds them
+//! for a bounded time while a shard has no responsive primary.
 //!
-//! A write is retried only if it had no effect, which a refusal or a failed connection shows. If its outcome is unknown, the
-//! client gets that as the error, and may repeat the write. Reads are always retried. So no request fails by a hand-over, nor by
-//! a failover that ends in time, except for writes that were under way at a primary that died.
+//! A write is retried only if a refusal or a failed connection proves that it had no effect. If its outcome is unknown, the
+//! client gets that as the error, and may repeat the write. Reads are always retried. So neither a hand-over nor a failover that
+//! completes in time fails a request, except for writes that were in flight at a primary that died.
 
 mod search;
+mod write;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::copies::Outcome;
-use crate::ids::{Epoch, NodeId, Position, Revision, ShardId};
+use crate::ids::{Epoch, NodeId, Revision, ShardId};
 use crate::map;
-use crate::replica::wire::Write;
 use crate::replica::{Key, Value};
 use crate::router::Router;
-use futures::stream::{self, StreamExt};
-use http::StatusCode;
-use tokio::time::Instant;
+use crate::wire::NodeStatus;
+use tokio::time::{Instant, timeout_at};
 
 use super::directory::{self, NodeCopies};
 use super::doors::Doors;
 use super::limits::{self, Limits, StoreThreads};
-use super::peer_error::PeerError;
-use super::peers::{Peers, ReadCall, WriteCall};
+use super::peers::{Peers, ReadCall};
 use super::request_error::{GatewayError, RequestError};
 use super::store::ShardStore;
 
-/// The largest value with its key, in bytes. It has to reach every copy within the second after which a primary gives up on one.
+/// The maximum size of a value with its key, in bytes. It must reach every copy within the 1 s after which a primary drops an
+/// unresponsive copy.
 pub const MAX_VALUE_BYTES: usize = 8 << 20;
-/// How long a request may wait for a primary, in milliseconds. Enough for a failover with the default failure_timeout of 5 s.
+/// The deadline of a whole request, in milliseconds. Enough for a failover with the default failure_timeout of 5 s.
 pub const HOLD_MS: u64 = 10_000;
-/// Most writes of a request to one shard that are under way at a time.
-const WRITES_AT_A_TIME: usize = 256;
-/// The same in bytes of keys and values, exceeded by at most one write. So a call to a primary stays far below the largest body.
-const WRITE_BYTES_AT_A_TIME: usize = 2 << 20;
-/// Characters of a key that an error shows.
-const SHOWN_CHARS: usize = 64;
-/// Most shards that a request works on at a time.
+/// The maximum number of shards that one request works on concurrently.
 const SHARDS_AT_A_TIME: usize = 64;
-/// How long to wait for a newer map before the same primary is tried again, in milliseconds. It may just have begun to serve.
+/// How long to wait for a newer map before retrying the same primary, in milliseconds. It may have just started serving.
 const MAP_WAIT_MS: u64 = 50;
-/// The same if a refusal names another primary for the same epoch, since two nodes may name each other until both have newer
-/// assignments. A primary that is named for a higher epoch is tried at once.
+/// The wait if a refusal names another primary for the same epoch, since two nodes may name each other until both have newer
+/// assignments. A primary that is named for a higher epoch is tried immediately.
 const HINT_WAIT_MS: u64 = 5;
-/// How much longer to wait for the answer of a node that is no longer primary, in milliseconds. One that hands over answers
-/// within milliseconds. One that hangs, or is cut off, would otherwise be waited for until its connection counts as dead.
+/// How much longer to wait for the response of a node that is no longer primary, in milliseconds. Without this, a call to a hung
+/// or partitioned node would wait until its connection is declared dead.
 const SUPERSEDED_WAIT_MS: u64 = 300;
 
 /// Routes clients' requests.
@@ -62,6 +54,16 @@ pub(super) struct Gateway<S: ShardStore> {
     pub(super) limits: Limits,
 }
 
+/// When a call to a node that is no longer primary is abandoned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Abandon {
+    /// For reads, which can be retried at the new primary.
+    OnceSuperseded,
+    /// For writes, whose outcome would be unknown. A node that has handed over and is merely slow still refuses or acknowledges
+    /// them.
+    OnceDown,
+}
+
 /// The node to send a request for a shard to.
 #[derive(Clone, Debug)]
 struct Target {
@@ -71,7 +73,7 @@ struct Target {
 }
 
 impl Target {
-    /// The next target after this one has refused: the primary that it names, or the same node with the newer epoch that it names.
+    /// Returns the next target after a refusal: the primary that the refusal names, or the same node with a newer epoch.
     fn after<T>(&self, refusal: &Outcome<T>) -> Option<Self> {
         match refusal {
             Outcome::NotPrimary { epoch, primary: Some(primary) } => {
@@ -89,7 +91,8 @@ impl Target {
     }
 }
 
-/// The attempts of one request, and their deadline.
+/// The attempts of one request, and its deadline.
+#[derive(Clone)]
 struct Attempts {
     doors: Doors,
     deadline: Instant,
@@ -129,7 +132,7 @@ impl Attempts {
 }
 
 impl<S: ShardStore> Gateway<S> {
-    /// The gateway of `node`.
+    /// Creates the gateway of `node`.
     ///
     /// # Errors
     /// If the threads for the store can't be started.
@@ -145,37 +148,7 @@ impl<S: ShardStore> Gateway<S> {
         Ok(Self { node, router, copies, peers, threads, doors, limits })
     }
 
-    /// Writes each point, or deletes it if it has no value. Returns once every in-sync copy has all of them on disk, with the
-    /// epoch of the last write if all belong to one shard.
-    ///
-    /// # Errors
-    /// [`RequestError`]. If the request was tried, some of the writes may have taken effect.
-    pub(super) async fn write(
-        &self,
-        points: Vec<(Key, Option<Value>)>,
-        epoch: Option<Epoch>,
-    ) -> Result<Option<Epoch>, RequestError> {
-        let _place = self.limits.writes.take()?;
-        let _keys = self.limits.keys.take_for(points.len())?;
-        let _room = self.limits.rooms.write(bytes_of(&points)?)?;
-        let mut by_shard: BTreeMap<ShardId, Vec<Write>> = BTreeMap::new();
-        for (key, value) in points {
-            let shard = self.shard_of(&key).await?;
-            let write = Write { position: Position::default(), key, value };
-            by_shard.entry(shard).or_default().push(write);
-        }
-        let is_one_shard = by_shard.len() == 1;
-        let each = by_shard.into_iter().map(|(shard, writes)| self.write_shard(shard, writes, epoch));
-        let done: Vec<Result<Epoch, GatewayError>> =
-            stream::iter(each).buffer_unordered(SHARDS_AT_A_TIME).collect().await;
-        let mut last = None;
-        for result in done {
-            last = Some(result?);
-        }
-        Ok(last.filter(|_| is_one_shard))
-    }
-
-    /// The value of `key` at its shard's primary, and the epoch under which it was read.
+    /// Reads `key` at its shard's primary. Returns the epoch of the read, and the value.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -185,20 +158,22 @@ impl<S: ShardStore> Gateway<S> {
         epoch: Option<Epoch>,
     ) -> Result<(Epoch, Option<Value>), RequestError> {
         let _place = self.limits.reads.take()?;
-        let shard = self.shard_of(key).await?;
         let mut attempts = Attempts::new(&self.doors);
+        let shard = crate::hashing::shard_of_key(key, self.num_shards(&attempts).await?);
         while !attempts.is_over() {
             let target = self.target(shard, &mut attempts, epoch)?;
             let outcome = match &target {
                 None => Outcome::Unavailable,
                 Some(target) if target.node == self.node => {
                     let read = directory::read(&self.copies, shard, Some(target.epoch), key.clone());
-                    self.threads.read(read).await
+                    timeout_at(attempts.deadline, self.threads.read(read))
+                        .await
+                        .unwrap_or(Outcome::Unavailable)
                 }
                 Some(target) => {
                     let call = ReadCall { epoch: Some(target.epoch), key: key.clone() };
                     let read = self.peers.read(&target.node, &target.addr, shard, &call, attempts.left_ms());
-                    let read = self.while_it_leads(shard, target, read).await;
+                    let read = self.while_it_leads(shard, target, Abandon::OnceSuperseded, read).await;
                     read.and_then(Result::ok).unwrap_or(Outcome::Unavailable)
                 }
             };
@@ -211,113 +186,35 @@ impl<S: ShardStore> Gateway<S> {
         Err(unavailable(shard).into())
     }
 
-    /// Runs the answer to another node's request, with its reads of the store on the threads for reads.
+    /// Handles another node's request, running its store reads on the read pool.
     pub(super) async fn run_answer<T>(&self, answer: impl Future<Output = T>) -> T {
         self.threads.read(answer).await
     }
 
-    /// Carries out writes that another node passed on. Values that are too large are refused, since nodes of older builds accept
-    /// them.
-    pub(super) async fn write_here(
-        &self,
-        shard: ShardId,
-        epoch: Option<Epoch>,
-        writes: Vec<Write>,
-    ) -> Vec<Outcome<Position>> {
-        if writes.iter().any(|write| write.size_bytes() > MAX_VALUE_BYTES) {
-            return vec![Outcome::Unavailable; writes.len()];
-        }
-        self.copies.write(shard, epoch, writes).await
-    }
-
-    async fn write_shard(
-        &self,
-        shard: ShardId,
-        writes: Vec<Write>,
-        epoch: Option<Epoch>,
-    ) -> Result<Epoch, GatewayError> {
-        let mut attempts = Attempts::new(&self.doors);
-        let mut last = Epoch(0);
-        let mut rest = writes;
-        while !rest.is_empty() {
-            let later = rest.split_off(count_at_a_time(&rest));
-            let mut part = rest;
-            while !part.is_empty() {
-                if attempts.is_over() {
-                    return Err(unavailable(shard));
-                }
-                let target = self.target(shard, &mut attempts, epoch)?;
-                let outcomes = self.try_writes(shard, &part, &attempts, target.as_ref()).await;
-                if outcomes.contains(&Outcome::Unknown) {
-                    return Err(GatewayError::Unknown);
-                }
-                let mut refused = None;
-                let mut undone = Vec::new();
-                for (write, outcome) in part.into_iter().zip(outcomes) {
-                    match outcome {
-                        Outcome::Done { epoch, .. } => last = last.max(epoch),
-                        outcome => {
-                            undone.push(write);
-                            refused = Some(outcome);
-                        }
-                    }
-                }
-                part = undone;
-                if let Some(refused) = refused {
-                    attempts.hint = target.and_then(|target| target.after(&refused));
-                    self.wait_for_map(&mut attempts).await;
-                } else {
-                    attempts.has_failed = false;
-                }
-            }
-            rest = later;
-        }
-        Ok(last)
-    }
-
-    /// Sends writes to the target once. If there is no answer, returns what that means for each write.
-    async fn try_writes(
-        &self,
-        shard: ShardId,
-        writes: &[Write],
-        attempts: &Attempts,
-        target: Option<&Target>,
-    ) -> Vec<Outcome<Position>> {
-        let none_done = || vec![Outcome::Unavailable; writes.len()];
-        let Some(target) = target else { return none_done() };
-        if target.node == self.node {
-            return self.copies.write(shard, Some(target.epoch), writes.to_vec()).await;
-        }
-        let layout = Some(self.peers.layout_hash());
-        let call = WriteCall { layout, epoch: Some(target.epoch), writes: writes.to_vec() };
-        let written = self.peers.write(&target.node, &target.addr, shard, &call, attempts.left_ms().max(1));
-        match self.while_it_leads(shard, target, written).await {
-            Some(Ok(outcomes)) if outcomes.len() == writes.len() => outcomes,
-            Some(Err(PeerError::NotReached(_))) => none_done(),
-            Some(Err(PeerError::Status(status))) if is_refusal(status) => none_done(),
-            None | Some(Ok(_) | Err(PeerError::NoAnswer(_) | PeerError::Status(_))) => {
-                vec![Outcome::Unknown; writes.len()]
-            }
-        }
-    }
-
-    /// Waits for `call` to `target`. Returns `None` if another node has been primary for a while, and there is still no answer.
+    /// Waits for `call` to `target`. Returns `None` if the call is abandoned.
     async fn while_it_leads<T>(
         &self,
         shard: ShardId,
         target: &Target,
+        abandon: Abandon,
         call: impl Future<Output = T>,
     ) -> Option<T> {
         let superseded = async {
             let mut held = self.router.cache().subscribe();
-            let has_successor = || {
+            let is_abandoned = || {
                 let map = self.router.cache().get()?;
                 let row = map::shard_of(&map, shard)?;
                 let primary = row.primary();
-                Some(row.epoch > target.epoch && primary.is_none_or(|primary| *primary.id != target.node))
+                let is_superseded =
+                    row.epoch > target.epoch && primary.is_none_or(|primary| *primary.id != target.node);
+                let is_down = || {
+                    let status = map.node(&target.node).and_then(|node| node.status());
+                    status.is_none_or(|status| status == NodeStatus::Down)
+                };
+                Some(is_superseded && (abandon == Abandon::OnceSuperseded || is_down()))
             };
-            if held.wait_for(|_| has_successor() == Some(true)).await.is_err() {
-                // The map is no longer updated, since the node stops.
+            if held.wait_for(|_| is_abandoned() == Some(true)).await.is_err() {
+                // The map is no longer updated, because the node is shutting down.
                 std::future::pending::<()>().await;
             }
             tokio::time::sleep(Duration::from_millis(SUPERSEDED_WAIT_MS)).await;
@@ -329,7 +226,7 @@ impl<S: ShardStore> Gateway<S> {
         }
     }
 
-    /// The target of the next attempt, if a primary is known.
+    /// Returns the target of the next attempt, if a primary is known.
     fn target(
         &self,
         shard: ShardId,
@@ -353,7 +250,7 @@ impl<S: ShardStore> Gateway<S> {
         Ok(target)
     }
 
-    /// Waits before the next attempt, for a newer map if one comes in time.
+    /// Backs off before the next attempt. Returns early if a newer map arrives.
     async fn wait_for_map(&self, attempts: &mut Attempts) {
         attempts.has_failed = true;
         let wait_ms = match &attempts.hint {
@@ -364,12 +261,7 @@ impl<S: ShardStore> Gateway<S> {
         self.router.refresh(attempts.seen, wait_ms.min(attempts.left_ms())).await;
     }
 
-    async fn shard_of(&self, key: &str) -> Result<ShardId, GatewayError> {
-        let count = self.num_shards(&Attempts::new(&self.doors)).await?;
-        Ok(crate::hashing::shard_of_key(key, count))
-    }
-
-    /// The number of shards, from the map. A node that has just started waits for one.
+    /// Returns the number of shards. A node that has just started waits for its first map.
     async fn num_shards(&self, attempts: &Attempts) -> Result<u32, GatewayError> {
         loop {
             if let Some(map) = self.router.cache().get() {
@@ -387,55 +279,13 @@ fn unavailable(shard: ShardId) -> GatewayError {
     GatewayError::Unavailable(format!("no primary of shard {shard} answered within {HOLD_MS} ms"))
 }
 
-/// How many of the first `writes` are sent at a time. There is at least one write.
-fn count_at_a_time(writes: &[Write]) -> usize {
-    let mut bytes = 0;
-    let fits = |write: &&Write| {
-        let room = bytes < WRITE_BYTES_AT_A_TIME;
-        bytes += write.size_bytes();
-        room
-    };
-    writes.iter().take(WRITES_AT_A_TIME).take_while(fits).count()
-}
-
-/// The bytes of all keys and values.
-fn bytes_of(points: &[(Key, Option<Value>)]) -> Result<usize, RequestError> {
-    let mut all = 0;
-    for (key, value) in points {
-        let bytes = key.len() + value.as_ref().map_or(0, Value::len);
-        if bytes > MAX_VALUE_BYTES {
-            let what = format!("the value of {:?}", key.chars().take(SHOWN_CHARS).collect::<String>());
-            return Err(RequestError::TooLarge { what, bytes: bytes as u64, limit_bytes: MAX_VALUE_BYTES });
-        }
-        all += bytes;
-    }
-    Ok(all)
-}
-
-/// Whether the status shows that the request had no effect. A node checks rights and limits before anything else.
-fn is_refusal(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 401 | 403 | 413 | 429)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A call with a batch of large values was larger than what a node takes, and its outcome counted as unknown.
-    #[test]
-    fn writes_are_handed_to_a_primary_by_number_and_by_bytes() {
-        let writes = |count: usize, bytes: usize| {
-            let value = Some(Value::from(vec![0; bytes]));
-            vec![Write { position: Position::default(), key: "a".into(), value }; count]
-        };
-        assert_eq!(count_at_a_time(&writes(1_000, 8)), WRITES_AT_A_TIME);
-        assert_eq!(count_at_a_time(&writes(12, 1 << 20)), 2);
-        assert_eq!(count_at_a_time(&writes(12, MAX_VALUE_BYTES - 1)), 1);
-    }
-
-    /// Requests for a shard without a primary once delayed a node's stop by 10 s.
+    /// Requests for a shard without a primary must not delay a node's shutdown by their 10 s deadline.
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_closes_holds_no_request_without_a_primary() {
+    async fn closing_node_abandons_requests_without_primary() {
         let doors = Doors::default();
         let mut attempts = Attempts::new(&doors);
         attempts.has_failed = true;

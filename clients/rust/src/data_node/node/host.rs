@@ -1,4 +1,4 @@
-//! The [`ShardHost`] that the node's agent drives: its copies, and its findings about other nodes.
+//! The [`ShardHost`] that the node's agent drives. It exposes the node's copies, and which other nodes are unreachable.
 
 use std::sync::Arc;
 
@@ -12,9 +12,9 @@ use super::reach::Reached;
 use super::store::ShardStore;
 use crate::agent::{AssignmentUpdate, HostError, ShardHost};
 use crate::ids::Incarnation;
-use crate::wire::{HeldShard, Report, ReportResult, Trouble};
+use crate::wire::{Checkpoints, HeldShard, Report, ReportResult, Trouble};
 
-/// The node, for its agent.
+/// The agent's view of the node.
 pub(super) struct NodeHost<S: ShardStore> {
     pub(super) copies: Arc<NodeCopies<S>>,
     pub(super) dir: Arc<DataDir>,
@@ -43,7 +43,7 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
         Ok(())
     }
 
-    /// If no other node can take over, this one answers requests as long as its server runs.
+    /// If no other node can take over, this node serves requests for as long as its server runs.
     async fn finish(&self, is_followed: bool) {
         if is_followed {
             doors::finish(self.copies.finish(is_followed)).await;
@@ -54,6 +54,14 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
 
     async fn pause(&self) {
         self.copies.pause().await;
+    }
+
+    async fn check_copies(&self, checkpoints: &Checkpoints) {
+        self.copies.check_copies(checkpoints).await;
+    }
+
+    async fn store_incarnation(&self, incarnation: Incarnation) -> Result<bool, HostError> {
+        self.copies.store_incarnation(incarnation).await
     }
 
     async fn begin(&self, incarnation: Incarnation) {

@@ -1,19 +1,19 @@
-//! One shard copy on disk: a journal in front of the author's database.
+//! One shard copy on disk: a write-ahead journal in front of the author's database.
 //!
-//! Every action becomes a journal record, and is durable with the fsync of its frame, which waiting actions share. Then it
-//! changes the content in memory, where readers see it. It reaches the database later, in batches, beside further actions. When
-//! the journal has grown long, a new one begins with the rows that the database lacks.
+//! Every action becomes a journal record, and is durable once its frame is fsynced. Queued actions share a frame. The action is
+//! then applied to the in-memory content, where readers see it. Changes are flushed to the database later, in batches,
+//! concurrently with further actions. A long journal is replaced by a new one that starts with the unflushed rows.
 //!
-//! The directory of a copy has the file `journal`, and the database under a random name that the journal's base records. The
-//! journal is created last, and the directory is renamed first when the copy is deleted, so that a copy exists wholly or not at
-//! all.
+//! A copy's directory contains the file `journal` and the database, whose random name is in the journal's base record. Creation
+//! writes the journal last, and deletion renames the directory first, so a copy exists completely or not at all.
 //!
-//! Invariants: everything that a reader sees is durable. A key's row in the database counts only if the content in memory says so.
+//! Invariants: everything that a reader sees is durable. A key's row in the database is valid only if the in-memory content says
+//! so.
 //!
-//! Errors of the system (no space, no free file, an I/O error) lose no data, since memory has everything that is durable but not
-//! in the database. After a failed fsync the state of the journal on disk is unknown, so a new one is written before the next
-//! action. A database that failed is opened anew. Until then the copy names its fault ([`BlockingStore::failing`]). Only damage
-//! makes the copy count as lost.
+//! System errors (no space, no file descriptors, an I/O error) lose no data, since memory holds everything that is durable but
+//! unflushed. After a failed fsync, the journal's state on disk is unknown, so a new journal is written before the next action. A
+//! database that failed is reopened. Until then the copy reports its fault ([`BlockingStore::failing`]). Only corruption makes
+//! the copy count as lost.
 
 mod copy;
 mod journal;
@@ -40,7 +40,7 @@ use copy::{Copy, OpenError, remove_dir, unpoison};
 pub(super) use journal::JOURNAL_SYNCS;
 use mending::Faults;
 
-/// The copy of one shard, or its absence.
+/// The journaled store of one shard, which holds at most one copy.
 pub struct Kept<S: ShardStore> {
     dir: PathBuf,
     options: S::Options,
@@ -49,17 +49,17 @@ pub struct Kept<S: ShardStore> {
     actions: Mutex<()>,
     /// Locked to change the database, and to create or delete the copy. Taken before `actions`.
     tending: Mutex<()>,
-    /// The files of a deleted copy still exist, under another name.
+    /// The files of a deleted copy still exist, in a renamed directory.
     has_remains: AtomicBool,
     faults: Mutex<Faults>,
-    /// Limits the log lines for failed reads and searches.
+    /// Rate-limits the log lines for failed reads and searches.
     pub(super) unreadable: Recurring,
 }
 
 enum Slot<S> {
     Absent,
     Damaged(String),
-    /// It is unknown whether there is a copy, since it can't be read for now.
+    /// A temporary fault prevents opening the copy, so it is unknown whether one exists.
     Unopened(Failing),
     Open(Arc<Copy<S>>),
 }
@@ -93,7 +93,7 @@ impl<S: ShardStore> Kept<S> {
         }
     }
 
-    /// The last position; `None` if there is no copy.
+    /// Returns the last position, or `None` if there is no copy.
     pub fn last(&self) -> Option<Position> {
         Some(self.copy().ok()?.state().tail.last())
     }
@@ -108,7 +108,7 @@ impl<S: ShardStore> Kept<S> {
         self.note_read(found.and_then(|found| found.map_err(|error| copy.database_failed(error))))
     }
 
-    /// The last write of `key`.
+    /// Returns the last write of `key`.
     ///
     /// # Errors
     /// As [`Kept::search`].
@@ -176,8 +176,8 @@ impl<S: ShardStore> Kept<S> {
         self.clear()
     }
 
-    /// Deletes the copy, which is durable when this returns. Its files are removed later, while the node is idle, since removing
-    /// many bytes delays others' fsyncs.
+    /// Durably deletes the copy. Its files are removed later, while the node is idle, since removing many bytes delays other
+    /// fsyncs.
     fn clear(&self) -> Result<(), CopyError> {
         *unpoison(self.slot.write()) = Slot::Absent;
         self.remove_remains()?;
@@ -189,7 +189,7 @@ impl<S: ShardStore> Kept<S> {
         Ok(journal::sync_parent(&self.dir)?)
     }
 
-    /// Does the maintenance that is due: a new journal, a new database, or a flush. Returns whether there is more to do.
+    /// Runs the maintenance that is due: journal rotation, compaction or a flush. Returns whether there is more to do.
     fn maintain(&self, copy: &Copy<S>, idle: Idle) -> Result<bool, CopyError> {
         let mut waits = false;
         if copy.is_journal_long() {
@@ -200,15 +200,15 @@ impl<S: ShardStore> Kept<S> {
         Ok(copy.tend(idle)? || waits)
     }
 
-    /// Flushes most of the journal's content to the database, and begins a new journal.
+    /// Flushes most of the journal's content to the database, and starts a new journal.
     fn shorten_journal(&self, copy: &Copy<S>) -> Result<(), CopyError> {
         copy.flush_most()?;
         let _changing = unpoison(self.actions.lock());
         copy.rebase()
     }
 
-    /// Moves the copy into a new database, since the old one keeps the space of deleted rows. Returns false if it has to wait for
-    /// its turn.
+    /// Compacts the copy into a new database, since the old one retains the space of deleted rows. Returns false if it has to
+    /// wait for another copy's compaction.
     fn compact_database(&self, copy: &Copy<S>) -> Result<bool, CopyError> {
         let Some(_turn) = copy.take_turn() else { return Ok(false) };
         let begun_ms = SystemClock.boot_ms();
@@ -241,7 +241,7 @@ impl<S: ShardStore> Kept<S> {
         Ok(true)
     }
 
-    /// Locks `tending` soon: a move into a new database that is under way is given up.
+    /// Locks `tending`, aborting any compaction in progress so that the wait is short.
     fn lock_tending(&self) -> MutexGuard<'_, ()> {
         let copy = self.copy().ok();
         let _awaited = copy.as_deref().map(Copy::awaited);
@@ -324,7 +324,7 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
         Some(self.copy().ok()?.size())
     }
 
-    /// Carries out actions in groups that share an fsync.
+    /// Executes actions in groups that share an fsync.
     fn carry_out_all(&self, actions: &[StoreAction]) -> Vec<StoreResult> {
         let mut results = Vec::new();
         while results.len() < actions.len() {
@@ -356,10 +356,10 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
         self.current_fault()
     }
 
-    /// Flushes changes to the database, and opens it anew if it failed.
+    /// Flushes changes to the database, and reopens the database if it failed.
     fn tend(&self, idle: Idle) -> Result<bool, StoreError> {
         let _tending = unpoison(self.tending.lock());
-        // If this fails, the database is maintained all the same.
+        // Maintain the database even if this removal fails.
         let is_due = idle == Idle::Yes && self.has_remains.load(Ordering::SeqCst);
         let removed = if is_due { self.remove_remains() } else { Ok(()) };
         let is_behind = match self.copy() {
@@ -374,8 +374,8 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
         Ok(is_behind || self.has_remains.load(Ordering::SeqCst))
     }
 
-    /// Flushes the rows that the database lacks, so that the next opening has little to replay. Deleting many rows may take long,
-    /// so the new journal lists the rest of the rows to delete.
+    /// Flushes pending rows, so that the next open has little to replay. Deleting many rows can be slow, so the new journal lists
+    /// the remaining deletes instead.
     fn close(&self) -> Result<(), StoreError> {
         let (_tending, _changing) = (self.lock_tending(), unpoison(self.actions.lock()));
         let Ok(copy) = self.copy() else { return Ok(()) };

@@ -1,12 +1,12 @@
-//! The limits of a data node on requests at a time, independent of the HTTP server.
+//! A data node's concurrency limits, independent of the HTTP server.
 //!
-//! The number and the bytes of clients' requests are bounded, as are those of requests that other nodes pass on for their
-//! clients. A request beyond a limit is refused before it has any effect. Messages between copies only have a limit of bytes of
-//! their own, so that replication never waits for clients. The store works for clients on threads of their own ([`threads`]).
+//! The number and total size of client requests are bounded. So are those of the requests that other nodes forward for their
+//! clients. A request over a limit is rejected before it has any effect. Replication messages have only a separate byte limit, so
+//! replication never waits for clients. Client reads and searches run on dedicated threads ([`threads`]).
 //!
-//! Invariant: no request that holds a place waits for a place of the same kind at another node. A search holds one of its node's
-//! places for searches, and waits for store threads, here and elsewhere. A request that holds a store thread waits only for the
-//! store.
+//! Invariant: a request that holds a permit (`Place`) never waits for a permit of the same kind at another node. A search holds
+//! one of its node's search permits, and waits for store threads, locally and on other nodes. A request that holds a store thread
+//! waits only for the store.
 
 mod bodies;
 mod open_files;
@@ -22,28 +22,28 @@ use super::PEER_PATH;
 use super::request_error::RequestError;
 pub use bodies::ReceivedBody;
 use bodies::Rooms;
-pub(super) use bodies::{discard, receive};
+pub(super) use bodies::{decode_json, discard, receive};
 pub use open_files::raise_open_files;
 pub(super) use open_files::room_for_a_copy;
 pub(super) use threads::StoreThreads;
 
-/// How long a request waits for a place before it is refused. Clients should retry after the same time.
+/// How long a request waits for a permit before it is rejected. Clients should retry after the same time.
 pub(super) const TURN_WAIT: Duration = Duration::from_secs(1);
-/// Searches that run at a time, for each core. While one waits for other nodes, another one can run.
+/// Running searches per core. While one waits for other nodes, another can run.
 const SEARCHES_PER_CORE: usize = 2;
-/// Searches that run or wait at a time, for each core.
+/// Running or queued searches per core.
 const HELD_SEARCHES_PER_CORE: usize = 64;
-/// Reads at a time, and also writes at a time. Most of them wait for a disk or a primary.
+/// The limit on concurrent reads, and separately on concurrent writes. Most of them wait for a disk or a primary.
 const HELD_REQUESTS: usize = 4_096;
 
-/// Keys that all requests write at a time: three of the largest batches of the reference data node. With more of them all would
-/// time out.
+/// The limit on keys being written across all requests: three of the reference data node's largest batches. With more, all of
+/// them would time out.
 const HELD_KEYS: u32 = 32_768;
 
-/// A place among the requests of one kind. It is free again when this is dropped.
+/// A permit for one kind of request, released on drop.
 pub(super) type Place = OwnedSemaphorePermit;
 
-/// A bounded number of places for one kind of request.
+/// A bounded pool of permits for one kind of request.
 #[derive(Clone)]
 pub(super) struct Places {
     free: Arc<Semaphore>,
@@ -55,7 +55,7 @@ impl Places {
         Self { free: Arc::new(Semaphore::new(count)), what }
     }
 
-    /// Takes a place.
+    /// Acquires a permit without waiting.
     ///
     /// # Errors
     /// [`RequestError::Overloaded`] if all are taken.
@@ -63,7 +63,7 @@ impl Places {
         self.free.clone().try_acquire_owned().map_err(|_| RequestError::Overloaded(self.what))
     }
 
-    /// Takes a place for each of `keys`, at most all that there are.
+    /// Acquires one permit for each of `keys`, capped at the size of the pool.
     ///
     /// # Errors
     /// [`RequestError::Overloaded`] if fewer are free.
@@ -72,7 +72,7 @@ impl Places {
         self.free.clone().try_acquire_many_owned(count).map_err(|_| RequestError::Overloaded(self.what))
     }
 
-    /// Waits for a place, in the order of the calls.
+    /// Waits for a permit, in FIFO order.
     ///
     /// # Errors
     /// [`RequestError::Overloaded`] if none is free within [`TURN_WAIT`].
@@ -89,15 +89,15 @@ pub(super) struct Limits {
     pub(super) search_turns: Places,
     pub(super) reads: Places,
     pub(super) writes: Places,
-    /// One for each key that is written.
+    /// One permit for each key being written.
     pub(super) keys: Places,
-    /// Requests that other nodes pass on for their clients.
+    /// Requests that other nodes forward for their clients.
     passed_on: Places,
     pub(super) rooms: Rooms,
 }
 
 impl Limits {
-    /// The limits for a machine of so many cores.
+    /// Creates the limits for a machine with `cores` cores.
     pub(super) fn new(cores: usize) -> Self {
         Self {
             searches: Places::new(HELD_SEARCHES_PER_CORE * cores, "searches"),
@@ -110,7 +110,7 @@ impl Limits {
         }
     }
 
-    /// Takes a place for another node's request. Messages between copies need none.
+    /// Acquires a permit for another node's request. Replication messages need none.
     ///
     /// # Errors
     /// [`RequestError::Overloaded`].
@@ -119,12 +119,13 @@ impl Limits {
     }
 }
 
-/// The number of threads that can run at a time.
+/// Returns the number of threads that can run in parallel.
 pub(super) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, NonZeroUsize::get)
 }
 
-/// Whether a request is another node's own, and not passed on for a client. `path` may or may not begin with [`PEER_PATH`].
+/// Whether a request originates at another node, as opposed to being forwarded for a client. The [`PEER_PATH`] prefix of `path`
+/// is optional.
 pub(super) fn is_message(path: &str) -> bool {
     ["/messages", "/hello"].iter().any(|own| path.trim_end_matches('/').ends_with(own))
 }

@@ -1,4 +1,4 @@
-//! What a data node shows to Prometheus, to probes, and to `ruvector-cluster debug bundle`.
+//! A data node's metrics, readiness check, and report for `ruvector-cluster debug bundle`.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::metrics::{Scrape, response};
 use crate::wire::operator::DebugReport;
 
 impl<S: ShardStore> DataNode<S> {
-    /// The answer to `GET /metrics` (docs/monitoring.md).
+    /// Returns the response to `GET /metrics` (docs/operating/monitoring.md).
     pub fn metrics(&self, request: &HeaderMap) -> Response<Bytes> {
         let (inner, held) = (&self.inner, self.held());
         let trouble = inner.for_agent.trouble();
@@ -52,7 +52,7 @@ impl<S: ShardStore> DataNode<S> {
         response(request, scrape.text() + "# EOF\n")
     }
 
-    /// Whether the node has its lease, and each copy that its map gives it is open, in sync and working.
+    /// Whether the node holds its lease, and every copy that its map assigns to it is open, in sync and working.
     pub fn is_ready(&self) -> bool {
         let Some(map) = self.router().cache().get().filter(|_| self.inner.lease.runs()) else { return false };
         let statuses: BTreeMap<_, _> = self.inner.copies.statuses().into_iter().collect();
@@ -66,7 +66,7 @@ impl<S: ShardStore> DataNode<S> {
             && self.inner.for_agent.trouble().failing.is_empty()
     }
 
-    /// The answer to `GET /v1/debug`, with the last lines of the process's log. Serve it to admins alone.
+    /// Returns the response to `GET /v1/debug`, with the last lines of the process's log. Serve it only to admins.
     pub fn debug_report(&self, log: Vec<String>) -> DebugReport {
         DebugReport::new(&self.inner.settings, log)
     }

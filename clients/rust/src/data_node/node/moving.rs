@@ -1,4 +1,4 @@
-//! Timeouts that count only while no bytes are transferred, so that calls over slow links succeed.
+//! Idle timeouts, which count only while no bytes are transferred, so that calls over slow links succeed.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ pub(super) struct Moving {
 }
 
 impl Moving {
-    /// For a call that is given up after `idle_ms` to twice that without progress.
+    /// Creates a tracker that times out after one to two times `idle_ms` without progress.
     pub(super) fn new(idle_ms: u64) -> Self {
         Self { idle: Duration::from_millis(idle_ms), pieces: Arc::default() }
     }
 
-    /// The body, divided into pieces that are counted when they are sent.
+    /// Splits the body into pieces that are counted as they are sent.
     pub(super) fn body(&self, mut whole: Bytes) -> reqwest::Body {
         if whole.len() <= PIECE_BYTES {
             return whole.into();
@@ -53,7 +53,7 @@ impl Moving {
         }
     }
 
-    /// Reads the whole body of an answer.
+    /// Reads the whole body of a response.
     ///
     /// # Errors
     /// If it ends early, or makes no progress for too long.
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_with_progress_is_waited_for_and_one_without_is_given_up() {
+    async fn call_times_out_only_without_progress() {
         let moving = Moving::new(1_000);
         let pieces = moving.pieces.clone();
         let slow = async {

@@ -1,4 +1,4 @@
-//! Opens a data node: its directory, its security, its copies, and the parts between them.
+//! Opens a data node's directory, security state and copies, and wires the parts together.
 
 use std::sync::{Arc, Mutex};
 
@@ -26,7 +26,7 @@ use crate::router::Router;
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// As for an open node.
+    /// An error that can also occur without security.
     #[error(transparent)]
     Node(#[from] NodeError),
     /// An access file, a key or a certificate can't be used.
@@ -37,17 +37,17 @@ pub enum OpenError {
 crate::debug_with_causes!(OpenError);
 
 impl<S: ShardStore> DataNode<S> {
-    /// Opens the node's directory and its copies, and begins to follow the shard map. Nothing is served before
-    /// [`NodeTask::run`].
+    /// Opens the node's directory and its copies, and starts following the shard map. The node serves nothing until
+    /// [`NodeTask::run`] is called.
     ///
     /// # Errors
-    /// [`NodeError`]. Its text says what to do about it.
+    /// [`NodeError`], whose message suggests a fix.
     pub async fn open(config: NodeConfig, options: S::Options) -> Result<(Self, NodeTask<S>), NodeError> {
         let control = ControlClient::new(ControlOptions::new(config.coordinators.clone()))?;
         Self::open_under(control, config, options).await
     }
 
-    /// As [`DataNode::open`], with a client to the control nodes of the caller's: for tests over another transport.
+    /// Like [`DataNode::open`], but uses the caller's control client. Meant for tests over another transport.
     ///
     /// # Errors
     /// [`NodeError`].
@@ -62,8 +62,8 @@ impl<S: ShardStore> DataNode<S> {
         Self::assemble(Arc::new(dir), control, None, config, options).await
     }
 
-    /// As [`DataNode::open`], in a secure cluster. At the node's first start it waits until its key is signed. A node without an
-    /// access file that has never joined is open. Without `config.coordinators` those of the access file count.
+    /// Like [`DataNode::open`], for a secure cluster. On the node's first start, waits until its key is signed. A node that has
+    /// no access file and has never joined runs without security. If `config.coordinators` is empty, the access file's are used.
     ///
     /// Serve it with [`DataNode::credentials`], and pass each request to [`DataNode::receive`].
     ///
@@ -121,7 +121,8 @@ impl<S: ShardStore> DataNode<S> {
             Copies::open(parts, Directory::new(dir.clone(), options)).await.map_err(NodeError::Copies)?;
         let stop = CancellationToken::new();
         let router = Router::start(control.clone(), stop.clone());
-        // With connections of its own, so that messages between copies never queue behind clients' requests.
+        peers.follow(control.clone(), router.cache().clone());
+        // Use separate connections, so that replication messages never queue behind client requests.
         let for_clients = peers.with_own_connections().map_err(NodeError::Http)?;
         let (node_id, reached, doors) = (config.node_id.clone(), Reached::default(), Doors::default());
         let gateway =
@@ -139,7 +140,8 @@ impl<S: ShardStore> DataNode<S> {
         let host = host_of(&format!("http://{}", config.addr)).unwrap_or_default();
         let agent_config = AgentConfig::new(node_id.clone(), config.registration(store_id));
         let agent =
-            Agent::new(agent_config, control.clone(), for_agent.clone(), clock, lease.clone(), outbox);
+            Agent::new(agent_config, control.clone(), for_agent.clone(), clock, lease.clone(), outbox)
+                .remembering_in(for_agent.dir.path());
         let reach_checks =
             check_others(node_id.clone(), router.cache().clone(), peers.clone(), reached, lease.clone());
         let inner = Inner {

@@ -13,26 +13,26 @@ pub(super) enum Cause {
     /// The call got no response.
     #[error(transparent)]
     Send(#[from] ruvector_cluster_security::SendError),
-    /// The call can't be written as JSON, or the answer can't be read as such.
+    /// The request can't be encoded as JSON, or the response can't be decoded.
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    /// Neither the call nor its answer has made progress for too long.
+    /// Neither the request nor its response has made progress for too long.
     #[error("nothing has moved for too long")]
     Idle,
-    /// Another node answers at the address.
+    /// A different node responds at the address.
     #[error("another node answers at its address")]
     Misdirected,
     /// The databases of the two nodes hold different kinds of values.
     #[error("it holds {theirs}, and others {ours}: start it with their options")]
     OtherLayout {
-        /// What the databases of the other node hold.
+        /// The layout of the other node's databases.
         theirs: String,
-        /// What those of this node hold.
+        /// The layout of this node's databases.
         ours: Arc<str>,
     },
 }
 
-/// Why a call to another data node failed, by what that means for its effect.
+/// Why a call to another data node failed, classified by whether it may have taken effect.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerError {
     /// The node was not reached: nothing was done.
@@ -41,7 +41,7 @@ pub(super) enum PeerError {
     /// The node was reached, or may have been: the call may have taken effect.
     #[error("no answer")]
     NoAnswer(#[source] Cause),
-    /// The node answered with an error status.
+    /// The node responded with an error status.
     #[error("answered with {0}")]
     Status(StatusCode),
 }

@@ -1,37 +1,41 @@
 //! The calls between data nodes, and the HTTP client for them.
 //!
-//! There are two kinds: messages between the copies of a shard (docs/protocol.md), and clients' requests that are passed on to
-//! the primary, with one hop. Every call has a timeout, and its caller decides what a failure means.
+//! There are two kinds: replication messages between the copies of a shard (docs/reference/protocol.md), and client requests that
+//! are forwarded one hop to the primary. Every call has a timeout, and its caller decides what a failure means.
 //!
-//! Each call names the cluster and the node that it is meant for, since addresses outlive nodes ([`Addressing`]). If another node
-//! refuses it, the node counts as not reached. A message is given up when it makes no progress for a while, but not because a
-//! link is slow.
+//! Each call names its target cluster and node, since addresses outlive nodes ([`Addressing`]). If a different node rejects it,
+//! the target counts as not reached. A message times out when it makes no progress for a while, not because a link is slow.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::addressing::{Addressing, Way};
 use super::moving::Moving;
 use super::peer_error::{Cause, PeerError};
+use crate::control::{Call, ControlClient};
 use crate::copies::{Messenger, Outcome};
 use crate::hashing::hash_of_key;
-use crate::ids::{Epoch, NodeId, Position, ShardId};
+use crate::ids::{Epoch, NodeId, Position, Revision, ShardId};
+use crate::map::MapCache;
 use crate::replica::Key;
 use crate::replica::wire::{Answer, Request, Write};
-use crate::wire::NodeAddr;
+use crate::wire::{Node, NodeAddr};
 use async_trait::async_trait;
 use http::{StatusCode, header};
 use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// A message to a copy is given up after this time without progress, in milliseconds. It is longer than the 1 s after which a
-/// primary gives up on a copy, so that few messages are sent twice at a time.
+/// The idle timeout of a replication message, in milliseconds. It is longer than the 1 s after which a primary drops an
+/// unresponsive copy, so that few duplicates are in flight.
 const MESSAGE_IDLE_MS: u64 = 3_000;
-/// Timeout of a message, even with progress, in milliseconds. A piece of 1 MiB takes so long at 17 kB/s.
+/// The total timeout of a message, in milliseconds. A transfer of 1 MiB takes this long at 17 kB/s.
 const MESSAGE_TIMEOUT_MS: u64 = 60_000;
 /// Timeout for connecting, in milliseconds. It usually takes far less.
 const CONNECT_TIMEOUT_MS: u64 = 500;
+/// The timeout for looking up a node in the control cluster, in milliseconds. It is below the 1 s after which a primary drops an
+/// unresponsive copy.
+const LOOK_UP_TIMEOUT_MS: u64 = 500;
 
 /// `POST /peer/v1/shards/{id}/messages`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,7 +52,7 @@ pub(super) struct Message {
 /// `POST /peer/v1/shards/{id}/writes`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct WriteCall {
-    /// The layout of the databases of the node that passes the writes on; `None` from older builds.
+    /// The database layout of the forwarding node; `None` from older builds.
     #[serde(default)]
     pub(super) layout: Option<LayoutHash>,
     /// The epoch that the writes were routed by.
@@ -78,7 +82,7 @@ pub(super) struct SearchCall<Q> {
     pub(super) shards: Vec<(ShardId, Option<Epoch>)>,
 }
 
-/// The answer to `POST /peer/v1/hello`.
+/// The response to `POST /peer/v1/hello`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Hello {
     /// The node's name.
@@ -108,24 +112,46 @@ impl Timeouts {
 }
 
 /// The client to other data nodes; cloning is cheap.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Peers {
     http: reqwest::Client,
     tls: Option<Https>,
     addressing: Arc<Addressing>,
+    /// Set by [`Peers::follow`].
+    cluster: Arc<OnceLock<(ControlClient, MapCache)>>,
     layout: Arc<str>,
 }
 
 impl Peers {
-    /// A client for a node with databases of this layout. It connects on first use, and detects dead connections.
+    /// Creates a client for a node with this database layout. It connects on first use, and detects dead connections.
     ///
     /// # Errors
     /// If HTTP can't be set up.
     pub(super) fn new(layout: &str) -> Result<Self, reqwest::Error> {
-        Ok(Self { http: Self::connections()?, tls: None, addressing: Arc::default(), layout: layout.into() })
+        let (addressing, cluster) = Default::default();
+        Ok(Self { http: Self::connections()?, tls: None, addressing, cluster, layout: layout.into() })
     }
 
-    /// The same client with connections of its own.
+    /// Gives this client and its clones the control cluster and its map, by which they recognize a downgraded node.
+    pub(super) fn follow(&self, control: ControlClient, map: MapCache) {
+        self.cluster.get_or_init(|| (control, map));
+    }
+
+    fn map_revision(&self) -> Revision {
+        let version = self.cluster.get().and_then(|(_, map)| map.version());
+        version.map_or(Revision(0), |version| version.revision)
+    }
+
+    async fn look_up(&self, node: &NodeId) -> Option<Node> {
+        let (control, _) = self.cluster.get()?;
+        let call = Call::get(format!("/v1/nodes/{node}")).query("consistency", "stale");
+        let read = control.send(&call.within(LOOK_UP_TIMEOUT_MS, LOOK_UP_TIMEOUT_MS)).await;
+        read.inspect_err(|error| tracing::debug!(%node, %error, "the node could not be looked up"))
+            .ok()
+            .map(|answered| answered.body)
+    }
+
+    /// Returns a clone with a separate connection pool.
     ///
     /// # Errors
     /// If HTTP can't be set up.
@@ -137,7 +163,7 @@ impl Peers {
         })
     }
 
-    /// The same over TLS, if there are credentials.
+    /// Enables TLS, if there are credentials.
     pub(super) fn secured(self, credentials: Option<&Credentials>) -> Self {
         let tls = credentials.map(|credentials| Https::new(credentials, NodeKind::Data));
         Self { tls: tls.map(Self::tls_connections), ..self }
@@ -164,27 +190,27 @@ impl Peers {
         self.addressing.belong_to(cluster_id);
     }
 
-    /// Whether a call for `node` of `cluster_id` is meant for this node, `own`.
+    /// Whether a call to `node` in `cluster_id` is addressed to this node, `own`.
     pub(super) fn is_for(&self, own: &NodeId, cluster_id: &str, node: &str) -> bool {
         own.as_str() == node && self.cluster().is_some_and(|ours| *ours == *cluster_id)
     }
 
-    /// The cluster that this node belongs to, once it is known.
+    /// Returns the cluster that this node belongs to, once it is known.
     pub(super) fn cluster(&self) -> Option<Arc<str>> {
         self.addressing.cluster()
     }
 
-    /// The layout of this node's databases.
+    /// Returns the layout of this node's databases.
     pub(super) fn layout(&self) -> &str {
         &self.layout
     }
 
-    /// The hash of that layout.
+    /// Returns the hash of this node's layout.
     pub(super) fn layout_hash(&self) -> LayoutHash {
         hash_of_key(&self.layout)
     }
 
-    /// Passes writes on to the primary.
+    /// Forwards writes to the primary.
     ///
     /// # Errors
     /// [`PeerError`].
@@ -199,7 +225,7 @@ impl Peers {
         self.post(to, addr, &format!("shards/{shard}/writes"), call, Timeouts::total(timeout_ms)).await
     }
 
-    /// Passes a read on to the primary.
+    /// Forwards a read to the primary.
     ///
     /// # Errors
     /// [`PeerError`].
@@ -214,7 +240,7 @@ impl Peers {
         self.post(to, addr, &format!("shards/{shard}/reads"), call, Timeouts::total(timeout_ms)).await
     }
 
-    /// Has the primary of some shards search them. Returns their outcomes in order.
+    /// Asks the primary of some shards to search them. Returns their outcomes in order.
     ///
     /// # Errors
     /// [`PeerError`].
@@ -228,8 +254,8 @@ impl Peers {
         self.post(to, addr, "search", call, Timeouts::total(timeout_ms)).await
     }
 
-    /// Checks that the node answers at its address. One of an older build answers 404, and a busy one may answer 429. Other
-    /// statuses may be a proxy's, with no node behind it.
+    /// Checks that the node responds at its address. 404 (an older build) and 429 (a busy node) count as success. Other error
+    /// statuses may come from a proxy with no node behind it.
     ///
     /// # Errors
     /// [`PeerError`].
@@ -245,7 +271,7 @@ impl Peers {
         }
     }
 
-    /// Sends a call to the node `to`, and reads its answer.
+    /// Sends a call to the node `to`, and reads its response.
     async fn post<T: DeserializeOwned>(
         &self,
         to: &NodeId,
@@ -257,20 +283,21 @@ impl Peers {
         let body = serde_json::to_vec(body).map_err(|error| PeerError::NotReached(error.into()))?;
         let body = bytes::Bytes::from(body);
         let response = async {
-            let way = self.addressing.way_to(to, addr);
+            let (mut way, revision) = (self.addressing.way_to(to, addr), self.map_revision());
             let mut answer = self.send(&way, addr, path, &body, timeouts).await?;
-            if let (Way::Named(_), StatusCode::NOT_FOUND) = (&way, answer.status()) {
+            if way != Way::Plain && answer.status() == StatusCode::NOT_FOUND {
                 // The call had no effect: it went to an older build, or to another server at that address.
-                if !self.addressing.is_older(to, addr) {
+                if !self.addressing.is_older(to, addr, Box::pin(self.look_up(to))).await {
                     return Err(PeerError::NotReached(Cause::Misdirected));
                 }
-                answer = self.send(&Way::Plain, addr, path, &body, timeouts).await?;
+                way = Way::Plain;
+                answer = self.send(&way, addr, path, &body, timeouts).await?;
             }
             match answer.status() {
                 StatusCode::MISDIRECTED_REQUEST => Err(PeerError::NotReached(Cause::Misdirected)),
                 status if status.is_success() => {
-                    if let Way::Named(_) = way {
-                        self.addressing.has_proved(to, addr);
+                    if way != Way::Plain {
+                        self.addressing.answered_named(to, revision);
                     }
                     Ok(answer)
                 }
@@ -288,7 +315,7 @@ impl Peers {
         serde_json::from_slice(&body).map_err(|error| failed(error.into()))
     }
 
-    /// Sends a call once. Returns when the answer's headers have arrived.
+    /// Sends a call once. Returns when the response headers have arrived.
     async fn send(
         &self,
         way: &Way,

@@ -1,9 +1,8 @@
 //! Checks whether other data nodes can be reached at the addresses that they registered.
 //!
-//! A node whose heartbeats arrive may still be unreachable for other nodes: because of a firewall, a mistyped address, or an
-//! address that has passed to another node. So each node checks some others every second, in a ring by name. Each node is checked
-//! by [`CHECKED`] others, whether it has copies or not. Unreachable nodes are reported with heartbeats, and the leader decides
-//! about them.
+//! A node whose heartbeats arrive may still be unreachable for other nodes, because of a firewall, a mistyped address or a
+//! reassigned address. So every second, each node checks its successors in a ring ordered by name. Each node is checked by
+//! [`CHECKED`] others, whether or not it has copies. Heartbeats report unreachable nodes, and the leader decides what to do.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,13 +17,13 @@ use crate::ids::NodeId;
 use crate::map::MapCache;
 use crate::wire::{NodeStatus, UnreachableNode};
 
-/// How many of the next nodes in the ring each node checks. With three, a node that is cut off itself is outvoted.
+/// How many successors in the ring each node checks. With three, a node that is itself partitioned is outvoted.
 const CHECKED: usize = 3;
 /// The interval of the checks.
 const EVERY: Duration = Duration::from_secs(1);
-/// Timeout of a check, in milliseconds. Even a busy node answers sooner.
+/// The timeout of a check, in milliseconds. Even a busy node responds sooner.
 const TIMEOUT_MS: u64 = 1_500;
-/// Failures in a row before a node counts as unreachable.
+/// Consecutive failures before a node counts as unreachable.
 const FAILURES: u32 = 2;
 
 /// The results of the checks. Clones share them.
@@ -43,7 +42,7 @@ impl Reached {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The nodes that count as unreachable, ascending.
+    /// Returns the nodes that count as unreachable, in ascending order.
     pub(super) fn unreachable(&self) -> Vec<UnreachableNode> {
         let findings = self.findings();
         let lasting = findings.iter().filter(|(_, finding)| finding.failures >= FAILURES);
@@ -55,8 +54,8 @@ impl Reached {
         lasting.map(report).collect()
     }
 
-    /// Takes in the results of one round: node, address, and error if the check failed. Returns whether the unreachable nodes
-    /// have changed.
+    /// Records one round of results: node, address, and the error if the check failed. Returns whether the set of unreachable
+    /// nodes has changed.
     fn note(&self, round: Vec<(NodeId, String, Option<String>)>) -> bool {
         let before = self.unreachable();
         let mut findings = self.findings();
@@ -72,14 +71,14 @@ impl Reached {
     }
 }
 
-/// The next nodes after `own` in the ring, with their addresses.
+/// Returns the successors of `own` in the ring, with their addresses.
 fn next_in_ring(own: &NodeId, nodes: &BTreeMap<NodeId, String>) -> Vec<(NodeId, String)> {
     let after = nodes.range::<NodeId, _>((std::ops::Bound::Excluded(own), std::ops::Bound::Unbounded));
     let before = nodes.range::<NodeId, _>(..own);
     after.chain(before).take(CHECKED).map(|(node, addr)| (node.clone(), addr.clone())).collect()
 }
 
-/// Checks other nodes at each interval, until it is dropped. When the unreachable nodes change, a heartbeat is sent at once.
+/// Checks other nodes periodically, until it is dropped. Triggers a heartbeat when the set of unreachable nodes changes.
 pub(super) async fn check_others(
     own: NodeId,
     map: MapCache,
@@ -128,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn each_node_is_checked_by_as_many_others() {
+    fn every_node_is_checked_equally_often() {
         let nodes: BTreeMap<NodeId, String> =
             (0..9).map(|n| (id(&format!("d{n}")), format!("h:{n}"))).collect();
         let mut by: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn one_lost_answer_is_no_finding_and_one_answer_ends_it() {
+    fn unreachable_after_two_failures_until_one_success() {
         let reached = Reached::default();
         let round = |failed: Option<&str>| vec![(id("d1"), "h:1".to_owned(), failed.map(str::to_owned))];
         assert!(!reached.note(round(Some("no answer"))));

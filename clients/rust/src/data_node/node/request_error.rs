@@ -4,16 +4,18 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use ruvector_cluster_security::Denied;
 
+use crate::BodyError;
 use crate::ids::{Epoch, NodeId};
 use crate::origin::ForeignPage;
+use crate::replica::Key;
 
-/// Why a request failed although it was tried.
+/// Why a request failed after it was attempted.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GatewayError {
-    /// The request names an older epoch of the shard than this one.
+    /// The request names an older epoch than the shard's, which this variant carries.
     #[error("the shard's epoch is {0}")]
     StaleEpoch(Epoch),
-    /// No primary answered in time. Nothing was done, or (a batch) not all.
+    /// No primary responded in time. Nothing was done, except that a batch may be partly written.
     #[error("{0}")]
     Unavailable(String),
     /// Some writes may or may not take effect.
@@ -21,7 +23,7 @@ pub enum GatewayError {
     Unknown,
 }
 
-/// The HTTP status for the error, and its text. Many HTTP frameworks take such a pair as a response.
+/// Converts the error to an HTTP status and message. Many HTTP frameworks accept such a pair as a response.
 impl From<GatewayError> for (StatusCode, String) {
     fn from(error: GatewayError) -> Self {
         let status = match error {
@@ -43,22 +45,22 @@ pub struct Misdirected {
     pub cluster: Option<String>,
 }
 
-/// Why a request was refused, or failed. Nothing was done, except where it is [`RequestError::Failed`].
+/// Why a request was rejected or failed. Nothing was done, except in the case of [`RequestError::Failed`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
     /// This node, or another that the request needs, is at a limit: 429. The same request may succeed a second later.
     #[error("too many {0} at once; nothing was done")]
     Overloaded(&'static str),
-    /// Something is larger than this node ever takes: 413.
-    #[error("{what} has at most {limit_bytes} bytes, not {bytes}; nothing was done")]
+    /// Part of the request exceeds a fixed size limit: 413.
+    #[error("{what} has {bytes} bytes, more than the limit of {limit_bytes}; nothing was done")]
     #[non_exhaustive]
     TooLarge {
-        /// The part of the request, for the text of the error.
+        /// The oversized part, for the error message.
         what: String,
         /// Its size, as far as it was read.
         bytes: u64,
-        /// The largest size that is taken.
+        /// The maximum accepted size.
         limit_bytes: usize,
     },
     /// The body did not arrive in time: 408.
@@ -67,29 +69,34 @@ pub enum RequestError {
     /// The connection ended before the body did: 400.
     #[error("the body broke off; nothing was done")]
     BrokenOff,
+    /// The body can't be decoded: 400, or 413 if it expands beyond the limit.
+    #[error("{0}; nothing was done")]
+    Undecodable(BodyError),
     /// The request is meant for another node or cluster: 421.
     #[error(transparent)]
     Misdirected(#[from] Misdirected),
-    /// A web page of another origin asked for a change: 403.
+    /// A cross-origin browser request tried to change data: 403.
     #[error(transparent)]
     ForeignPage(#[from] ForeignPage),
-    /// The caller has not proved who it is (401), has too few rights (403), or can't be looked up now (503).
+    /// The caller is unauthenticated (401), lacks permission (403), or can't be looked up now (503).
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// The request was tried, and failed.
+    /// The request was attempted, and failed.
     #[error(transparent)]
     Failed(#[from] GatewayError),
 }
 
 impl RequestError {
-    /// The HTTP status for the error.
+    /// Returns the HTTP status for the error.
     #[must_use]
     pub fn status(&self) -> StatusCode {
         match self {
             Self::Overloaded(_) => StatusCode::TOO_MANY_REQUESTS,
-            Self::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::TooLarge { .. } | Self::Undecodable(BodyError::TooLarge(_)) => {
+                StatusCode::PAYLOAD_TOO_LARGE
+            }
             Self::TooSlow(_) => StatusCode::REQUEST_TIMEOUT,
-            Self::BrokenOff => StatusCode::BAD_REQUEST,
+            Self::BrokenOff | Self::Undecodable(_) => StatusCode::BAD_REQUEST,
             Self::Misdirected(_) => StatusCode::MISDIRECTED_REQUEST,
             Self::ForeignPage(_) => StatusCode::FORBIDDEN,
             Self::Denied(denied) => denied.status(),
@@ -97,18 +104,22 @@ impl RequestError {
         }
     }
 
-    /// Whether the same request may succeed later: the answer then has a `Retry-After`.
+    /// Whether the same request may succeed later. If so, the response has a `Retry-After` header.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Overloaded(_) | Self::TooSlow(_) => true,
-            Self::TooLarge { .. } | Self::BrokenOff | Self::Misdirected(_) | Self::ForeignPage(_) => false,
+            Self::TooLarge { .. }
+            | Self::BrokenOff
+            | Self::Undecodable(_)
+            | Self::Misdirected(_)
+            | Self::ForeignPage(_) => false,
             Self::Denied(denied) => denied.status().is_server_error(),
             Self::Failed(error) => !matches!(error, GatewayError::StaleEpoch(_)),
         }
     }
 
-    /// The whole HTTP response, with a body of plain text.
+    /// Builds the complete HTTP response, with a plain-text body.
     #[must_use]
     pub fn response(self) -> Response<Bytes> {
         let (status, headers, text) = self.into();
@@ -121,7 +132,7 @@ impl RequestError {
     }
 }
 
-/// Status, headers and text. Many HTTP frameworks take such a tuple as a response.
+/// Converts the error to a status, headers and message. Many HTTP frameworks accept such a tuple as a response.
 impl From<RequestError> for (StatusCode, HeaderMap, String) {
     fn from(error: RequestError) -> Self {
         let mut headers = HeaderMap::new();
@@ -129,13 +140,43 @@ impl From<RequestError> for (StatusCode, HeaderMap, String) {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
         if error.status() == StatusCode::UNAUTHORIZED {
-            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            headers
+                .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(crate::wire::security::CHALLENGE));
         }
         (error.status(), headers, error.to_string())
     }
 }
 
-/// For callers that know only [`GatewayError`]. A limit is then named in the text of [`GatewayError::Unavailable`].
+/// Why a batch of writes or deletes failed, and what happened to its keys. Keys in neither list were written or deleted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{error}")]
+#[non_exhaustive]
+pub struct BatchError {
+    /// The cause. It is [`GatewayError::Unknown`] if `unknown` has any key.
+    pub error: RequestError,
+    /// The keys whose write had no effect.
+    pub not_written: Vec<Key>,
+    /// The keys whose write may have taken effect, or still may.
+    pub unknown: Vec<Key>,
+}
+
+impl BatchError {
+    pub(super) fn new(error: RequestError, not_written: Vec<Key>, unknown: Vec<Key>) -> Self {
+        Self { error, not_written, unknown }
+    }
+
+    /// Combines the errors of two parts of a batch.
+    pub(super) fn merge(mut self, other: Self) -> Self {
+        if !other.unknown.is_empty() {
+            self.error = other.error;
+        }
+        self.not_written.extend(other.not_written);
+        self.unknown.extend(other.unknown);
+        self
+    }
+}
+
+/// For callers that handle only [`GatewayError`]. An exceeded limit is named in the message of [`GatewayError::Unavailable`].
 impl From<RequestError> for GatewayError {
     fn from(error: RequestError) -> Self {
         match error {

@@ -1,9 +1,9 @@
-//! What databases of shards store.
+//! The rows that shard databases store.
 
 use crate::ids::Position;
 use crate::replica::{Key, Value};
 
-/// Why a database can't do what was asked; any error type will do. docs/data-nodes.md lists what follows from each kind.
+/// A database error of any type. docs/operating/data-nodes.md lists the consequences of each kind.
 pub type StoreFault = Box<dyn std::error::Error + Send + Sync>;
 
 /// A value and its stamp.
@@ -11,9 +11,9 @@ pub type StoreFault = Box<dyn std::error::Error + Send + Sync>;
 pub struct Row {
     /// Its key.
     pub key: Key,
-    /// The position of the write that made it; the database stores it beside the value.
+    /// The position of the write that produced it. The database stores it with the value.
     pub position: Position,
-    /// What a client wrote. Only the author's code knows its meaning.
+    /// The value that a client wrote. Only the author's code interprets it.
     pub value: Value,
 }
 

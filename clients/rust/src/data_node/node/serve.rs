@@ -1,4 +1,4 @@
-//! The answers to other data nodes' requests: paths under `/peer/v1/`, with bodies in JSON.
+//! Handles other data nodes' requests: paths under `/peer/v1/`, with JSON bodies.
 
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
@@ -19,7 +19,7 @@ struct BadRequest {
 }
 
 impl<S: ShardStore> Inner<S> {
-    /// Answers `POST path` with `body`.
+    /// Handles `POST path` with `body`.
     pub(super) async fn answer(&self, sender: Option<&Identity>, path: &str, body: &[u8]) -> Response<Bytes> {
         match self.handle(sender, path, body).await {
             Ok(json) => respond(StatusCode::OK, "application/json", json),
@@ -89,7 +89,7 @@ impl<S: ShardStore> Inner<S> {
         Err(BadRequest { status: StatusCode::MISDIRECTED_REQUEST, why })
     }
 
-    /// The error for a request that is meant for another node.
+    /// Builds the error for a request that is addressed to another node.
     fn misdirected(&self, cluster: &str, node: &str) -> BadRequest {
         let own = self.peers.cluster().map_or("no cluster yet".to_owned(), |own| format!("cluster {own}"));
         let why =
@@ -98,7 +98,7 @@ impl<S: ShardStore> Inner<S> {
     }
 }
 
-/// A copy trusts a message by its sender, so a node must not name another one.
+/// Checks that a message's sender matches the certificate. A copy trusts the named sender, so nodes must not impersonate others.
 fn check_sender(sender: Option<&Identity>, named: &NodeId) -> Result<(), BadRequest> {
     match sender {
         Some(Identity::Node(name)) if name != named.as_str() => {

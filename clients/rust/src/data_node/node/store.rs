@@ -1,8 +1,8 @@
 //! The database of one shard, as a trait that the author of a data node implements.
 //!
-//! A database stores values by key, each with the stamp of its write, and searches them. It need not know of epochs, logs or
-//! other nodes, nor be atomic over several keys. The journal in front of it ([`kept`](super::kept)) has every write on disk
-//! before it is acknowledged, and repeats the writes that a crash took from the database.
+//! A database stores values by key, each with the stamp of its write, and searches them. It needs no knowledge of epochs, logs or
+//! other nodes, and no atomicity across keys. The journal in front of it ([`kept`](super::kept)) persists every write before it
+//! is acknowledged, and replays the writes that the database lost in a crash.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,8 +19,9 @@ use crate::replica::{Key, Value};
 ///
 /// To ensure correctness:
 /// - The effect of [`write`](ShardStore::write) is durable when it returns, since the journal may be dropped then.
-/// - After a crash each row is as it was before or after a call, never a mixture. The rows of one call may differ in that.
-/// - One call at a time changes the database, and any number of calls read beside it.
+/// - After a crash, each row has its state from before or after a call, never a mixture. A call may be applied to only some of
+///   its rows.
+/// - Only one call at a time changes the database, but any number of reads may run concurrently with it.
 pub trait ShardStore: Sized + Send + Sync + 'static {
     /// The options of all databases of a node.
     type Options: Clone + Send + Sync + 'static;
@@ -29,25 +30,25 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// The result of a search in one shard.
     type Found: Serialize + DeserializeOwned + Send + 'static;
 
-    /// A description of the options that must not change once there are data, such as "64 dimensions". The data directory is
-    /// bound to it, and so are other nodes.
+    /// Describes the options that must not change once data exists, such as "64 dimensions". The data directory is bound to this
+    /// description, and other nodes must have the same one.
     fn layout(_options: &Self::Options) -> String {
         String::new()
     }
 
-    /// Opens the database at `path`, or creates it there, as a file or a folder. The path is never reused for another copy.
+    /// Opens or creates the database at `path`, as a file or a directory. The path is never reused for another copy.
     ///
     /// # Errors
     /// If it can't be read or created.
     fn open(path: &Path, options: &Self::Options) -> Result<Self, StoreFault>;
 
-    /// The stamps of all rows, in any order. Called once, after opening.
+    /// Returns the stamps of all rows, in any order. Called once, after opening.
     ///
     /// # Errors
     /// If they can't be read.
     fn stamps(&self) -> Result<Vec<Stamp>, StoreFault>;
 
-    /// The value of a row; `None` if there is no such row.
+    /// Returns the value of a row, or `None` if there is no such row.
     ///
     /// # Errors
     /// If it can't be read.
@@ -56,21 +57,21 @@ pub trait ShardStore: Sized + Send + Sync + 'static {
     /// Inserts or replaces the rows of `put`, and removes those of `remove`. No key is in both. A key to remove need not exist.
     ///
     /// # Errors
-    /// If that is not durable.
+    /// If the changes can't be made durable.
     fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault>;
 
-    /// Searches the shard's content, which is `view`: the database, and the rows that it lacks yet.
+    /// Searches the shard's content. `view` consists of the database and the rows that are not yet flushed to it.
     ///
     /// # Errors
     /// If it can't be searched. The shard then counts as unavailable for the search.
     fn search(view: &View<'_, Self>, query: &Self::Query) -> Result<Self::Found, StoreFault>;
 }
 
-/// The content of a shard during a search: the database, and the rows that it lacked when the view was made. Writes go on
-/// meanwhile. The search sees each key as it was at some time between the making of the view and its own end.
+/// The content of a shard during a search: the database, and the rows that were unflushed when the view was created. Writes
+/// continue meanwhile. The search sees each key as it was at some time between the view's creation and the search's end.
 ///
-/// Why that holds: a key that is fresh in the view is taken from there, whatever the database has by now. Any other key is taken
-/// from the database, which has its value as of the making of the view, or one that was flushed since.
+/// This holds because an unflushed (`fresh`) key is read from the view, regardless of what the database has by now. Any other key
+/// is read from the database, which has the value from the view's creation or one that was flushed since.
 pub struct View<'a, S> {
     store: &'a S,
     content: &'a RwLock<Content>,
@@ -88,7 +89,7 @@ impl<'a, S: ShardStore> View<'a, S> {
         Self { store, content, outdated, fresh }
     }
 
-    /// The database. Some of its rows may be outdated ([`is_current`](View::is_current)).
+    /// Returns the database. Some of its rows may be outdated ([`is_current`](View::is_current)).
     pub fn store(&self) -> &S {
         self.store
     }
@@ -98,12 +99,12 @@ impl<'a, S: ShardStore> View<'a, S> {
         !self.outdated.contains(key)
     }
 
-    /// How many of the database's rows may be outdated. A search for the best n rows has to ask the database for so many more.
+    /// Returns how many of the database's rows may be outdated. A top-n search must request this many extra rows.
     pub fn outdated(&self) -> usize {
         self.outdated.len()
     }
 
-    /// All current rows, ascending by key, for databases without an index. Each is read when the iterator reaches it.
+    /// Iterates over all current rows in key order, for databases without an index. Rows are read lazily.
     ///
     /// # Errors
     /// If a row can't be read.
@@ -113,7 +114,7 @@ impl<'a, S: ShardStore> View<'a, S> {
         keys.into_iter().filter_map(move |key| row(&key).transpose())
     }
 
-    /// The rows that the database lacks.
+    /// Returns the rows that are not yet flushed to the database.
     pub fn fresh(&self) -> &[Row] {
         &self.fresh
     }

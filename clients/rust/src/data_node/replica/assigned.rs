@@ -1,4 +1,4 @@
-//! Taking in assignments, and the reconciliation of a new primary with the other copies.
+//! Applies assignments, and reconciles the other copies with a new primary.
 
 use super::lead::Lead;
 use super::peer::{Learned, PeerState};
@@ -25,12 +25,22 @@ impl Replica {
             (Some(_), _) => Some(self.granted_until_ms),
             (None, _) => None,
         };
+        if role == Role::Primary && self.seat.as_ref().is_some_and(|held| !held.in_sync.contains(&self.node))
+        {
+            self.on_promoted_from_outside();
+        }
         self.seat = Some(seat);
+        if founding || !in_sync {
+            self.forget_checkpoint();
+        }
         if role == Role::Retiring {
             return self.retire(epoch);
         }
-        // After a loss the assignment may be older than the committed state, in which the lost copy was admitted. But a phase
-        // `preparing` shows that it was not: a copy is admitted only after it reported that it is full.
+        if self.is_set_back() {
+            return;
+        }
+        // After a loss, the assignment may predate a commit that admitted the lost copy. The phase `preparing` rules that out,
+        // because a copy is admitted only after it has reported that it is full.
         let is_news = epoch > self.lost_upto;
         let fills = role == Role::Learner && !in_sync && (is_news || prepares);
         if self.copy.is_none() && !self.is_unread() && ((founding && is_news) || fills) {
@@ -39,9 +49,9 @@ impl Replica {
         if let Some(before) = self.copy.as_ref().map(|copy| copy.adopted).filter(|adopted| *adopted < epoch) {
             self.step_down();
             self.fill = None;
-            // Only an epoch that was not adopted before can be led, since otherwise positions of it may have been given already.
-            // Reconciliation begins at once only if everything is on disk: after a crash the log must not be shorter than what
-            // other copies were sent.
+            // Only a newly adopted epoch may be led. Otherwise some of its positions may have been assigned already.
+            // Reconciliation starts immediately only if the whole log is durable: after a crash, the log must not be shorter than
+            // what was sent to other copies.
             let is_at_rest = self.ops.is_empty();
             let then = if role == Role::Primary { Then::Lead { epoch, before } } else { Then::Nothing };
             self.store(StoreAction::Adopt(epoch), then);
@@ -55,7 +65,7 @@ impl Replica {
         }
     }
 
-    /// Deletes the copy, unless it has adopted a later epoch than that of the assignment.
+    /// Deletes the copy, unless it has adopted a later epoch than the assignment's.
     fn retire(&mut self, epoch: Epoch) {
         if self.copy.as_ref().is_some_and(|copy| copy.adopted <= epoch) {
             self.step_down();
@@ -69,27 +79,28 @@ impl Replica {
         self.step_down();
         self.fill = None;
         self.seat = None;
+        self.forget_checkpoint();
         self.frozen_until_ms = None;
     }
 
-    /// Begins reconciliation. The adoption of the epoch may still be on its way to disk. `before` is the epoch that was adopted
-    /// before.
+    /// Starts reconciliation. The new epoch may not be durable yet. `before` is the previously adopted epoch.
     fn begin_to_lead(&mut self, before: Epoch) {
         let (Some(seat), Some(copy)) = (&self.seat, &self.copy) else { return };
         let mut lead = Lead::new(seat, before, copy.last(), &self.limits);
         lead.follow(seat, &self.node, self.out.now_ms);
         self.lead = Some(lead);
         if !copy.full {
-            // Only an operator who accepts data loss makes a partly filled copy primary. Its content is the shard's from now on.
+            // Only an operator who accepts data loss promotes a partly filled copy. Its content becomes the shard's content.
             self.store(StoreAction::EndFill, Then::Nothing);
         }
     }
 
-    /// Takes in that the epoch is adopted on disk.
+    /// Continues once the adopted epoch is durable.
     pub(super) fn on_adopted(&mut self, epoch: Epoch, before: Epoch) {
         let still = |seat: &&Seat| seat.epoch == epoch && seat.role == Role::Primary;
         if self.seat.as_ref().filter(still).is_none()
             || self.copy.as_ref().is_none_or(|copy| copy.adopted != epoch)
+            || self.is_set_back()
         {
             return;
         }
@@ -124,8 +135,10 @@ impl Replica {
         if let Answer::Adopted { last, .. } = &answer
             && lead.shows_a_loss(&node, *last)
         {
-            return self.on_copy_lost();
+            return self.mark_set_back();
         }
+        self.yield_if_ahead(&node, &answer);
+        let Some(lead) = &mut self.lead else { return };
         let Some(mut peer) = lead.peers.remove(&node) else { return };
         let learned =
             peer.learn(lead.epoch, answer, self.out.now_ms, &self.limits, |position| lead.reaches(position));
@@ -137,7 +150,7 @@ impl Replica {
         }
     }
 
-    /// Handles a copy whose log differs from this one after `common`: reads the present state of the keys in question.
+    /// Handles a peer whose log diverges after `common`, by reading the current values of the affected keys.
     fn on_differs(&mut self, node: &NodeId, expect: Position, common: Position, theirs: &[TailEntry]) {
         let (Some(lead), Some(copy)) = (&mut self.lead, &self.copy) else { return };
         let Some(peer) = lead.peers.get_mut(node) else { return };
@@ -155,14 +168,14 @@ impl Replica {
         let home = copy.last();
         let op = self.store(StoreAction::ReadKeys(keys), then);
         if let Some(peer) = self.lead.as_mut().and_then(|lead| lead.peers.get_mut(node)) {
-            // Writes from here on are buffered for it.
+            // Later writes are buffered for this peer.
             peer.acked = home;
             peer.state = PeerState::Reading(op);
         }
     }
 
-    /// Sends the keys that were read to the copy, to make it equal to this one. If they don't fit into one message, or into one
-    /// piece for its link, the copy is filled instead.
+    /// Sends the keys that were read to the peer, to make it equal to this copy. If they exceed one message, or the transfer size
+    /// of its link, the peer is filled instead.
     pub(super) fn align_peer(&mut self, op: OpId, node: &NodeId, mut alignment: Alignment, is_whole: bool) {
         let (Some(lead), Some(copy)) = (&mut self.lead, &self.copy) else { return };
         let reading = lead.peers.get_mut(node).filter(|peer| peer.state == PeerState::Reading(op));

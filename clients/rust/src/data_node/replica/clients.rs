@@ -1,4 +1,4 @@
-//! Clients' requests. Each waits in a queue until it can be begun, is refused, or times out.
+//! Client requests. Each waits in a queue until it starts, is refused, or times out.
 
 use super::event::{Effect, Operation, Refusal, Reply};
 use super::limits::MAX_WRITE_BYTES;
@@ -6,7 +6,7 @@ use super::{Key, Replica, Ticket, Value};
 use crate::ids::{Epoch, Position};
 use crate::wire::{Phase, Role};
 
-/// A request that was not begun yet.
+/// A queued request that has not started yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Held {
     ticket: Ticket,
@@ -19,7 +19,7 @@ fn size_of(key: &Key, value: Option<&Value>) -> usize {
     key.len() + value.map_or(0, Value::len)
 }
 
-/// How requests are treated at present.
+/// How the replica currently treats requests.
 enum Stance {
     Serve,
     Wait,
@@ -32,7 +32,7 @@ impl Replica {
         let is_too_large = matches!(&operation, Operation::Write { key, value } if size_of(key, value.as_ref()) > MAX_WRITE_BYTES);
         let refusal = match epoch {
             Some(epoch) if epoch < known => Refusal::StaleEpoch(known),
-            // It would not fit into a message to another copy.
+            // The write would not fit into a replication message.
             _ if is_too_large => Refusal::Unavailable,
             _ if self.held.len() >= self.room_for(&operation) => Refusal::Unavailable,
             _ => {
@@ -44,7 +44,7 @@ impl Replica {
         self.out.reply(ticket, Reply::Refused(refusal));
     }
 
-    /// The size of the queue for this operation. Writes that wait for a failing store leave room for reads.
+    /// Returns the queue limit for this operation. While the store is failing, writes leave half of the queue to reads.
     fn room_for(&self, operation: &Operation) -> usize {
         let is_stuck = self.store_is_failing() && *operation != Operation::Read;
         if is_stuck { self.limits.held / 2 } else { self.limits.held }
@@ -62,9 +62,10 @@ impl Replica {
         self.copy.as_ref().map_or(assigned, |copy| copy.adopted.max(assigned))
     }
 
-    /// Whether requests may be answered as primary now.
+    /// Whether this copy may serve as primary now.
     pub(super) fn has_authority(&self) -> bool {
-        let lead = self.lead.as_ref().filter(|lead| lead.opened && !lead.handed);
+        let lead =
+            self.lead.as_ref().filter(|lead| lead.opened && !lead.handed && lead.yielding.to.is_none());
         lead.is_some_and(|lead| lead.epoch == self.known_epoch()) && self.has_lease(self.out.now_ms)
     }
 
@@ -79,13 +80,13 @@ impl Replica {
         }
         let awaited = seat.migration_to(&self.node, &[Phase::HandingOver]).is_some();
         if awaited || self.known_epoch() > seat.epoch {
-            // This node is about to become primary, or another node has a newer assignment: this node's is on its way.
+            // This node is about to become primary, or another node has a newer assignment that this node will receive soon.
             return Stance::Wait;
         }
         Stance::Refuse(Refusal::NotPrimary { epoch: seat.epoch, primary: seat.primary().cloned() })
     }
 
-    /// Begins or refuses each request, or leaves it in the queue.
+    /// Starts or refuses each queued request, or leaves it in the queue.
     pub(super) fn release_held(&mut self) {
         let (stance, known, now_ms) = (self.stance(), self.known_epoch(), self.out.now_ms);
         for held in std::mem::take(&mut self.held) {
@@ -103,10 +104,10 @@ impl Replica {
         }
     }
 
-    /// Begins a request. Returns false if it has to wait.
+    /// Starts a request. Returns false if it has to wait.
     fn begin(&mut self, held: &Held) -> bool {
         if self.store_is_failing() && held.operation != Operation::Read {
-            // It stays in the queue, or goes to the next primary.
+            // The write stays in the queue, or goes to the next primary.
             return false;
         }
         let Some(lead) = &mut self.lead else { return false };
@@ -121,8 +122,8 @@ impl Replica {
         true
     }
 
-    /// Answers the writes that are on disk on all required copies, and gives up late ones. If this copy isn't the primary any
-    /// more, their outcome is unknown.
+    /// Acknowledges the writes that are durable on all required copies, and times out overdue ones. If this copy is no longer the
+    /// primary, it replies that the outcome is unknown.
     pub(super) fn answer_writes(&mut self) {
         let authority = self.has_authority();
         let durable = self.copy.as_ref().map_or(Position::default(), |copy| copy.durable);
@@ -142,7 +143,7 @@ impl Replica {
         }
     }
 
-    /// Stops being primary. The outcome of the writes under way is unknown.
+    /// Steps down as primary. The outcome of writes in flight is unknown.
     pub(super) fn step_down(&mut self) {
         let pending = self.lead.take().map(|lead| lead.pending).unwrap_or_default();
         for ticket in pending.into_iter().filter_map(|pending| pending.ticket) {

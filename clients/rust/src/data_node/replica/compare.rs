@@ -1,13 +1,13 @@
-//! Comparing key ranges, so that a copy that is being filled gets only the entries that it lacks.
+//! Compares key ranges, so that a copy that is being filled receives only the entries that it lacks.
 //!
-//! The copy reads its next range ([`Own`]), and sends one digest for all its entries. The source reads the same range, at most a
-//! chunk's bytes of it, and answers `same` if the digests are equal. Otherwise it answers `differs`, and the copy sends the
-//! digest of each entry. The source then returns the entries of its range that the copy lacks, and lists those that both have. So
-//! scattered changes cost about their own size, and 11 characters for each entry of a range that differs.
+//! The copy reads its next range ([`Own`]) and sends one digest of all its entries. The source reads the same range, up to the
+//! chunk size, and responds `same` if the digests match. Otherwise it responds `differs`, and the copy sends a digest for each
+//! entry. The source then returns the entries that the copy lacks, and lists those that both have. So scattered changes cost
+//! about their own size, plus 11 characters for each entry of a differing range.
 //!
-//! Stores don't take part in comparing. The ranges between the entries that stay become chunks of their own ([`Own::parts`]).
+//! Stores take no part in the comparison. Each range between unchanged entries becomes a separate chunk ([`Own::parts`]).
 //!
-//! `fill` explains why an entry that was equal when it was read may stay, although writes are forwarded meanwhile.
+//! `fill` explains why an entry that matched when it was read may be kept, even though writes are forwarded concurrently.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::wire::{Answer, Chunk, OwnRange, SameRun, Write};
 use super::{Key, OpId};
 use crate::ids::Epoch;
 
-/// Most entries that are compared at a time: 44 KiB of digests in a request.
+/// The maximum number of entries compared at a time: 44 KiB of digests in a request.
 const MAX_ENTRIES: usize = 4_096;
 
 /// An entry of the copy that is being filled.
@@ -27,16 +27,16 @@ struct OwnEntry {
     bytes: u64,
 }
 
-/// What is known of the own copy after the ranges that are done.
+/// What is known about the local copy beyond the completed ranges.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Own {
-    /// Nothing yet.
+    /// The next range has not been read yet.
     Unread,
-    /// It is being read.
+    /// The next range is being read.
     Reading(OpId),
     /// The entries of the next range.
     Read(OwnEntries),
-    /// There are no entries but those that were forwarded in this stream.
+    /// No entries remain, except those forwarded in this stream.
     Nothing,
 }
 
@@ -44,18 +44,18 @@ pub(super) enum Own {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct OwnEntries {
     upto: Option<Key>,
-    /// At least one.
+    /// Never empty.
     entries: Vec<OwnEntry>,
-    /// The source answered that its range differs: the next request has the digest of each entry.
+    /// The source responded that its range differs, so the next request carries a digest for each entry.
     differs: bool,
 }
 
-/// An answer that doesn't fit the request, or was damaged on its way.
+/// A response that doesn't match the request, or was corrupted in transit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Damaged;
 
 impl Own {
-    /// From a chunk of the own copy that was read without an end key.
+    /// Builds the state from a chunk of the local copy that was read without an end key.
     pub(super) fn read(chunk: Chunk) -> Self {
         let cut = chunk.writes.get(MAX_ENTRIES).is_some();
         let entry = |write: &Write| OwnEntry {
@@ -72,7 +72,7 @@ impl Own {
         }
     }
 
-    /// The description of the own range, for the request to the source.
+    /// Describes the local range for the request to the source.
     pub(super) fn range(&self) -> Option<Box<OwnRange>> {
         let Self::Read(own) = self else { return None };
         let digests = || own.entries.iter().map(|entry| entry.digest);
@@ -80,7 +80,7 @@ impl Own {
         Some(Box::new(OwnRange { upto: own.upto.clone(), digest: Digest::of_entries(digests()), entries }))
     }
 
-    /// Takes in that the source's range differs.
+    /// Records that the source's range differs.
     pub(super) fn differs(&mut self) -> Result<(), Damaged> {
         match self {
             Self::Read(own) if !own.differs => {
@@ -91,7 +91,7 @@ impl Own {
         }
     }
 
-    /// Takes in that the source's range up to `upto` is equal, and returns its bytes.
+    /// Checks that a `same` response up to `upto` matches the local range, and returns the range's size in bytes.
     pub(super) fn same(&self, upto: Option<&Key>) -> Result<u64, Damaged> {
         match self {
             Self::Read(own) if own.upto.as_ref() == upto => {
@@ -101,7 +101,7 @@ impl Own {
         }
     }
 
-    /// The chunks to store so that the range of `chunk` equals the source's, and the bytes of the whole range.
+    /// Returns the chunks to store to make the range of `chunk` equal to the source's, and the whole range's size in bytes.
     pub(super) fn parts(&self, chunk: Chunk, same: &[SameRun]) -> Result<(Vec<Chunk>, u64), Damaged> {
         let sent = chunk.size_bytes();
         if same.is_empty() {
@@ -111,7 +111,7 @@ impl Own {
         if !own.differs || ends_before(own.upto.as_ref(), chunk.upto.as_ref()) {
             return Err(Damaged);
         }
-        // Each key of either side stays, goes, or is set.
+        // Each key on either side is kept, deleted or set.
         let in_range = |entry: &&OwnEntry| chunk.upto.as_ref().is_none_or(|upto| entry.key <= *upto);
         let mut keys: BTreeMap<&Key, Fate> =
             own.entries.iter().take_while(in_range).map(|entry| (&entry.key, Fate::Goes)).collect();
@@ -151,21 +151,21 @@ impl Own {
         Ok((parts, sent + stay))
     }
 
-    /// Notes that the range up to `upto` is done.
+    /// Records that the range up to `upto` is complete.
     pub(super) fn done(&mut self, upto: Option<&Key>) {
         let Self::Read(own) = self else { return };
-        // The rest of what was read could be used for the next request, but a range of full size takes fewer requests.
+        // The remaining entries could serve the next request, but full-size ranges need fewer requests.
         let is_last = own.upto.is_none() && own.entries.last().map(|entry| &entry.key) <= upto;
         *self = if is_last { Self::Nothing } else { Self::Unread };
     }
 }
 
-/// Whether one range ends before another one with the same beginning.
+/// Whether one range ends before another with the same start.
 fn ends_before(this: Option<&Key>, that: Option<&Key>) -> bool {
     this.is_some_and(|this| that.is_none_or(|that| this < that))
 }
 
-/// The entries of the runs.
+/// Returns the entries that the runs refer to.
 fn kept<'a>(own: &'a OwnEntries, same: &[SameRun]) -> Result<Vec<&'a OwnEntry>, Damaged> {
     let mut kept = Vec::new();
     for run in same {
@@ -177,7 +177,7 @@ fn kept<'a>(own: &'a OwnEntries, same: &[SameRun]) -> Result<Vec<&'a OwnEntry>, 
     Ok(kept)
 }
 
-/// The change of a key.
+/// What happens to a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate<'a> {
     Stays,
@@ -185,7 +185,7 @@ enum Fate<'a> {
     Set(&'a Write),
 }
 
-/// The answer of a source that has `chunk` to a copy that has `have` in the same range.
+/// Builds the source's response. `chunk` is the source's content of the range, and `have` describes the requester's.
 pub(super) fn answer(epoch: Epoch, have: Option<&OwnRange>, mut chunk: Chunk) -> Answer {
     let mut same = Vec::new();
     if let Some(have) = have {

@@ -1,4 +1,4 @@
-//! The replica's view of its copy: the state of the store after all actions that it was given.
+//! The replica's view of its copy: the state of the store once all emitted actions have completed.
 
 use super::store::{StoreAction, StoreState};
 use super::tail::{TAIL_ENTRIES, Tail, TailEntry};
@@ -7,13 +7,13 @@ use crate::ids::{Epoch, Position};
 /// The stream of forwarded writes to a copy that is being filled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Stream {
-    /// The epoch of the primary that forwards.
+    /// The epoch of the forwarding primary.
     pub(super) epoch: Epoch,
     /// The last position that is not forwarded.
     pub(super) base: Position,
 }
 
-/// The state of a copy. It is ahead of the disk, so answers have to wait for the actions that they rest on.
+/// The in-memory state of a copy. It runs ahead of the disk, so responses must wait for the actions that they depend on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct CopyState {
     pub(super) adopted: Epoch,
@@ -23,7 +23,7 @@ pub(super) struct CopyState {
     pub(super) durable: Position,
     /// The copy is known to be a prefix of the log of `adopted`'s primary.
     pub(super) aligned: bool,
-    /// The stream, which has no gap since its base. `None` after a gap, a restart or a new epoch.
+    /// The stream, if it has had no gap since its base. `None` after a gap, a restart or a new epoch.
     pub(super) stream: Option<Stream>,
     /// Created by this process, and still empty.
     pub(super) blank: bool,
@@ -36,7 +36,7 @@ impl CopyState {
         Self { adopted, full, tail, durable, aligned: false, stream: None, blank: false }
     }
 
-    /// The copy that `StoreAction::Create` makes.
+    /// Returns the state after `StoreAction::Create`.
     pub(super) fn empty() -> Self {
         Self { blank: true, ..Self::new(StoreState { full: true, ..StoreState::default() }) }
     }
@@ -50,12 +50,12 @@ impl CopyState {
         self.full && self.adopted == epoch && (self.aligned || self.last().epoch == epoch)
     }
 
-    /// Whether it takes forwarded writes of `epoch`'s primary: it is being filled, or has everything before them.
+    /// Whether the copy accepts writes forwarded by `epoch`'s primary: it is being filled, or has all earlier writes.
     pub(super) fn follows(&self, epoch: Epoch) -> bool {
         self.stream.is_some() || self.is_prefix_in(epoch)
     }
 
-    /// Applies the effect of `action` on the store.
+    /// Mirrors the effect that `action` has on the store.
     pub(super) fn apply(&mut self, action: &StoreAction) {
         self.blank &= matches!(action, StoreAction::Adopt(_) | StoreAction::ReadChunk { .. });
         match action {

@@ -1,14 +1,15 @@
-//! Digests of messages and of entries, so that equal data isn't sent and damaged data isn't stored.
+//! Digests of messages and entries, used to skip equal data and to reject corrupted data.
 //!
-//! XXH64 with seed 0 over fields in a fixed order: numbers as 8 bytes, little endian; keys and values after their length,
-//! one that isn't there as the length 2^64 - 1. docs/protocol.md (section 6) has it for other languages.
+//! A digest is XXH64 with seed 0 over fields in a fixed order. Numbers are 8 bytes, little endian. Keys and values are prefixed
+//! with their length; an absent one has the length 2^64 - 1. docs/reference/protocol.md (section 6) specifies this for other
+//! languages.
 //!
-//! The digest of an entry covers key, stamp and value. The stamp alone identifies the write, since each position is given once.
-//! The value is included to detect damage on a disk. The digest of a range covers the digests of its entries.
+//! An entry's digest covers its key, stamp and value. The stamp alone identifies the write, since each position is assigned once.
+//! The value is included to detect disk corruption. A range's digest covers the digests of its entries.
 //!
-//! Caveats: 64 bits detect accidents, not attacks. Two different entries of a range of 4,096 are taken for equal with a
-//! probability of at most 2^-52. To craft a collision, a client has to guess positions, and it harms only keys that it may write
-//! anyway.
+//! Caveats: 64 bits detect accidents, not attacks. In a range of 4,096 entries, two different entries are mistaken as equal with
+//! a probability of at most 2^-52. To craft a collision, a client has to guess positions, and it can only harm keys that it may
+//! write anyway.
 
 use std::hash::Hasher;
 
@@ -20,7 +21,7 @@ use super::Key;
 use super::payload::{Alignment, Chunk, SameRun, Write};
 use crate::ids::Position;
 
-/// A digest; as 16 hexadecimal digits in JSON, where many languages keep no 64 bits in a number.
+/// A digest. JSON carries it as 16 hexadecimal digits, because many languages can't parse a 64-bit JSON number exactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub u64);
 
@@ -40,7 +41,7 @@ impl<'de> Deserialize<'de> for Digest {
 }
 
 impl Digest {
-    /// Of an entry, or of a write in a stream.
+    /// Returns the digest of an entry, or of a write in a stream.
     pub fn of_write(write: &Write) -> Self {
         let mut fields = Fields::default();
         fields.bytes(Some(write.key.as_bytes()));
@@ -49,14 +50,14 @@ impl Digest {
         fields.end()
     }
 
-    /// Of a range whose entries have these digests.
+    /// Returns the digest of a range whose entries have these digests.
     pub fn of_entries(entries: impl IntoIterator<Item = Self>) -> Self {
         let mut fields = Fields::default();
         entries.into_iter().for_each(|entry| fields.number(entry.0));
         fields.end()
     }
 
-    /// Of a chunk, with the runs that are not sent.
+    /// Returns the digest of a chunk, including the runs of entries that it omits.
     pub fn of_chunk(chunk: &Chunk, same: &[SameRun]) -> Self {
         let mut fields = Fields::default();
         fields.key(chunk.after.as_ref());
@@ -70,7 +71,7 @@ impl Digest {
         fields.end()
     }
 
-    /// Of a `forward`.
+    /// Returns the digest of a `forward` request.
     pub fn of_forward(prev: Position, writes: &[Write]) -> Self {
         let mut fields = Fields::default();
         fields.position(prev);
@@ -78,7 +79,7 @@ impl Digest {
         fields.end()
     }
 
-    /// Of an `align`.
+    /// Returns the digest of an `align` request.
     pub fn of_alignment(alignment: &Alignment) -> Self {
         let mut fields = Fields::default();
         for position in [alignment.expect, alignment.common, alignment.last] {
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_of_an_entry_counts() {
+    fn digest_covers_every_field() {
         let entries = [
             write(1, 2, "k", Some("v")),
             write(2, 2, "k", Some("v")),
@@ -152,7 +153,7 @@ mod tests {
         assert_eq!(digests.len(), entries.len());
     }
 
-    /// What another language has to compute.
+    /// Implementations in other languages must compute the same.
     #[test]
     fn a_digest_is_xxh64_of_the_fields_in_their_order() {
         let mut bytes = Vec::new();

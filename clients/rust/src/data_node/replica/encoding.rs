@@ -1,4 +1,4 @@
-//! Values as base64 inside JSON. An array of numbers would take four times the room.
+//! Encodes values as base64 in JSON. An array of numbers would take four times the space.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

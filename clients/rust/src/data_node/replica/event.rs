@@ -6,62 +6,62 @@ use super::{CallId, Key, OpId, ReportId, Ticket, Value};
 use crate::ids::{Epoch, NodeId, Position};
 use crate::wire::{Assignment, NodeAddr, Report};
 
-/// An event at a shard's copy. Its time is passed beside it.
+/// An input to a replica. The time is passed separately.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
-    /// The node installed this assignment of the shard. Assignments come in the order of their revisions.
+    /// The node installed this assignment of the shard. Assignments arrive in revision order.
     Assigned(Box<Assignment>),
     /// The shard left the node's assignments. The copy is kept.
     Unassigned,
-    /// The node's lease lasts until this time on the clock of `now_ms`; the agent has already checked that
-    /// assignments as new as the grant are installed. Extends only.
+    /// The node's lease lasts until this time, on the clock of `now_ms`. The agent has already checked that assignments at least
+    /// as new as the grant are installed. This event never shortens the lease.
     LeaseUntil(u64),
-    /// The node has no lease any more, since its session has ended.
+    /// The node lost its lease because its session ended.
     LeaseLost,
-    /// A client's request to write or read, possibly passed on by another node.
+    /// A client's read or write request, possibly forwarded by another node.
     Client {
-        /// Where the reply goes.
+        /// Identifies the request in the reply.
         ticket: Ticket,
-        /// The epoch that the request was routed by, if it names one. A lower one than the copy's is refused.
+        /// The epoch by which the request was routed, if any. An epoch below the copy's is refused.
         epoch: Option<Epoch>,
         /// The operation.
         operation: Operation,
     },
-    /// A client went away; a request of it that was not begun is dropped.
+    /// A client disconnected. Its request is dropped if it has not started.
     ClientGone(Ticket),
-    /// A request of another copy's node arrived.
+    /// A request from the node of another copy.
     Request {
-        /// Where the answer goes.
+        /// Identifies the request in the response.
         ticket: Ticket,
         /// The node that sent it.
         from: NodeId,
         /// The request.
         request: Request,
     },
-    /// The answer to an [`Effect::Send`].
+    /// The response to an [`Effect::Send`].
     Answer {
-        /// The call that it answers.
+        /// The call that this responds to.
         call: CallId,
-        /// The answer.
+        /// The response.
         answer: Answer,
     },
-    /// An [`Effect::Send`] got no answer. The request may still have arrived.
+    /// An [`Effect::Send`] got no response. The request may still have arrived.
     CallFailed(CallId),
-    /// An [`Effect::Store`] was carried out, and what it changed is on disk.
+    /// An [`Effect::Store`] completed, and its changes are durable.
     Stored {
-        /// Which one. They complete in the order in which they were asked for.
+        /// The action's id. Actions complete in the order in which they were emitted.
         op: OpId,
         /// The result.
         result: StoreResult,
     },
     /// The outcome of an [`Effect::Report`].
     Reported {
-        /// Which one.
+        /// The report's id.
         report: ReportId,
         /// The outcome.
         outcome: ReportOutcome,
     },
-    /// Time has passed. Needed at least every 100 ms while the shard is assigned.
+    /// Time has passed. Required at least every 100 ms while the shard is assigned.
     Tick,
 }
 
@@ -79,53 +79,53 @@ pub enum Operation {
     Read,
 }
 
-/// The coordinator's answer to a report.
+/// The coordinator's response to a report.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ReportOutcome {
     /// Committed.
     Accepted,
     /// Refused with this code. Nothing has changed.
     Refused(String),
-    /// No answer, 503 or 504: it may still be committed.
+    /// No response, 503 or 504. The report may still be committed.
     Unknown,
 }
 
-/// Something for the shell to do. Effects are begun in their order, and only store actions have to wait for one another.
+/// An action for the shell. The shell starts effects in order. Only store actions have to wait for one another.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
-    /// Carry out a store action, in order, and return [`Event::Stored`] once it is on disk.
+    /// Execute a store action, in order, and deliver [`Event::Stored`] once it is durable.
     Store {
-        /// To be named in the event.
+        /// The id to pass back in the event.
         op: OpId,
         /// The action.
         action: StoreAction,
     },
     /// Send a request to the node of another copy of the shard.
     Send {
-        /// To be named in [`Event::Answer`] or [`Event::CallFailed`]. A call that the replica gave up is ignored.
+        /// The id to pass back in [`Event::Answer`] or [`Event::CallFailed`]. The replica ignores calls that it has abandoned.
         call: CallId,
         /// The node, and its address as assigned.
         to: NodeAddr,
         /// The request.
         request: Request,
     },
-    /// Answer an [`Event::Request`].
+    /// Respond to an [`Event::Request`].
     Answer {
-        /// Of the request.
+        /// The request's ticket.
         ticket: Ticket,
-        /// The answer.
+        /// The response.
         answer: Answer,
     },
-    /// Answer an [`Event::Client`]. Each gets exactly one reply, unless [`Event::ClientGone`] came first.
+    /// Reply to an [`Event::Client`]. Each request gets exactly one reply, unless [`Event::ClientGone`] came first.
     Reply {
-        /// Of the request.
+        /// The request's ticket.
         ticket: Ticket,
         /// The reply.
         reply: Reply,
     },
-    /// Report to the coordinator, and return [`Event::Reported`].
+    /// Send a report to the coordinator, and deliver [`Event::Reported`].
     Report {
-        /// To be named in the event.
+        /// The id to pass back in the event.
         report: ReportId,
         /// The report.
         body: Report,
@@ -140,8 +140,8 @@ pub enum Reply {
         /// Its epoch and number.
         position: Position,
     },
-    /// Read from the store now, then call `Replica::confirms_read` with this epoch. Only if it returns true may the value be
-    /// returned to the client; otherwise the request is given to the replica again.
+    /// Read from the store now, then call `Replica::confirms_read` with this epoch. If that returns true, return the value to the
+    /// client. Otherwise submit the request to the replica again.
     ReadAt {
         /// The epoch for `confirms_read`.
         epoch: Epoch,
@@ -150,20 +150,20 @@ pub enum Reply {
     Refused(Refusal),
 }
 
-/// Why a client's request was not carried out.
+/// Why a client's request was not executed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Refusal {
     /// The request was routed by an older epoch than this one: the client should refresh its map. Nothing was done.
     StaleEpoch(Epoch),
     /// This copy is not the primary. Nothing was done.
     NotPrimary {
-        /// The epoch of which that is known.
+        /// The epoch for which this is known.
         epoch: Epoch,
         /// The primary, if it is known.
         primary: Option<NodeAddr>,
     },
     /// The primary could not serve in time. Nothing was done.
     Unavailable,
-    /// The write was begun and may or may not take effect.
+    /// The write had started, and may or may not take effect.
     OutcomeUnknown,
 }

@@ -1,9 +1,11 @@
-//! A copy whose store fails for now, or could not be opened yet.
+//! Handles a copy whose store is failing temporarily, or could not be opened yet.
 //!
-//! The shell retries the store actions in order until they succeed. Meanwhile the copy answers other nodes that it isn't full,
-//! which every build understands, so that its primary goes on without it. Only the first such answer under an epoch is sent at
-//! once; later ones are delayed, so that the primary does not ask in a tight loop. A primary whose store fails begins no write,
-//! and hands over without waiting for the writes under way. It still answers reads under its lease.
+//! The shell retries the store actions in order until they succeed. Meanwhile the copy responds to other nodes that it isn't
+//! full, so that its primary continues without it. Every build understands that response. Only the first such response in an
+//! epoch is sent immediately. Later ones are delayed, to keep the primary from polling in a tight loop.
+//!
+//! A primary whose store is failing starts no writes, and hands over without waiting for those in flight. It still serves reads
+//! under its lease.
 
 use std::collections::VecDeque;
 
@@ -29,21 +31,21 @@ pub(super) enum Health {
 pub(super) struct Failure {
     /// The store was never opened, so it is unknown whether there is a copy.
     is_unread: bool,
-    /// The highest epoch under which a request was answered at once.
+    /// The highest epoch in which a request got an immediate response.
     answered_under: Epoch,
-    /// Delayed answers, each with its time.
+    /// Delayed responses, each with its due time.
     delayed: VecDeque<(u64, Ticket, Answer)>,
 }
 
 impl Replica {
-    /// Marks the store as one that can't be opened for now. [`Replica::store_found`] follows once it is open.
+    /// Marks the store as temporarily impossible to open. Call [`Replica::store_found`] once it is open.
     #[must_use]
     pub fn unread(mut self) -> Self {
         self.health = Health::Fails(Failure { is_unread: true, ..Failure::default() });
         self
     }
 
-    /// Takes in that the store can't carry out its actions for now. The shell retries them.
+    /// Records that the store is temporarily unable to execute its actions. The shell retries them.
     pub fn store_fails(&mut self, now_ms: u64) -> Vec<Effect> {
         if self.health == Health::Works {
             self.health = Health::Fails(Failure::default());
@@ -52,7 +54,7 @@ impl Replica {
         self.step(now_ms, super::event::Event::Tick)
     }
 
-    /// Takes in that the store works again, and carries out its actions.
+    /// Records that the store has recovered and executes its actions again.
     pub fn store_works(&mut self, now_ms: u64) -> Vec<Effect> {
         if let Health::Fails(failure) = std::mem::take(&mut self.health) {
             for (_, ticket, answer) in failure.delayed {
@@ -62,11 +64,11 @@ impl Replica {
         self.step(now_ms, super::event::Event::Tick)
     }
 
-    /// Takes in the state of a store that could not be opened before. The shell has to repeat the last assignment, which had no
-    /// effect yet.
+    /// Supplies the state of a store that could not be opened earlier. The shell must then repeat the last assignment, which has
+    /// had no effect yet.
     pub fn store_found(&mut self, now_ms: u64, found: Option<StoreState>) -> Vec<Effect> {
         if self.is_unread() {
-            self.copy = found.map(CopyState::new);
+            self.found(found.map(CopyState::new));
         }
         self.store_works(now_ms)
     }
@@ -80,7 +82,7 @@ impl Replica {
         matches!(&self.health, Health::Fails(failure) if failure.is_unread)
     }
 
-    /// Answers the requests that wait for the store, without what is not on disk.
+    /// Responds to the requests that wait for the store, reporting only durable state.
     fn answer_waiting(&mut self) {
         let durable = self.copy.as_ref().map_or(Position::default(), |copy| copy.durable);
         for op in &mut self.ops {
@@ -102,7 +104,7 @@ impl Replica {
         }
     }
 
-    /// Answers the requests that wait for a copy which is about to be deleted: there is none.
+    /// Responds `NoCopy` to the requests that wait for a copy that is about to be deleted.
     pub(super) fn dismiss_waiting(&mut self) {
         for op in &mut self.ops {
             let chunk = match op.then {
@@ -120,7 +122,7 @@ impl Replica {
         }
     }
 
-    /// Answers another node's request while the store fails.
+    /// Responds to another node's request while the store is failing.
     pub(super) fn answer_while_failing(&mut self, ticket: Ticket, request: &Request) {
         let epoch = request.epoch();
         let known = self.copy.as_ref().map_or(Epoch(0), |copy| copy.adopted);
@@ -151,7 +153,7 @@ impl Replica {
         }
     }
 
-    /// Sends the delayed answers whose time has come.
+    /// Sends the delayed responses that are due.
     pub(super) fn send_delayed_answers(&mut self) {
         let now_ms = self.out.now_ms;
         let Health::Fails(failure) = &mut self.health else { return };
@@ -160,8 +162,8 @@ impl Replica {
         }
     }
 
-    /// Whether this node may hand over a primaryship that it never took up, since its store can't adopt the epoch. Only for
-    /// promotions: a move would also delete this copy, on the strength of a report that nothing on disk backs.
+    /// Whether this node may hand over a primary role that it never assumed, because its store can't adopt the epoch. This
+    /// applies only to promotions: a move would also delete this copy, based on a report that no durable state backs.
     pub(super) fn gives_up_unbegun(&self, seat: &Seat) -> bool {
         let promotion = seat.hand_over_from(&self.node).filter(|m| m.kind == MigrationKind::Promote);
         let has_begun = self.lead.as_ref().is_some_and(|lead| lead.adopted);
@@ -169,7 +171,7 @@ impl Replica {
     }
 }
 
-/// The answer of a copy that adopts the epoch, but does not count as full.
+/// Builds the response of a copy that adopts the epoch but does not count as full.
 fn adopted_unfit(epoch: Epoch, last: Position) -> Answer {
     Answer::Adopted { epoch, last, full: false, common: None, tail: Vec::new() }
 }

@@ -1,25 +1,25 @@
-//! Filling a copy: it pulls one key range after the other from a source while the primary forwards new writes, and only the
-//! entries that it lacks.
+//! Fills a copy. The copy pulls the entries that it lacks from a source, one key range at a time, while the primary forwards new
+//! writes.
 //!
-//! Entries that an earlier filling or process left in the copy are compared with the source (`compare`). So a filling that starts
-//! over (after a gap, a restart, or a new epoch) skips what is there already, without having to store its progress.
+//! Entries left by an earlier fill or process are compared with the source (`compare`). So a fill that starts over (after a gap,
+//! a restart or a new epoch) skips existing data without having to persist its progress.
 //!
-//! Why the copy ends equal to the source: let V(k, x) be the value of key k by the primary's log up to position x. Writes after
-//! `base` are forwarded and applied here in order, and a chunk doesn't replace them. The source's position is `at`, not before
-//! `base`, and it has V(k, at). Let L(k) be the entry of k, perhaps none, that was read here when the copy was at position p, and
-//! let it equal the source's:
-//! - k was forwarded between `base` and p: then L(k) is V(k, p), and what is forwarded after p makes it V(k, last).
-//! - else, if k is forwarded after p, the last forwarded write is V(k, last).
-//! - else k was not written between `base` and `last`. The filling ends only when `last` is not before `at`, so V(k, at) = V(k,
+//! Why the copy ends up equal to the source: let V(k, x) be the value of key k according to the primary's log up to position x.
+//! Writes after `base` are forwarded and applied here in order, and a chunk doesn't overwrite them. The source is at position
+//! `at`, not before `base`, and has V(k, at). Let L(k) be the local entry of k, possibly none, read when the copy was at position
+//! p. Assume that it equals the source's entry.
+//! - If k was forwarded between `base` and p, then L(k) is V(k, p), and the writes forwarded after p make it V(k, last).
+//! - Otherwise, if k is forwarded after p, the last forwarded write is V(k, last).
+//! - Otherwise k was not written between `base` and `last`. The fill ends only when `last` is not before `at`, so V(k, at) = V(k,
 //!   base) = V(k, last).
 //!
-//! So `at` counts for an answer `same`, too. It does not matter how long ago L(k) was read in this stream, nor how late the
-//! answer is. What was read in another stream is not used. Tombstones are not compared. Those of an earlier stream don't block a
-//! chunk, since their stamp is not of this stream, and they are dropped at the end.
+//! So the `at` of a `same` response counts too. It does not matter how long ago in this stream L(k) was read, or how late the
+//! response arrives. Entries read during another stream are not used. Tombstones are not compared. Tombstones from an earlier
+//! stream don't block a chunk, since their stamp is not from this stream, and they are dropped at the end.
 //!
-//! Bounds: one request, one read, and two ranges being stored at a time. Either side reads at most a chunk's bytes at a time. If
-//! the source's part of a range is larger than that, its answer ends earlier. The size of what is sent adapts to the link
-//! (`pace`). Ranges that are only compared grow to a chunk's bytes, since a digest is small on any link.
+//! Bounds: at most one request, one read and two range writes are in flight. Each side reads at most one chunk size at a time. If
+//! the source's part of a range is larger, its response ends earlier. The transfer size adapts to the link (`pace`). Ranges that
+//! are only compared grow to the chunk size, since a digest is small on any link.
 
 use std::collections::VecDeque;
 
@@ -32,19 +32,18 @@ use super::{CallId, Key, OpId, Replica, Then};
 use crate::ids::Position;
 use crate::wire::{NodeAddr, Phase, Role};
 
-/// Ranges that may be stored at a time before the next one is requested.
+/// The next range is requested only while fewer than this many ranges are being stored.
 const MAX_STORING: usize = 2;
-/// After so many requests without an answer, the next one doesn't describe the own range: the source may be of a build that can't
-/// compare.
+/// After this many unanswered requests, the next one omits the local range, in case the source's build can't compare ranges.
 const MAX_UNANSWERED: u32 = 3;
-/// A call is given up after so many times the usual silence. The transport should end it earlier, but a slow link takes its time.
+/// A call times out after this many times `silence_ms`. The transport should end it earlier, but a slow link needs time.
 const WAIT_SILENCES: u64 = 65;
-/// A call that failed sooner, in milliseconds, shows nothing about the speed of the link.
+/// A call that fails sooner than this, in milliseconds, says nothing about the speed of the link.
 const MIN_LATE_MS: u64 = 1_000;
-/// After so many damaged answers in a row the migration is reported as broken.
+/// After this many consecutive corrupted responses, the migration is reported as broken.
 const MAX_DAMAGED: u32 = 3;
 
-/// The progress of filling during one stream of forwards.
+/// The progress of a fill during one stream of forwarded writes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Fill {
     stream: Stream,
@@ -53,16 +52,16 @@ pub(super) struct Fill {
     /// All ranges are done or being stored.
     all_ranges: bool,
     own: Own,
-    /// Bytes of the own copy that are read for the next range.
+    /// How many bytes of the local copy to read for the next range.
     range_bytes: u64,
-    /// The request under way, and when it was sent.
+    /// The request in flight, and when it was sent.
     call: Option<(CallId, u64)>,
-    /// The last request described the own range, so the answer may refer to it.
+    /// The last request described the local range, so the response may refer to it.
     is_compared: bool,
-    /// The ranges that are being stored, by the last action of each, with their bytes.
+    /// The ranges that are being stored: the last action of each, and its size in bytes.
     storing: VecDeque<(OpId, u64)>,
-    /// The highest position of a source when it read a range. Until the stream has reached it, ranges may contain writes that
-    /// were not forwarded yet.
+    /// The highest position at which a source read a range. Until the stream reaches it, ranges may contain writes that have not
+    /// been forwarded yet.
     sources_at: Position,
     quiet_until_ms: u64,
     unanswered: u32,
@@ -72,18 +71,18 @@ pub(super) struct Fill {
 }
 
 impl Fill {
-    /// Bytes of the ranges that are done, on disk.
+    /// Returns the bytes of the ranges that are complete and durable.
     pub(super) fn bytes_done(&self) -> u64 {
         self.bytes_done
     }
 
-    /// Bytes in the source, as its last answer said; the bytes done, once all ranges are.
+    /// Returns the source's size according to its last response, or the bytes done once all ranges are complete.
     pub(super) fn bytes_total(&self) -> Option<u64> {
         let is_all = self.all_ranges && self.storing.is_empty();
         if is_all { Some(self.bytes_done) } else { self.source_bytes.map(|bytes| bytes.max(self.bytes_done)) }
     }
 
-    /// Whether several answers in a row were damaged.
+    /// Whether several consecutive responses were corrupted.
     pub(super) fn is_damaged(&self) -> bool {
         self.damaged >= MAX_DAMAGED
     }
@@ -112,7 +111,7 @@ impl Replica {
         });
     }
 
-    /// Requests the next range, or ends the filling.
+    /// Requests the next range, or completes the fill.
     pub(super) fn pump_fill(&mut self) {
         let source = self.fill_source();
         let (Some(fill), Some(copy)) = (&mut self.fill, &self.copy) else { return };
@@ -147,7 +146,7 @@ impl Replica {
                 let Stream { epoch, base } = fill.stream;
                 let have = if fill.unanswered < MAX_UNANSWERED { own.range() } else { None };
                 fill.is_compared = have.is_some();
-                // The answer to one digest for the whole range is small.
+                // The response to a single digest for the whole range is small.
                 let has_one_digest = have.as_ref().is_some_and(|have| have.entries.is_none());
                 let max_bytes = if has_one_digest { fill.range_bytes } else { self.fill_pace.bytes() };
                 let request = Request::Chunk { epoch, base, after, max_bytes, have };
@@ -156,8 +155,8 @@ impl Replica {
         }
     }
 
-    /// The node to pull from: for a learner copy the source of its migration, while that copies; for a replica that left the
-    /// in-sync set its primary.
+    /// Returns the node to pull from. A learner copy uses its migration's source while the migration is copying. A replica that
+    /// left the in-sync set uses its primary.
     fn fill_source(&self) -> Option<NodeAddr> {
         let seat = self.seat.as_ref()?;
         let source = match seat.role {
@@ -182,7 +181,7 @@ impl Replica {
             fill.unanswered = fill.unanswered.saturating_add(1);
             return;
         }
-        // The answer took too long, so the next request asks for less.
+        // The response took too long, so the next request asks for less.
         self.fill_pace.failed(fill.range_bytes.max(self.fill_pace.bytes()));
         fill.range_bytes = self.fill_pace.bytes();
         if matches!(fill.own, Own::Read(_)) {
@@ -190,7 +189,7 @@ impl Replica {
         }
     }
 
-    /// Ends the request under way, and returns how long it took.
+    /// Ends the request in flight, and returns how long it took.
     fn end_fill_call(&mut self) -> u64 {
         let now_ms = self.out.now_ms;
         let Some(fill) = &mut self.fill else { return 0 };
@@ -216,13 +215,13 @@ impl Replica {
             Answer::Differs { epoch } if epoch == in_stream => {
                 let differs = fill.is_compared.then(|| fill.own.differs()).ok_or(Damaged).flatten();
                 if differs.is_ok() && fill.range_bytes > self.fill_pace.bytes() {
-                    // The range is larger than a piece for this link, so its first part is compared alone.
+                    // The range exceeds this link's transfer size, so compare only its first part.
                     fill.range_bytes = self.fill_pace.bytes();
                     fill.own = Own::Unread;
                 }
                 differs
             }
-            // After any other answer the request is repeated later. A higher epoch ends this stream.
+            // After any other response the request is retried later. A higher epoch ends this stream.
             _ => return,
         };
         let Some(fill) = &mut self.fill else { return };
@@ -283,7 +282,7 @@ impl Replica {
         }
     }
 
-    /// Takes in what was read of the own copy, unless it was read for an earlier stream.
+    /// Accepts a range read from the local copy, unless it was read for an earlier stream.
     pub(super) fn on_own_read(&mut self, op: OpId, chunk: Chunk) {
         if let Some(fill) = self.fill.as_mut().filter(|fill| fill.own == Own::Reading(op)) {
             fill.own = Own::read(chunk);

@@ -1,4 +1,4 @@
-//! The answers to other copies' nodes: adopting an epoch, aligning, being filled, taking writes, and giving chunks.
+//! Handles requests from other copies: adopting an epoch, aligning, starting a fill, accepting writes and serving chunks.
 
 use mutants::{Mutant, is_on};
 
@@ -13,6 +13,9 @@ impl Replica {
     pub(super) fn on_request(&mut self, ticket: Ticket, request: Request) {
         if !request.is_intact() {
             return self.out.push(Effect::Answer { ticket, answer: Answer::Damaged });
+        }
+        if self.is_set_back() {
+            return self.out.push(Effect::Answer { ticket, answer: Answer::NoCopy });
         }
         if self.store_is_failing() && (self.copy.is_some() || self.is_unread()) {
             return self.answer_while_failing(ticket, &request);
@@ -40,7 +43,7 @@ impl Replica {
         self.answer_when_durable(ticket, answer);
     }
 
-    /// Sends the answer once every store action so far is on disk, since it may rest on any of them.
+    /// Sends the response once all earlier store actions are durable, since it may depend on any of them.
     fn answer_when_durable(&mut self, ticket: Ticket, answer: Answer) {
         match self.ops.back_mut() {
             Some(op) if !is_on(Mutant::EpochNotStored) => op.answers.push((ticket, answer)),
@@ -57,7 +60,7 @@ impl Replica {
         }
     }
 
-    /// The answer with the copy's last position. `epoch` is the request's, which is adopted.
+    /// Builds the response with the copy's last position. `epoch` is the request's, and is already adopted.
     fn have(&self, epoch: Epoch) -> Answer {
         let copy = self.copy.as_ref();
         copy.map_or(Answer::NoCopy, |copy| Answer::Have { epoch, last: copy.last(), full: copy.full })
@@ -82,7 +85,7 @@ impl Replica {
         if !is_adopted(copy, epoch) || !copy.full || self.lead.is_some() {
             return self.gap();
         }
-        // A late duplicate must not undo what came after it. It is recognised by `expect`, which no longer matches.
+        // A late duplicate must not undo later writes. Its `expect` no longer matches, which identifies it.
         let follows =
             alignment.tail.last().map_or(alignment.common, |entry| entry.position) == alignment.last;
         if copy.last() == alignment.expect && alignment.common.n >= copy.tail.floor.n && follows {
@@ -95,7 +98,7 @@ impl Replica {
     fn on_open(&mut self, epoch: Epoch, base: Position) -> Answer {
         let seat = self.seat.as_ref().filter(|seat| seat.epoch == epoch);
         if seat.is_none_or(|seat| seat.in_sync.contains(&self.node)) || self.lead.is_some() {
-            // An in-sync copy is never emptied. The assignment has to say first that this one isn't in sync.
+            // An in-sync copy is never emptied. The assignment must first show that this copy is out of sync.
             return Answer::NotYet { epoch };
         }
         self.adopt(epoch);

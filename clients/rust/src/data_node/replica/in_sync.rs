@@ -1,7 +1,7 @@
 //! The in-sync set as its primary sees it: the committed set, sets that may have been committed, and the next proposal.
 //!
-//! Invariant: [`InSync::required`] contains every set that the coordinator may have committed. So a write that all required
-//! copies have is on every copy in sync. A proposal of unknown outcome stays in doubt until the version of the committed set has
+//! Invariant: [`InSync::required`] contains every set that the coordinator may have committed. So a write that is on all required
+//! copies is on every in-sync copy. A proposal with an unknown outcome stays in doubt until the committed set's version has
 //! passed it.
 
 use std::collections::BTreeSet;
@@ -27,9 +27,9 @@ pub(super) struct InSync {
     /// Members of earlier proposals for `version` whose outcome is unknown: they may still be committed.
     doubtful: BTreeSet<NodeId>,
     proposal: Option<Proposal>,
-    /// Copies that are about to be proposed. Writes wait for them already.
+    /// Copies that are about to be proposed. Writes already wait for them.
     pub(super) joining: BTreeSet<NodeId>,
-    /// The shard is not opened yet.
+    /// The shard is still being initialized, and is not open yet.
     pub(super) founding: bool,
     not_before_ms: u64,
 }
@@ -81,19 +81,19 @@ impl InSync {
         self.set.contains(node) || self.doubtful.contains(node) || proposed || self.joining.contains(node)
     }
 
-    /// Whether `desired` is to be proposed now.
+    /// Whether `desired` should be proposed now.
     pub(super) fn wants(&self, desired: &BTreeSet<NodeId>, now_ms: u64) -> bool {
         let differs = *desired != self.set || !self.doubtful.is_subset(desired) || self.founding;
         let free = self.proposal.is_none() && self.version >= self.awaited && now_ms >= self.not_before_ms;
         differs && free
     }
 
-    /// Notes a proposal before it is sent. From now on writes need its members, too.
+    /// Records a proposal before it is sent. From now on, writes also require its members.
     pub(super) fn propose(&mut self, members: BTreeSet<NodeId>, report: ReportId) {
         self.proposal = Some(Proposal { members, report });
     }
 
-    /// Takes in that the coordinator committed the proposal of `report`. Returns false if that is not the present one.
+    /// Records that the coordinator committed the proposal of `report`. Returns false if that is not the current proposal.
     pub(super) fn accepted(&mut self, report: ReportId, retry_at_ms: u64) -> bool {
         let Some(proposal) = self.proposal.take_if(|proposal| proposal.report == report) else {
             return false;
@@ -112,7 +112,7 @@ impl InSync {
         true
     }
 
-    /// Takes in that the coordinator refused the proposal of `report`.
+    /// Records that the coordinator rejected the proposal of `report`.
     pub(super) fn refused(&mut self, report: ReportId, code: &str, retry_at_ms: u64) {
         if self.proposal.take_if(|proposal| proposal.report == report).is_some() {
             self.not_before_ms = retry_at_ms;
@@ -122,7 +122,7 @@ impl InSync {
         }
     }
 
-    /// Takes in that the outcome of the proposal of `report` is unknown. Writes need its members until the version has risen.
+    /// Records that the proposal of `report` has an unknown outcome. Writes require its members until the version rises.
     pub(super) fn unknown(&mut self, report: ReportId, retry_at_ms: u64) {
         if let Some(proposal) = self.proposal.take_if(|proposal| proposal.report == report) {
             self.doubtful.extend(proposal.members);

@@ -1,12 +1,14 @@
-//! The primary of one epoch: it makes the in-sync copies equal to itself, then orders writes and forwards them.
+//! The primary of one epoch. It reconciles the in-sync copies with its own, then orders writes and forwards them.
 //!
-//! "Home" is the primary's own copy.
+//! In identifiers, `home` is the primary's local copy.
 //!
-//! Invariants: nothing is served before every required copy is equal (`opened`). A write is stored at home only when every
-//! required copy has it on disk. Each position is given once, so an epoch that this process did not begin is never led, and no
-//! position is given before the epoch is on disk (`adopted`). Until then the other copies are only asked to adopt the epoch, with
-//! a log that is on disk at home: if the adoption fails here, the next attempt asks the same. No copy is aligned or opened for
-//! filling before.
+//! Invariants:
+//! - The primary serves nothing until every required copy is equal (`opened`).
+//! - It stores a write locally only once the write is durable on every required copy.
+//! - Each position is assigned once. So a process never leads an epoch that it did not start, and assigns no position before the
+//!   epoch is durable (`adopted`).
+//! - Until the epoch is durable, no copy is aligned or opened for filling. Other copies are only asked to adopt the epoch,
+//!   against a log that is durable locally. If the local adoption fails, the next attempt sends the same request.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,21 +19,22 @@ use super::in_sync::InSync;
 use super::pace::Pace;
 use super::peer::{Peer, PeerState};
 use super::seat::Seat;
+use super::set_back::Yielding;
 use super::tail::Tail;
 use super::wire::{Request, Write};
 use super::{Key, Limits, Ticket, Value};
 use crate::ids::{Epoch, MigrationId, NodeId, Position};
 use crate::wire::{Phase, Role};
 
-/// The timeout of a write is extended by the bytes under way, at this rate in bytes per millisecond.
+/// A write's timeout is extended by the bytes in flight, at this rate in bytes per millisecond.
 const PATIENT_BYTES_PER_MS: u64 = 1 << 10;
 
-/// A write under way.
+/// A write in flight.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Pending {
     pub(super) position: Position,
     pub(super) size_bytes: usize,
-    /// `None` once the client has gone.
+    /// `None` once the client has disconnected.
     pub(super) ticket: Option<Ticket>,
     pub(super) until_ms: u64,
 }
@@ -40,22 +43,23 @@ pub(super) struct Pending {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Lead {
     pub(super) epoch: Epoch,
-    /// The epoch is adopted on disk, so that this node can't begin it again after a restart.
+    /// The adopted epoch is durable, so this node can't start it again after a restart.
     pub(super) adopted: bool,
-    /// All required copies became equal to home: requests are served.
+    /// All required copies have become equal to the local one, so requests are served.
     pub(super) opened: bool,
-    /// The primaryship was handed over, and nothing is answered any more.
+    /// The primary role was handed over, so no more requests are served.
     pub(super) handed: bool,
-    /// The epoch that home had adopted before.
+    pub(super) yielding: Yielding,
+    /// The epoch that the local copy had adopted before.
     before: Epoch,
-    /// The home copy's position when the epoch began.
+    /// The local copy's position when the epoch began.
     base: Position,
-    /// The last position given to a write.
+    /// The last position assigned to a write.
     pub(super) assigned: Position,
-    /// Writes of this epoch, gapless up to `assigned`; those not stored at home, and older ones for slower copies.
+    /// Writes of this epoch, gapless up to `assigned`: those not yet stored locally, and older ones for slower copies.
     buffer: VecDeque<Write>,
     buffer_bytes: usize,
-    /// Writes not yet answered, ascending.
+    /// Unacknowledged writes, in ascending order.
     pub(super) pending: VecDeque<Pending>,
     pending_bytes: usize,
     pub(super) peers: BTreeMap<NodeId, Peer>,
@@ -73,6 +77,7 @@ impl Lead {
             adopted: false,
             opened: false,
             handed: false,
+            yielding: Yielding::default(),
             before,
             base: home,
             assigned: home,
@@ -87,12 +92,12 @@ impl Lead {
         }
     }
 
-    /// Updates the list of peers: copies that writes need, replicas that could become in sync, and the target of a migration.
+    /// Updates the peers: required copies, replicas that could join the in-sync set, and a migration's target.
     pub(super) fn follow(&mut self, seat: &Seat, node: &NodeId, now_ms: u64) {
         let phases = [Phase::Preparing, Phase::Copying, Phase::Admitting];
         let preparing = seat.migration.as_ref().filter(|migration| migration.phase == Phase::Preparing);
         let preparing = preparing.map(|migration| migration.id);
-        // The target then creates its copy anew, so an earlier state of that peer is dropped.
+        // The target then recreates its copy, so its earlier peer state is dropped.
         let begins_anew = preparing.is_some() && preparing != self.prepared;
         self.prepared = preparing;
         let mut peers = BTreeMap::new();
@@ -115,15 +120,17 @@ impl Lead {
         self.peers = peers;
     }
 
-    /// Whether the last position of an in-sync copy shows that home has lost data, for example because its directory was restored
-    /// from a backup. No position is given in an epoch before every in-sync copy has adopted that on disk. So home, which is in
-    /// sync, had adopted the epoch of every write that another in-sync copy has. Making the others equal to home would then undo
+    /// Whether an in-sync peer's last position proves that the local copy has lost data, for example because its directory was
+    /// restored from a backup.
+    ///
+    /// No position is assigned in an epoch until every in-sync copy has persisted that epoch. So the local copy, being in sync,
+    /// must have adopted the epoch of every write on another in-sync copy. If it has not, aligning the others with it would undo
     /// acknowledged writes.
     pub(super) fn shows_a_loss(&self, node: &NodeId, last: Position) -> bool {
         self.in_sync.set().contains(node) && last.epoch > self.before && last.epoch < self.epoch
     }
 
-    /// Takes in that the epoch is on disk. The time until then is not counted against the other copies.
+    /// Records that the epoch is durable. The time until then does not count against the peers' timeouts.
     pub(super) fn on_adopted(&mut self, now_ms: u64) {
         self.adopted = true;
         for peer in self.peers.values_mut() {
@@ -144,12 +151,12 @@ impl Lead {
         self.peers.get(node).is_some_and(|peer| peer.is_settled() && peer.acked.n >= self.base.n)
     }
 
-    /// Whether one more write may be under way.
+    /// Whether the window allows another write in flight.
     pub(super) fn has_room(&self, limits: &Limits) -> bool {
         self.pending.len() < limits.window && self.pending_bytes < limits.window_bytes
     }
 
-    /// Gives a client's write the next position. It times out at `until_ms`, or later if many bytes are under way.
+    /// Assigns the next position to a client's write. It times out at `until_ms`, or later if many bytes are in flight.
     pub(super) fn assign(&mut self, ticket: Ticket, key: Key, value: Option<Value>, until_ms: u64) {
         let position = Position { epoch: self.epoch, n: self.assigned.n + 1 };
         let write = Write { position, key, value };
@@ -162,7 +169,7 @@ impl Lead {
         self.pending.push_back(Pending { position, size_bytes, ticket: Some(ticket), until_ms });
     }
 
-    /// The writes after `stored` that every required copy has, for home to store.
+    /// Returns the writes after `stored` that every required copy has, to be stored locally.
     pub(super) fn committed_after(&self, stored: Position, node: &NodeId) -> Vec<Write> {
         let is_hasty = is_on(Mutant::AckBeforeReplicas) || is_on(Mutant::ReadableBeforeReplicas);
         let upto = if is_hasty { self.assigned.n } else { self.replicated_upto(node) };
@@ -170,7 +177,7 @@ impl Lead {
         self.buffer.iter().filter(is_next).cloned().collect()
     }
 
-    /// The last number up to which every required copy but home has all writes.
+    /// Returns the highest write number up to which every required peer has all writes.
     fn replicated_upto(&self, node: &NodeId) -> u64 {
         let acked =
             |other: &NodeId| self.peers.get(other).filter(|peer| peer.is_settled()).map(|p| p.acked.n);
@@ -179,7 +186,7 @@ impl Lead {
         others.map(|other| acked(other).unwrap_or(0)).min().unwrap_or(self.assigned.n)
     }
 
-    /// Removes the writes that are on disk at home, and so on all required copies, from those under way, and returns them.
+    /// Removes and returns the pending writes that are durable locally, and therefore on all required copies.
     pub(super) fn take_stored(&mut self, durable: Position, node: &NodeId) -> Vec<Pending> {
         let is_early = is_on(Mutant::ReadableBeforeReplicas);
         let upto = if is_early { durable.n.min(self.replicated_upto(node)) } else { durable.n };
@@ -189,7 +196,7 @@ impl Lead {
         done
     }
 
-    /// Drops writes from the buffer that every streaming copy has, and the oldest ones if slow copies keep too many.
+    /// Drops buffered writes that every streaming peer has. Also drops the oldest ones if slow peers hold back too many.
     pub(super) fn trim(&mut self, stored: Position, limits: &Limits) {
         let joined = self.peers.values().filter(|peer| peer.state != PeerState::Probe);
         let acked = joined.map(|peer| peer.acked.n).min().unwrap_or(u64::MAX);
@@ -209,7 +216,7 @@ impl Lead {
         (kept..=self.assigned.n).contains(&position.n)
     }
 
-    /// The next writes after `position`: as many bytes as `pace` allows, exceeded by at most one write.
+    /// Returns the next writes after `position`: as many bytes as `pace` allows, exceeded by at most one write.
     fn batch_after(&self, position: Position, pace: Pace, limits: &Limits) -> Vec<Write> {
         let mut bytes = 0;
         let fits = |write: &&Write| {
@@ -221,13 +228,13 @@ impl Lead {
         self.buffer.range(next..).take(limits.batch).take_while(fits).cloned().collect()
     }
 
-    /// Bytes of keys and values after `position`.
+    /// Returns the bytes of buffered keys and values after `position`.
     fn bytes_after(&self, position: Position) -> u64 {
         let next = self.buffer.partition_point(|write| write.position.n <= position.n);
         self.buffer.range(next..).map(|write| write.size_bytes() as u64).sum()
     }
 
-    /// The next request to `node`, if one is due. `home` is the primary's own copy.
+    /// Returns the next request to `node`, if one is due. `home` is the local copy.
     pub(super) fn next_request(
         &mut self,
         node: &NodeId,
@@ -272,7 +279,7 @@ impl Lead {
         request
     }
 
-    /// The marks of this log, including the writes under way.
+    /// Returns the marks of this log, including the writes in flight.
     fn marks(&self, home: &Tail) -> Vec<Position> {
         let mut marks = home.marks();
         if self.assigned != home.last() {
@@ -284,7 +291,7 @@ impl Lead {
         marks
     }
 
-    /// The in-sync set that this primary wants. `stored` is the last position that home has or is storing.
+    /// Returns the in-sync set that this primary wants. `stored` is the last position that the local copy has or is storing.
     pub(super) fn desired(
         &self,
         node: &NodeId,
@@ -298,12 +305,12 @@ impl Lead {
         stay.chain(self.in_sync.joining.iter().filter(|other| caught_up(other))).cloned().collect()
     }
 
-    /// Whether all copies of `desired` exist and are equal, for a founding shard.
+    /// Whether all copies in `desired` exist and are equal, as required to initialize the shard.
     pub(super) fn is_founded_by(&self, desired: &BTreeSet<NodeId>, node: &NodeId) -> bool {
         desired.iter().all(|other| other == node || self.is_equal(other))
     }
 
-    /// Chooses the copies that are about to join the in-sync set: writes wait for them already.
+    /// Chooses the copies that are about to join the in-sync set. Writes already wait for them.
     pub(super) fn choose_joining(&mut self, seat: &Seat, now_ms: u64, limits: &Limits) {
         let admits = |node: &NodeId| match seat.copies.get(node).map(|member| member.role) {
             Some(Role::Replica) => true,
@@ -312,7 +319,7 @@ impl Lead {
         };
         let fits = |peer: &Peer| peer.is_settled() && peer.is_fit(now_ms, limits);
         let outside = self.peers.iter().filter(|(node, _)| !self.in_sync.set().contains(*node));
-        // A copy that lacks more than one piece for its link would delay all writes.
+        // A copy that lags by more than its link's transfer size would delay all writes.
         let is_near = |peer: &Peer| self.bytes_after(peer.acked) <= peer.pace.bytes();
         let joining =
             outside.filter(|(node, peer)| self.opened && fits(peer) && admits(node) && is_near(peer));

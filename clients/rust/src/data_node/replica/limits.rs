@@ -1,36 +1,36 @@
-//! Every bound and wait of a replica in one place.
+//! The limits and timeouts of a replica.
 
-/// The largest key and value of one write, in bytes. As base64 in JSON, behind a whole batch, they still fit into the largest
-/// body that nodes take from each other (`node::MAX_PEER_BODY_BYTES`).
+/// The maximum size of one write's key and value, in bytes. Encoded as base64 and appended to a full batch, they still fit into
+/// the largest request body between nodes (`node::MAX_PEER_BODY_BYTES`).
 pub(super) const MAX_WRITE_BYTES: usize = 32 << 20;
 
-/// Bounds and waits. All waits are in milliseconds of the clock that `now_ms` comes from.
+/// Limits and timeouts. All durations are in milliseconds, on the clock of `now_ms`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Limits {
-    /// Most writes under way at a primary; others wait. Below half of [`TAIL_ENTRIES`](super::tail::TAIL_ENTRIES), so that
-    /// reconciliation always finds what differs.
+    /// The maximum number of writes in flight at a primary; further writes wait. Must be below half of
+    /// [`TAIL_ENTRIES`](super::tail::TAIL_ENTRIES), so that reconciliation always finds the difference.
     pub window: usize,
-    /// Most bytes of keys and values under way at a primary.
+    /// The maximum bytes of keys and values in flight at a primary.
     pub window_bytes: usize,
-    /// Most writes in one forward.
+    /// The maximum number of writes in one `forward`.
     pub batch: usize,
-    /// Bytes of keys and values after which a forward is full.
+    /// The bytes of keys and values at which a `forward` is full.
     pub batch_bytes: usize,
     /// Size at which a chunk is full.
     pub chunk_bytes: u64,
-    /// Most requests of clients that wait; others are refused.
+    /// The maximum number of queued client requests; further requests are refused.
     pub held: usize,
-    /// How long a client's request waits at most.
+    /// The longest time that a client request waits.
     pub hold_ms: u64,
-    /// An in-sync copy that leaves a request unanswered for so long is dropped (docs/protocol.md, "The in-sync set").
+    /// An in-sync copy that doesn't respond for this long is dropped (docs/reference/protocol.md, "The in-sync set").
     pub silence_ms: u64,
-    /// A required copy that answers, but does not become equal to the primary for so long, is dropped.
+    /// A required copy that responds, but does not become equal to the primary within this time, is dropped.
     pub settle_ms: u64,
-    /// The wait before something that failed is tried again.
+    /// The delay before a retry.
     pub retry_ms: u64,
-    /// The interval at which a copy that is being filled is asked for its progress.
+    /// The interval at which the primary polls a copy that is being filled.
     pub poll_ms: u64,
-    /// The interval at which a report is repeated while it holds.
+    /// The interval at which a report is repeated while it applies.
     pub repeat_ms: u64,
 }
 

@@ -1,4 +1,4 @@
-//! A copy in memory: the shortest implementation of the store's contract, for tests and models, and to compare real stores with.
+//! An in-memory store: the minimal implementation of the store contract, for tests, models and comparison with real stores.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,7 +10,7 @@ use super::tail::{TAIL_ENTRIES, Tail, TailEntry};
 use super::{Key, Value};
 use crate::ids::{Epoch, Position};
 
-/// A shard's copy, or none.
+/// An in-memory store for one shard, which holds at most one copy.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
     copy: Mutex<Option<MemoryCopy>>,
@@ -21,12 +21,12 @@ pub struct MemoryStore {
 pub struct MemoryCopy {
     /// The state as a replica gets it when the copy is opened.
     pub state: StoreState,
-    /// The last write of each key. Deleted ones only while the copy is filled.
+    /// The last write of each key. Tombstones are kept only while the copy is being filled.
     pub writes: BTreeMap<Key, Write>,
 }
 
 impl MemoryStore {
-    /// The present content.
+    /// Returns a clone of the current content.
     pub fn copy(&self) -> Option<MemoryCopy> {
         self.lock().clone()
     }
@@ -162,7 +162,7 @@ impl MemoryCopy {
 
     fn read_chunk(&self, after: Option<&Key>, until: Option<&Key>, max_bytes: u64) -> Chunk {
         if after.zip(until).is_some_and(|(after, until)| after >= until) {
-            // No range of a map, but an empty one of keys.
+            // The key range is empty, and `BTreeMap::range` does not accept reversed bounds.
             return self.chunk_of(after, until);
         }
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -219,10 +219,10 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_makes_its_range_equal_except_keys_forwarded_since_the_base() {
+    fn chunk_replaces_range_except_forwarded_keys() {
         let store = MemoryStore::default();
         store.create().unwrap();
-        // Left-overs of an earlier life: one of a lower epoch above the base in number, one outside of the range.
+        // Leftovers from an earlier epoch: one inside the chunk's range, and one outside it with a number above the base.
         store.append(&[write(1, 1, "a", Some("old")), write(1, 2, "z", Some("out"))]).unwrap();
         let base = Position { epoch: Epoch(1), n: 1 };
         store.begin_fill(base).unwrap();
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_ends_at_the_given_key_and_names_no_tombstones() {
+    fn chunk_ends_at_given_key_and_omits_tombstones() {
         let store = MemoryStore::default();
         store.create().unwrap();
         store.begin_fill(Position::default()).unwrap();
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alignment_sets_keys_back_and_replaces_the_tail() {
+    fn alignment_reverts_keys_and_replaces_tail() {
         let store = MemoryStore::default();
         store.create().unwrap();
         store

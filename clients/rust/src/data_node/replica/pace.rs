@@ -1,19 +1,19 @@
-//! The size of the pieces in which data is transferred, chosen so that each takes about a second on any link.
+//! Adapts the transfer size, so that each transfer takes about a second on any link.
 //!
-//! A piece that takes longer than the transport's timeout would be given up and repeated for ever, and small pieces cost round
-//! trips. Short messages show nothing about the speed of a link.
+//! A transfer that exceeds the transport's timeout would be retried for ever, and small transfers cost round trips. Short
+//! messages say nothing about the speed of a link.
 
-/// The time that a piece should take, in milliseconds.
+/// The target duration of a transfer, in milliseconds.
 const AIM_MS: u64 = 1_000;
-/// The smallest piece, in bytes, unless the limit is lower.
+/// The minimum transfer size in bytes, unless the limit is lower.
 const LEAST: u64 = 16 << 10;
-/// The first piece over an unknown link, in bytes.
+/// The initial transfer size on an unknown link, in bytes.
 const FIRST: u64 = 64 << 10;
 
-/// Data that can't be divided may have so many times the size of the largest piece.
+/// Indivisible data may be this many times the maximum transfer size.
 const UNDIVIDED: u64 = 16;
 
-/// The size of the next piece.
+/// The size of the next transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Pace {
     bytes: u64,
@@ -21,12 +21,12 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Begins with a piece that suits slow links.
+    /// Starts with a size that suits slow links.
     pub(super) fn careful(most: u64) -> Self {
         Self { bytes: FIRST.min(most), most }
     }
 
-    /// Begins with the largest piece.
+    /// Starts with the maximum size.
     pub(super) fn full(most: u64) -> Self {
         Self { bytes: most, most }
     }
@@ -35,13 +35,13 @@ impl Pace {
         self.bytes
     }
 
-    /// The largest size of data that can't be divided, in bytes. Many times the size of a piece, unless the link has been too
-    /// slow for the largest.
+    /// Returns the size limit for indivisible data, in bytes. It is a multiple of the transfer size, unless the link has been too
+    /// slow for the maximum size.
     pub(super) fn at_once(&self) -> u64 {
         if self.bytes == self.most { self.most.saturating_mul(UNDIVIDED) } else { self.bytes }
     }
 
-    /// Takes in that a piece of `bytes` took `took_ms`, its answer included.
+    /// Records that a transfer of `bytes` took `took_ms`, including the response.
     pub(super) fn moved(&mut self, bytes: u64, took_ms: u64) {
         let is_slow = took_ms > AIM_MS && bytes > LEAST;
         let is_full = bytes.saturating_mul(2) >= self.bytes;
@@ -51,7 +51,7 @@ impl Pace {
         }
     }
 
-    /// Takes in that a piece of up to `bytes` did not arrive in time.
+    /// Records that a transfer of up to `bytes` timed out.
     pub(super) fn failed(&mut self, bytes: u64) {
         if bytes > LEAST {
             self.set(self.bytes / 4);
@@ -67,7 +67,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Moves pieces over a link of so many bytes a millisecond; the time that the last one took.
+    /// Simulates transfers over a link of `bytes_per_ms`, and returns how long a transfer takes in the end.
     fn settle(pace: &mut Pace, bytes_per_ms: u64) -> u64 {
         for _ in 0..12 {
             pace.moved(pace.bytes(), pace.bytes() / bytes_per_ms);
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_takes_about_a_second_on_a_slow_link_and_is_whole_on_a_fast_one() {
+    fn transfer_size_adapts_to_link_speed() {
         let mut pace = Pace::careful(1 << 20);
         assert!((500..=1_100).contains(&settle(&mut pace, 100)), "{pace:?}");
         settle(&mut pace, 100_000);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_small_says_nothing_and_a_limit_holds() {
+    fn small_transfers_are_ignored_and_size_is_clamped() {
         let mut pace = Pace::full(1 << 20);
         pace.moved(100, 5_000);
         pace.failed(100);

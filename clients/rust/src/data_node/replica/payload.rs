@@ -1,4 +1,4 @@
-//! What messages between copies carry and stores take in: writes, alignments and key ranges.
+//! The payloads of replication messages and store actions: writes, alignments and key ranges.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,20 +6,20 @@ use super::tail::TailEntry;
 use super::{Key, Value};
 use crate::ids::Position;
 
-/// The last write of a key: in a stream of writes, one that a client made; elsewhere, the key's present state.
+/// The last write of a key. In a stream of writes it is a client's write; elsewhere it is the key's current state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Write {
     /// Its stamp; (0, 0) for a key that was never written, or is deleted.
     pub position: Position,
     /// The key.
     pub key: Key,
-    /// `null`: the key is deleted. Else base64.
+    /// The value, as base64 in JSON. `null` means that the key is deleted.
     #[serde(with = "super::encoding")]
     pub value: Option<Value>,
 }
 
 impl Write {
-    /// Bytes of key and value, for limits.
+    /// Returns the size of key and value in bytes, for limits.
     pub fn size_bytes(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, |value| value.len())
     }
@@ -28,13 +28,13 @@ impl Write {
 /// The changes that make a copy equal to the primary, for reconciliation and for catching up with missing positions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Alignment {
-    /// The last position that the copy reported. A copy that has another one by now does nothing.
+    /// The last position that the copy reported. If its position has changed since, the copy ignores the alignment.
     pub expect: Position,
     /// The last position that both logs have. The copy drops its log after it.
     pub common: Position,
     /// The primary's log after `common`, up to `last`.
     pub tail: Vec<TailEntry>,
-    /// The present state of every key in either log after `common`. It replaces what the copy has, whatever that is.
+    /// The current state of every key in either log after `common`. It unconditionally replaces the copy's entries.
     pub writes: Vec<Write>,
     /// The primary's position as of these writes, which becomes the copy's.
     pub last: Position,
@@ -51,19 +51,19 @@ pub struct Chunk {
     pub at: Position,
     /// Ascending by key, without deleted keys.
     pub writes: Vec<Write>,
-    /// Bytes of keys and values in the source's whole copy, if its store knows them. Only for progress.
+    /// The bytes of keys and values in the source's whole copy, if its store knows them. Used only to report progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total_bytes: Option<u64>,
 }
 
 impl Chunk {
-    /// Bytes of keys and values.
+    /// Returns the bytes of keys and values.
     pub fn size_bytes(&self) -> u64 {
         self.writes.iter().map(|write| write.size_bytes() as u64).sum()
     }
 }
 
-/// A run of entries that the asking copy listed, and that the source has too, unchanged.
+/// A run of entries that the requester listed and that are identical at the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "(u32, u32)", into = "(u32, u32)")]
 pub struct SameRun {

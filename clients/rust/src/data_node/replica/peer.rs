@@ -1,4 +1,4 @@
-//! Another copy of the shard, as its primary sees it. Each gets one request at a time.
+//! The primary's view of another copy of the shard. Each peer has at most one request in flight.
 
 use super::pace::Pace;
 use super::wire::{Alignment, Answer};
@@ -6,23 +6,23 @@ use super::{CallId, Limits, OpId};
 use crate::ids::{Epoch, Incarnation, Position};
 use crate::wire::NodeAddr;
 
-/// The timeout of a request is extended by its size, at this rate in bytes per millisecond, for a copy that writes wait for.
+/// A request's timeout is extended by its size, at this rate in bytes per millisecond, if the copy is required.
 const REQUIRED_BYTES_PER_MS: u64 = 4 << 10;
-/// The same for any other copy, which may have a slow link.
+/// The rate for any other copy, which may have a slow link.
 const SLOWEST_BYTES_PER_MS: u64 = 32;
 
-/// The stage of bringing a copy up to date, which decides the next request.
+/// The stage of bringing a peer up to date, which determines the next request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum PeerState {
-    /// Its state is unknown. It is asked to adopt the epoch and to return its position.
+    /// The peer's state is unknown. The primary asks it to adopt the epoch and return its position.
     Probe,
-    /// The keys in which it may differ are being read at the primary.
+    /// The primary is reading the keys in which the peer may differ.
     Reading(OpId),
-    /// It gets the changes that make it equal.
+    /// The primary sends the changes that make the peer equal.
     Align(Box<Alignment>),
-    /// It is asked to begin a filling, with this base.
+    /// The primary asks the peer to start a fill with this base.
     Opening(Position),
-    /// It takes the stream of writes.
+    /// The peer receives the stream of writes.
     Stream,
 }
 
@@ -40,34 +40,34 @@ pub(super) struct Peer {
     pub(super) full: bool,
     /// It can't be aligned, and has to be filled once no write needs it.
     pub(super) unfit: bool,
-    /// It answered that it isn't full. Its store may just fail for a while, so it is asked again before it is filled.
+    /// It responded that it isn't full. Its store may only be failing temporarily, so it is probed again before it is filled.
     pub(super) ask_again: bool,
-    /// The request under way, and when it was sent.
+    /// The request in flight, and when it was sent.
     pub(super) call: Option<(CallId, u64)>,
-    /// When the first request since its last answer was sent.
+    /// When the first request since its last response was sent.
     pub(super) silent_since_ms: Option<u64>,
-    /// Since when it has not been streaming.
+    /// When it stopped streaming.
     pub(super) unsettled_since_ms: u64,
     pub(super) quiet_until_ms: u64,
     pub(super) sent_ms: u64,
-    /// The size of pieces for the link to it.
+    /// The transfer size for its link.
     pub(super) pace: Pace,
     /// Bytes of the last request.
     sent_bytes: u64,
-    /// Writes waited for the copy at the last request.
+    /// Whether the copy was required when the last request was sent.
     was_required: bool,
-    /// The extension of timeouts for what was sent since its last answer.
+    /// The timeout extension for the data sent since its last response.
     transfer_ms: u64,
 }
 
-/// The consequence of an answer for the primary.
+/// What a peer's response means for the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Learned {
-    /// The peer's state has changed, or nothing has.
+    /// At most the peer's state has changed.
     Progress,
     /// There is a higher epoch, so this copy is no longer primary.
     Deposed,
-    /// The logs differ after `common`. The keys in question have to be read at the primary.
+    /// The logs diverge after `common`. The primary has to read the affected keys.
     Differs { last: Position, common: Position, tail: Vec<super::tail::TailEntry> },
 }
 
@@ -105,7 +105,7 @@ impl Peer {
         self.silent_since_ms.is_some_and(|since| now_ms >= self.patience_ends_ms(since, limits))
     }
 
-    /// Whether its answer to the request under way is no longer waited for.
+    /// Whether the request in flight has timed out.
     pub(super) fn is_late(&self, now_ms: u64, limits: &Limits) -> bool {
         self.call.is_some_and(|(_, sent_ms)| now_ms >= self.patience_ends_ms(sent_ms, limits))
     }
@@ -120,12 +120,12 @@ impl Peer {
         !self.down && !self.unfit && !self.is_silent(now_ms, limits) && (self.is_settled() || settling)
     }
 
-    /// Whether it has to be filled. Not while it is `required`, since that would discard a copy that counts.
+    /// Whether it has to be filled. A `required` copy never is, since that would discard a copy that counts as in sync.
     pub(super) fn is_to_fill(&self, required: bool) -> bool {
         !required && ((self.unfit && !self.ask_again) || (self.learner && !self.full))
     }
 
-    /// Notes that a request with `bytes` of keys and values was sent. `required`: writes wait for the copy.
+    /// Records that a request with `bytes` of keys and values was sent. `required` is whether writes wait for the copy.
     pub(super) fn sent(&mut self, call: CallId, now_ms: u64, bytes: u64, required: bool) {
         self.call = Some((call, now_ms));
         self.sent_ms = now_ms;
@@ -136,7 +136,7 @@ impl Peer {
     }
 
     pub(super) fn failed(&mut self, now_ms: u64, limits: &Limits) {
-        // A connection that is refused at once shows nothing about the speed of the link.
+        // An immediately refused connection says nothing about the speed of the link.
         if self.call.take().is_some_and(|(_, sent_ms)| now_ms >= sent_ms.saturating_add(limits.silence_ms)) {
             self.pace.failed(self.sent_bytes);
         }
@@ -146,7 +146,7 @@ impl Peer {
         }
     }
 
-    /// Asks for its state again, after `wait_ms`.
+    /// Schedules another probe after `wait_ms`.
     pub(super) fn probe(&mut self, now_ms: u64, wait_ms: u64) {
         if self.is_settled() {
             self.unsettled_since_ms = now_ms;
@@ -162,8 +162,8 @@ impl Peer {
         self.unfit &= !full;
     }
 
-    /// Takes the answer to the request under way. `reachable` returns whether the writes after a position are in the primary's
-    /// buffer.
+    /// Processes the response to the request in flight. `reachable` returns whether the primary's buffer has all writes after a
+    /// position.
     pub(super) fn learn(
         &mut self,
         epoch: Epoch,
@@ -173,7 +173,7 @@ impl Peer {
         reachable: impl Fn(Position) -> bool,
     ) -> Learned {
         if answer == Answer::Damaged {
-            // The request is repeated, but a copy to which every message is damaged counts as silent.
+            // The request is retried, but a copy that receives only corrupted messages counts as unresponsive.
             self.failed(now_ms, limits);
             return Learned::Progress;
         }
@@ -201,7 +201,7 @@ impl Peer {
                 }
             }
             _ => {
-                // It refused to be filled, perhaps because it doesn't have to be.
+                // The peer refused a fill, perhaps because it doesn't need one.
                 self.ask_again |= matches!(self.state, PeerState::Opening(_));
                 self.probe(now_ms, limits.retry_ms);
             }
@@ -217,8 +217,13 @@ impl Peer {
         tail: Vec<super::tail::TailEntry>,
         reachable: impl Fn(Position) -> bool,
     ) -> Learned {
+        // An in-sync copy that lacks writes it acknowledged was rolled back. It is aligned in one step, so that it can't pass its
+        // checkpoint while it still lacks later writes.
+        let has_regressed = self.was_required && last.n < self.acked.n;
         match common {
-            Some(common) if full && common == last && tail.is_empty() && reachable(last) => {
+            Some(common)
+                if full && common == last && tail.is_empty() && reachable(last) && !has_regressed =>
+            {
                 self.streams(last, true);
                 Learned::Progress
             }

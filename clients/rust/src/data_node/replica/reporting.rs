@@ -1,4 +1,4 @@
-//! Reports to the coordinator: computed anew from the state at each step, and repeated while they hold.
+//! Reports to the coordinator. Each step recomputes them from the state, and they are repeated while they apply.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,13 @@ use super::peer::PeerState;
 use super::seat::Seat;
 use super::{Replica, ReportId};
 use crate::ids::{Epoch, MigrationId};
-use crate::wire::{InSyncMember, InSyncProposal, Phase, Report, Role};
+use crate::wire::{InSyncMember, InSyncProposal, Phase, Report, Role, SET_BACK};
 
-/// The kind of a report. One report of each kind is under way at a time.
+/// The kind of a report. At most one report of each kind is in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Kind {
     Lost,
+    Yield,
     Retired,
     Done,
     Progress,
@@ -30,18 +31,18 @@ struct Sent {
     answered: bool,
 }
 
-/// The reports under way, and those that are not due to be repeated yet.
+/// The reports in flight, and those that are not yet due for a repeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Reports {
     sent: BTreeMap<About, Sent>,
 }
 
 impl Replica {
-    /// Sends the reports that hold and were not sent, or not lately.
+    /// Sends the reports that apply and were not sent recently.
     pub(super) fn report(&mut self) {
         let wanted = self.wanted_reports();
         let (now_ms, repeat_ms) = (self.out.now_ms, self.limits.repeat_ms);
-        // A report that stops and begins to hold in quick succession is not sent each time.
+        // Remember recent reports, so that a flapping condition is not reported each time.
         let recent = |sent: &Sent| now_ms < sent.at_ms.saturating_add(repeat_ms);
         self.reports.sent.retain(|about, sent| wanted.contains_key(about) || recent(sent));
         for (about, body) in wanted {
@@ -54,8 +55,15 @@ impl Replica {
     }
 
     pub(super) fn on_reported(&mut self, report: ReportId, outcome: &ReportOutcome) {
-        if let Some(sent) = self.reports.sent.values_mut().find(|sent| sent.id == report) {
+        if let Some(((kind, epoch, _), sent)) =
+            self.reports.sent.iter_mut().find(|(_, sent)| sent.id == report)
+        {
             sent.answered = true;
+            let is_yield =
+                *kind == Kind::Yield && self.lead.as_ref().is_some_and(|lead| lead.epoch == *epoch);
+            if let (true, ReportOutcome::Refused(code)) = (is_yield, outcome) {
+                self.on_yield_refused(code);
+            }
         }
         let later_ms = self.out.now_ms.saturating_add(self.limits.repeat_ms);
         let soon_ms = self.out.now_ms.saturating_add(self.limits.retry_ms);
@@ -82,7 +90,11 @@ impl Replica {
             wanted.insert((Kind::Retired, seat.epoch, None), Report { retired: true, ..report() });
         } else if missing && seated {
             wanted.insert((Kind::Lost, seat.epoch, None), Report { lost: true, ..report() });
+        } else if self.is_set_back() && seated {
+            let error = Some(SET_BACK.to_owned());
+            wanted.insert((Kind::Lost, seat.epoch, None), Report { lost: true, error, ..report() });
         }
+        wanted.extend(self.yield_report().map(|report| ((Kind::Yield, report.epoch, None), report)));
         if let Some(migration) = &seat.migration {
             let about = |kind| (kind, seat.epoch, Some((migration.id, migration.phase)));
             let (id, phase) = (Some(migration.id), Some(migration.phase));
@@ -102,7 +114,7 @@ impl Replica {
         wanted
     }
 
-    /// Whether this node's part of its shard's migration phase is done, and on disk.
+    /// Whether this node has durably completed its part of the migration phase.
     fn has_done_its_part(&self, seat: &Seat, phase: Phase) -> bool {
         let copy = self.copy.as_ref().filter(|copy| copy.adopted == seat.epoch && self.ops.is_empty());
         let streamed = copy.filter(|copy| copy.follows(seat.epoch));
@@ -129,13 +141,13 @@ impl Replica {
         })
     }
 
-    /// The error for which a migration that has begun to copy has to start over.
+    /// Returns the error that forces a migration to start over after it has begun copying.
     fn broken_migration(&self, seat: &Seat) -> Option<&'static str> {
         let phases = [Phase::Copying, Phase::Admitting];
         let copy = self.copy.as_ref().filter(|copy| copy.adopted == seat.epoch);
         let in_sync = seat.in_sync.contains(&self.node);
         if seat.migration_to(&self.node, &phases).is_some() && !in_sync {
-            // A copy that failed meanwhile is created anew when the migration starts over.
+            // A copy that has failed in the meantime is recreated when the migration starts over.
             let failed = self.copy.is_none() && self.ops.is_empty() && !self.is_unread();
             let broken = failed || copy.is_some_and(|copy| !copy.follows(seat.epoch));
             let is_damaged = self.fill.as_ref().is_some_and(Fill::is_damaged);
@@ -153,7 +165,8 @@ impl Replica {
         let (Some(lead), Some(seat), Some(copy)) = (&mut self.lead, &self.seat, &self.copy) else { return };
         let now_ms = self.out.now_ms;
         let desired = lead.desired(&self.node, copy.last(), now_ms, &self.limits);
-        if !lead.adopted || lead.handed || !lead.in_sync.wants(&desired, now_ms) {
+        let has_stopped = lead.handed || lead.yielding.to.is_some();
+        if !lead.adopted || has_stopped || !lead.in_sync.wants(&desired, now_ms) {
             return;
         }
         if lead.in_sync.founding && !lead.is_founded_by(&desired, &self.node) {

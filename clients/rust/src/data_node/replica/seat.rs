@@ -14,7 +14,7 @@ pub(super) struct Member {
     pub(super) down: bool,
 }
 
-/// The last assignment of the shard.
+/// The latest assignment of the shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Seat {
     pub(super) role: Role,
@@ -48,13 +48,13 @@ impl Seat {
         self.copies.values().find(|member| member.role == Role::Primary).map(|member| &member.at)
     }
 
-    /// The migration, if it fills or promotes `node` and is in one of these phases.
+    /// Returns the migration, if it fills or promotes `node` and is in one of these phases.
     pub(super) fn migration_to(&self, node: &NodeId, phases: &[Phase]) -> Option<&AssignedMigration> {
         let to_node = |m: &&AssignedMigration| m.target.as_ref().is_some_and(|target| target.node == *node);
         self.migration.as_ref().filter(to_node).filter(|m| phases.contains(&m.phase))
     }
 
-    /// The migration that hands the primaryship over from `node`, which has it.
+    /// Returns the migration, if it is handing the primary role over from `node`.
     pub(super) fn hand_over_from(&self, node: &NodeId) -> Option<&AssignedMigration> {
         let away = |m: &&AssignedMigration| m.target.as_ref().is_some_and(|target| target.node != *node);
         let handing = self.migration.as_ref().filter(|m| m.phase == Phase::HandingOver);

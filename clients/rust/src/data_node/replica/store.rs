@@ -1,8 +1,8 @@
 //! The durable state of a copy, and the contract of its store.
 //!
-//! The replica decides, and the store carries out. [`StoreAction`]s are carried out one after the other, in the replica's order.
-//! Each is atomic, and durable before its result is returned. Several waiting actions may share an fsync, if no result is
-//! returned before it. A store knows nothing of roles, leases or other nodes.
+//! The replica decides, and the store executes. [`StoreAction`]s run sequentially, in the replica's order. Each is atomic, and
+//! durable before its result is returned. Several queued actions may share an fsync, provided that no result is returned before
+//! it. A store knows nothing about roles, leases or other nodes.
 
 use super::payload::{Alignment, Chunk, Write};
 use super::tail::Tail;
@@ -14,9 +14,9 @@ use crate::ids::{Epoch, Position};
 pub struct StoreState {
     /// The highest epoch adopted.
     pub adopted: Epoch,
-    /// False while the copy is being filled, when its content may be any mixture.
+    /// False while the copy is being filled, when its content may be any mix of old and new entries.
     pub full: bool,
-    /// The last writes; its end is the copy's last position.
+    /// The most recent writes. The tail ends at the copy's last position.
     pub tail: Tail,
 }
 
@@ -53,9 +53,9 @@ pub enum StoreAction {
     ReadChunk {
         /// The range begins after this key.
         after: Option<Key>,
-        /// It ends with this key at the latest.
+        /// The range ends with this key at the latest.
         until: Option<Key>,
-        /// Bound of keys and values.
+        /// The size limit for keys and values.
         max_bytes: u64,
     },
     /// [`ReplicaStore::delete`].
@@ -65,17 +65,17 @@ pub enum StoreAction {
 /// The result of a [`StoreAction`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StoreResult {
-    /// Durable.
+    /// The action is durable.
     Done,
-    /// Of `ReadKeys`.
+    /// The result of `ReadKeys`.
     Writes(Vec<Write>),
-    /// Of `ReadChunk`.
+    /// The result of `ReadChunk`.
     Chunk(Chunk),
-    /// The copy is damaged for good, and counts as lost. Temporary faults, such as a lack of space, are waited out instead.
+    /// The copy is permanently damaged, and counts as lost. Temporary faults, such as a full disk, are retried instead.
     Failed,
 }
 
-/// Why a store can't carry out a call.
+/// Why a store call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// There is no copy.
@@ -84,7 +84,7 @@ pub enum StoreError {
     /// The copy's files are damaged or can't be read or written.
     #[error("the shard's copy is damaged: {0}")]
     Damaged(String),
-    /// There is no space. Nothing happened, and the same may be tried again.
+    /// The disk is full. Nothing changed, and the call may be retried.
     #[error("the disk is full")]
     Full,
     /// The system or the database returned an error.
@@ -92,28 +92,28 @@ pub enum StoreError {
     Unreachable(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// One shard copy's durable state: key -> (position stamp, value), the last position, the adopted epoch, whether it
-/// is full, and the tail of its log. Calls block; the shell ([`crate::copies`]) runs them off its async threads.
+/// The durable state of one shard copy: each key's value and position stamp, the last position, the adopted epoch, whether the
+/// copy is full, and the tail of its log. Calls block, so the shell ([`crate::copies`]) runs them off its async threads.
 ///
 /// To ensure correctness:
-/// - Actions come one at a time; `get` may run beside them and sees each action wholly or not at all.
-/// - Each action is atomic and durable (fsynced) when it returns: after a crash it happened wholly or not at all.
-/// - After a failed action the later ones are still carried out, or fail too; a create makes everything good again.
-/// - A full copy's content is what the log up to its last position makes; deleted keys leave nothing behind there.
+/// - Actions arrive one at a time. `get` may run concurrently, and must see each action completely or not at all.
+/// - Each action is atomic, and durable (fsynced) when it returns. After a crash it has happened completely or not at all.
+/// - After a failed action, later ones are still executed or fail too. `create` resets the store to a working state.
+/// - A full copy's content is the result of its log up to its last position. It keeps no tombstones.
 pub trait ReplicaStore: Send + Sync {
-    /// What is on disk; `None` when there is no copy.
+    /// Returns the state on disk, or `None` if there is no copy.
     ///
     /// # Errors
-    /// [`StoreError`] when there is one that can't be read; the shell then opens the replica without a copy.
+    /// [`StoreError`] when a copy exists but can't be read. The shell then opens the replica without a copy.
     fn state(&self) -> Result<Option<StoreState>, StoreError>;
 
-    /// The value of `key`; of a copy that is not full, a tombstone counts as none.
+    /// Returns the value of `key`. In a copy that is not full, a tombstone counts as no value.
     ///
     /// # Errors
     /// [`StoreError`] when the copy can't be read.
     fn get(&self, key: &str) -> Result<Option<Value>, StoreError>;
 
-    /// Makes an empty, full copy: nothing adopted, last position (0, 0). Replaces an unreadable one.
+    /// Creates an empty, full copy with no adopted epoch and the last position (0, 0). Replaces an unreadable copy.
     ///
     /// # Errors
     /// [`StoreError`] when it can't be made durable.
@@ -125,28 +125,31 @@ pub trait ReplicaStore: Send + Sync {
     /// [`StoreError`] when it can't be made durable.
     fn adopt(&self, epoch: Epoch) -> Result<(), StoreError>;
 
-    /// Takes writes that follow the last position without a gap: each key gets the value and the stamp, the tail the
-    /// entries. While the copy is filled, a delete leaves a tombstone with its stamp.
+    /// Appends writes that follow the last position without a gap. Sets each key's value and stamp, and adds the entries to the
+    /// tail. While the copy is being filled, a delete leaves a tombstone with its stamp.
     ///
     /// # Errors
     /// [`StoreError`] when they can't be made durable.
     fn append(&self, writes: &[Write]) -> Result<(), StoreError>;
 
-    /// Sets each key of `alignment.writes` to what it says, whatever stamp it has; cuts the tail after
-    /// `common`, then appends `tail`; the last position becomes `last`.
+    /// Applies each write of `alignment.writes`, regardless of the key's current stamp. Truncates the tail after `common`, then
+    /// appends `tail`. The last position becomes `last`.
     ///
     /// # Errors
     /// [`StoreError`] when it can't be made durable.
     fn align(&self, alignment: &Alignment) -> Result<(), StoreError>;
 
-    /// Marks the copy as not full; the tail becomes empty, the last position `base`. The content stays.
+    /// Marks the copy as not full, empties the tail and sets the last position to `base`. Keeps the content.
     ///
     /// # Errors
     /// [`StoreError`] when it can't be made durable.
     fn begin_fill(&self, base: Position) -> Result<(), StoreError>;
 
-    /// Makes a key range equal to `chunk`, keys that it doesn't name included, except keys whose stamp (a tombstone's
-    /// too) is of `epoch`, above `base`, and newer than the chunk's stamp of the key if it has one. Last position and tail stay.
+    /// Makes a key range equal to `chunk`, which includes deleting the keys that the chunk lacks. The last position and the tail
+    /// don't change.
+    ///
+    /// A key is left untouched if its stamp (or its tombstone's) is from `epoch`, above `base`, and newer than the chunk's stamp
+    /// for that key, if any.
     ///
     /// # Errors
     /// [`StoreError`] when it can't be made durable.
@@ -158,16 +161,18 @@ pub trait ReplicaStore: Send + Sync {
     /// [`StoreError`] when it can't be made durable.
     fn end_fill(&self) -> Result<(), StoreError>;
 
-    /// The last write of each key, in order of `keys`; position (0, 0) and no value for a key that isn't there.
+    /// Returns the last write of each key, in the order of `keys`. A missing key has position (0, 0) and no value.
     ///
     /// # Errors
     /// [`StoreError`] when the copy can't be read.
     fn read_keys(&self, keys: &[Key]) -> Result<Vec<Write>, StoreError>;
 
-    /// The next range after `after`: keys ascending, without tombstones; ended by `max_bytes` (at least one key), then `upto`
-    /// is the last of them; else by `until`, which is `upto` then, whether there is such a key or not (`None`: the range has
-    /// all that follows). `at` is the last position, `total_bytes` what the whole copy has, if that is known at no
-    /// expense. Also of a copy that is not full.
+    /// Reads the next range after `after`, in ascending key order and without tombstones. Must also work on a copy that is not
+    /// full.
+    ///
+    /// If `max_bytes` ends the range, the chunk has at least one key, and `upto` is its last key. Otherwise `upto` is `until`,
+    /// whether or not that key exists; `None` means all remaining keys. `at` is the last position. `total_bytes` is the size of
+    /// the whole copy, if that is known at no cost.
     ///
     /// # Errors
     /// [`StoreError`] when the copy can't be read.
@@ -178,13 +183,13 @@ pub trait ReplicaStore: Send + Sync {
         max_bytes: u64,
     ) -> Result<Chunk, StoreError>;
 
-    /// Removes the copy and everything known of it.
+    /// Removes the copy and all its metadata.
     ///
     /// # Errors
     /// [`StoreError`] when that can't be made durable.
     fn delete(&self) -> Result<(), StoreError>;
 
-    /// Carries out `action`.
+    /// Executes `action`.
     ///
     /// # Errors
     /// [`StoreError`], as for the action's method. The shell then gives the replica [`StoreResult::Failed`], or retries if there

@@ -1,8 +1,8 @@
 //! The recent part of a copy's log: which keys were written at which positions.
 //!
-//! It holds no values. Two copies that differ are made equal by finding the last position that both have and setting
-//! each key written after it, on either side, to what the primary has. As in Raft, a position that two logs have in
-//! common means that they are equal up to there, because a copy takes a write only right after the one before it.
+//! The tail holds no values. To reconcile two copies, the primary finds the last position that both have. Every key written after
+//! it on either side is then set to the primary's value. As in Raft, two logs that share a position are equal up to it, because a
+//! copy accepts a write only directly after its predecessor.
 
 use std::collections::VecDeque;
 
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::Key;
 use crate::ids::Position;
 
-/// How many writes a copy remembers. An in-sync copy differs from another by at most one window of unacknowledged writes on
-/// either side ([`Limits::window`](super::Limits)), so that reconciliation never needs more than a part of this.
+/// The number of writes that a tail retains. Two in-sync copies differ by at most one window of unacknowledged writes on either
+/// side ([`Limits::window`](super::Limits)), so reconciliation needs only part of the tail.
 pub const TAIL_ENTRIES: usize = 1_024;
 
 /// A write in the log.
@@ -27,24 +27,24 @@ pub struct TailEntry {
 /// The last writes of a copy, gapless.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Tail {
-    /// The position before the first entry; (0, 0) when the log is remembered from its beginning.
+    /// The position before the first entry; (0, 0) if the tail holds the whole log.
     pub floor: Position,
-    /// Ascending in number by one.
+    /// The entries, with consecutive ascending numbers.
     pub entries: VecDeque<TailEntry>,
 }
 
 impl Tail {
-    /// An empty tail after `floor`.
+    /// Creates an empty tail after `floor`.
     pub fn after(floor: Position) -> Self {
         Self { floor, entries: VecDeque::new() }
     }
 
-    /// The last position.
+    /// Returns the last position.
     pub fn last(&self) -> Position {
         self.entries.back().map_or(self.floor, |entry| entry.position)
     }
 
-    /// Adds a write and forgets the oldest ones beyond `keep`.
+    /// Appends a write, and drops the oldest entries beyond `keep`.
     pub fn push(&mut self, entry: TailEntry, keep: usize) {
         self.entries.push_back(entry);
         while self.entries.len() > keep {
@@ -54,20 +54,20 @@ impl Tail {
         }
     }
 
-    /// Forgets everything after `position`, which the tail has.
+    /// Drops all entries after `position`, which must be in the tail.
     pub fn truncate_after(&mut self, position: Position) {
         while self.entries.back().is_some_and(|entry| entry.position.n > position.n) {
             self.entries.pop_back();
         }
     }
 
-    /// The entries after `position`.
+    /// Returns the entries after `position`.
     pub fn entries_after(&self, position: Position) -> impl Iterator<Item = &TailEntry> {
         let known = self.entries.partition_point(|entry| entry.position.n <= position.n);
         self.entries.range(known..)
     }
 
-    /// A summary of the tail: its floor, then the last position of each epoch in it.
+    /// Returns a summary of the tail: its floor, then the last position of each epoch in it.
     pub fn marks(&self) -> Vec<Position> {
         let mut marks = vec![self.floor];
         for entry in &self.entries {
@@ -79,7 +79,7 @@ impl Tail {
         marks
     }
 
-    /// The last position that this log and the one with these marks have in common, if it is remembered on both sides.
+    /// Returns the last position shared with the log that has these marks, if both tails still retain it.
     pub fn common_with(&self, marks: &[Position]) -> Option<Position> {
         let ours = self.entries.iter().rev().map(|entry| entry.position).chain([self.floor]);
         ours.into_iter().find(|position| is_marked(marks, *position))
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn old_entries_are_forgotten_into_the_floor() {
+    fn dropping_old_entries_raises_the_floor() {
         let mut log = Tail::default();
         for n in 1..=5 {
             log.push(TailEntry { position: at(1, n), key: "k".into() }, 3);

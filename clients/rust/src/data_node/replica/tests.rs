@@ -1,4 +1,4 @@
-//! The rules one by one, then random schedules of everything at once.
+//! Tests of the individual protocol rules. `schedule` tests them together, with random schedules.
 
 mod coordinator;
 mod failing;
@@ -8,6 +8,7 @@ mod learner;
 mod lost;
 mod migration;
 mod schedule;
+mod set_back;
 mod slow;
 mod world;
 
@@ -34,7 +35,7 @@ fn written(epoch: u64, n: u64) -> Option<Reply> {
 }
 
 #[test]
-fn a_founding_shard_answers_nothing_before_its_set_is_accepted() {
+fn new_shard_serves_only_after_first_set_is_accepted() {
     let mut world = World::new(3, 3);
     world.names().iter().for_each(|name| world.install(name));
     world.heartbeat(&node("n1"));
@@ -55,7 +56,7 @@ fn a_founding_shard_answers_nothing_before_its_set_is_accepted() {
 }
 
 #[test]
-fn a_founding_primary_opens_without_a_copy_that_never_answers() {
+fn new_shard_opens_without_unresponsive_copy() {
     let mut world = World::new(3, 3);
     world.crash(&node("n3"), 0);
     world.run(3_000);
@@ -64,7 +65,7 @@ fn a_founding_primary_opens_without_a_copy_that_never_answers() {
 }
 
 #[test]
-fn a_write_is_acknowledged_and_readable_only_once_all_in_sync_copies_have_it_on_disk() {
+fn write_is_visible_only_once_durable_on_all_copies() {
     let mut world = opened(3, 3);
     let (n1, n3) = (node("n1"), node("n3"));
     let ticket = world.put(&n1, "k", "v");
@@ -86,7 +87,7 @@ fn a_write_is_acknowledged_and_readable_only_once_all_in_sync_copies_have_it_on_
 }
 
 #[test]
-fn a_primary_without_lease_holds_then_refuses_and_never_answers() {
+fn primary_without_lease_holds_then_refuses_requests() {
     let mut world = opened(3, 3);
     let n1 = node("n1");
     let under_way = world.put(&n1, "k", "v");
@@ -103,7 +104,7 @@ fn a_primary_without_lease_holds_then_refuses_and_never_answers() {
     assert!(!world.nodes[&n1].replica.as_ref().unwrap().confirms_read(Epoch(1), world.now_ms));
 }
 
-/// Delivers everything but reports, and lets disks work, without installing anything.
+/// Delivers all messages except reports, and completes store actions. Installs no assignments.
 fn settle_without_reports(world: &mut World) {
     for _ in 0..50 {
         let pass = |message: &Message| !matches!(message, Message::Report { .. });
@@ -116,7 +117,7 @@ fn settle_without_reports(world: &mut World) {
 }
 
 #[test]
-fn a_lower_epoch_is_refused_and_the_refused_primary_stops_answering() {
+fn stale_epoch_deposes_primary() {
     let mut world = opened(3, 3);
     let (n1, n2) = (node("n1"), node("n2"));
     world.coordinator.expire(&n1);
@@ -129,7 +130,7 @@ fn a_lower_epoch_is_refused_and_the_refused_primary_stops_answering() {
 }
 
 #[test]
-fn a_new_primary_asks_the_others_while_it_adopts_its_epoch_and_answers_only_afterwards() {
+fn new_primary_probes_early_but_serves_after_adoption() {
     let mut world = opened(3, 3);
     let (n1, n2) = (node("n1"), node("n2"));
     world.coordinator.expire(&n1);
@@ -151,7 +152,7 @@ fn a_new_primary_asks_the_others_while_it_adopts_its_epoch_and_answers_only_afte
 }
 
 #[test]
-fn a_slow_adoption_throws_no_healthy_copy_out() {
+fn slow_adoption_drops_no_healthy_copy() {
     let mut world = opened(3, 3);
     let (n1, n2, n3) = (node("n1"), node("n2"), node("n3"));
     // A write that only n3 has, which therefore has to be aligned.
@@ -183,7 +184,7 @@ fn a_slow_adoption_throws_no_healthy_copy_out() {
     assert_eq!(members, [&n2, &n3], "the copy that waits to be aligned stays");
 }
 
-/// Delivers everything but reports, and lets all disks but one work.
+/// Delivers all messages except reports, and completes store actions on all nodes except `slow`.
 fn settle_without(world: &mut World, slow: &NodeId) {
     for _ in 0..20 {
         let pass = |message: &Message| !matches!(message, Message::Report { .. });
@@ -196,7 +197,7 @@ fn settle_without(world: &mut World, slow: &NodeId) {
 }
 
 #[test]
-fn a_member_that_may_have_been_admitted_is_waited_for_until_the_version_moves() {
+fn possibly_admitted_member_is_required_until_version_rises() {
     let mut world = opened(3, 3);
     let (n1, n3) = (node("n1"), node("n3"));
     world.crash(&n3, 0);
@@ -215,7 +216,7 @@ fn a_member_that_may_have_been_admitted_is_waited_for_until_the_version_moves() 
         }
     };
     world.messages.remove(at);
-    // It is lost for the primary, but arrives when n3 has died again.
+    // The primary sees the report as lost, but it arrives after n3 has crashed again.
     world.lose(report.clone());
     settle_without_reports(&mut world);
     world.crash(&n3, 0);
@@ -246,7 +247,7 @@ fn an_in_sync_copy_is_never_emptied() {
 }
 
 #[test]
-fn a_read_that_was_begun_is_not_confirmed_once_the_primaryship_is_given_away() {
+fn read_is_not_confirmed_after_hand_over() {
     let mut world = opened(2, 2);
     let n1 = node("n1");
     world.coordinator.migrate(MigrationKind::Promote, &node("n2"), None);
@@ -258,7 +259,7 @@ fn a_read_that_was_begun_is_not_confirmed_once_the_primaryship_is_given_away() {
 }
 
 #[test]
-fn a_copy_that_fails_while_founding_is_not_made_anew_on_an_assignment_that_may_be_old() {
+fn failed_copy_is_not_recreated_by_stale_founding_assignment() {
     let mut world = opened(2, 2);
     let n2 = node("n2");
     let mut old = world.coordinator.assignment(&n2).unwrap();
@@ -298,7 +299,7 @@ fn a_replica_names_the_primary() {
 }
 
 #[test]
-fn reconciliation_takes_back_what_the_new_primary_does_not_have() {
+fn reconciliation_reverts_writes_new_primary_lacks() {
     let mut world = opened(3, 3);
     let (n1, n2, n3) = (node("n1"), node("n2"), node("n3"));
     let first = world.put(&n1, "a", "1");
@@ -328,7 +329,7 @@ fn reconciliation_takes_back_what_the_new_primary_does_not_have() {
 }
 
 #[test]
-fn a_silent_copy_is_dropped_after_a_second_and_caught_up_when_it_is_back() {
+fn unresponsive_copy_is_dropped_and_later_caught_up() {
     let mut world = opened(3, 3);
     let (n1, n3) = (node("n1"), node("n3"));
     world.crash(&n3, 0);
@@ -345,7 +346,7 @@ fn a_silent_copy_is_dropped_after_a_second_and_caught_up_when_it_is_back() {
 }
 
 #[test]
-fn a_dropped_copy_catches_up_and_is_admitted_under_writes_without_pause() {
+fn dropped_copy_is_readmitted_under_continuous_writes() {
     let mut world = opened(3, 3);
     let (n1, n3) = (node("n1"), node("n3"));
     world.crash(&n3, 0);
@@ -378,7 +379,7 @@ fn a_copy_committed_down_is_dropped_at_once() {
 }
 
 #[test]
-fn a_copy_that_missed_more_than_is_remembered_is_filled_by_chunks() {
+fn copy_behind_the_tail_is_filled_by_chunks() {
     let mut world = opened(3, 3);
     let (n1, n3) = (node("n1"), node("n3"));
     world.put(&n1, "d-gone", "x");
@@ -424,7 +425,7 @@ fn writes_need_both_sets_while_a_proposal_is_unknown() {
 }
 
 #[test]
-fn a_copy_is_kept_when_it_is_to_retire_at_an_older_epoch() {
+fn retirement_at_older_epoch_keeps_copy() {
     let mut world = opened(3, 3);
     let n3 = node("n3");
     let mut older = world.coordinator.assignment(&n3).unwrap();
@@ -454,7 +455,7 @@ fn an_epoch_of_an_earlier_run_is_not_led_again() {
 }
 
 #[test]
-fn a_late_repetition_of_an_alignment_changes_nothing() {
+fn late_duplicate_alignment_changes_nothing() {
     let mut world = opened(2, 2);
     let (n1, n2) = (node("n1"), node("n2"));
     world.put(&n1, "a", "1");

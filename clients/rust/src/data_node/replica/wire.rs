@@ -1,6 +1,6 @@
-//! The messages between the nodes of a shard's copies, as JSON. docs/protocol.md has the rules.
+//! The messages between the nodes of a shard's copies, as JSON. docs/reference/protocol.md has the rules.
 //!
-//! Every request carries the sender's epoch. A copy that knows a higher one answers [`Answer::StaleEpoch`] and does nothing.
+//! Every request carries the sender's epoch. A copy that knows a higher one responds [`Answer::StaleEpoch`] and does nothing.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,14 +10,14 @@ pub use super::payload::{Alignment, Chunk, SameRun, Write};
 use super::tail::TailEntry;
 use crate::ids::{Epoch, Position};
 
-/// What a copy that is being filled has of the range that it asks for.
+/// Describes the entries that a copy being filled already has in the range that it requests.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct OwnRange {
-    /// The range ends with this key; `null`: with the last. It begins after the request's `after`.
+    /// The range ends with this key, or with the last key if `null`. It begins after the request's `after`.
     pub upto: Option<Key>,
-    /// Of all entries, in order of their keys.
+    /// The digest of all entries, in key order.
     pub digest: Digest,
-    /// Of each entry; asked for with `differs`.
+    /// The digest of each entry. Sent after the source has responded `differs`.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "super::digest_list")]
     pub entries: Option<Vec<Digest>>,
 }
@@ -26,61 +26,61 @@ pub struct OwnRange {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Request {
-    /// From the primary: adopt this epoch, and say how your log relates to mine.
+    /// Sent by the primary. The copy adopts the epoch, and reports how its log relates to the primary's.
     Adopt {
-        /// The primary's.
+        /// The primary's epoch.
         epoch: Epoch,
-        /// The primary's log in short ([`Tail::marks`](super::tail::Tail::marks)), with the writes under way.
+        /// A summary of the primary's log ([`Tail::marks`](super::tail::Tail::marks)), including writes in flight.
         marks: Vec<Position>,
     },
-    /// From the primary: become equal to me.
+    /// Sent by the primary to make the copy equal to its own.
     Align {
-        /// The primary's.
+        /// The primary's epoch.
         epoch: Epoch,
-        /// How.
+        /// The changes to apply.
         alignment: Alignment,
-        /// [`Digest::of_alignment`]; checked where it is.
+        /// [`Digest::of_alignment`]. Verified if present.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         digest: Option<Digest>,
     },
-    /// From the primary to a copy that is to be filled: adopt this epoch, what you have counts as incomplete, and from `base` on
-    /// I forward each write to you.
+    /// Sent by the primary to start a fill. The copy adopts the epoch and marks itself as not full. The primary forwards every
+    /// write after `base`.
     Open {
-        /// The primary's.
+        /// The primary's epoch.
         epoch: Epoch,
         /// The last position that is not forwarded.
         base: Position,
     },
-    /// From the primary: writes without a gap, or none to ask how far the copy is.
+    /// Sent by the primary to replicate consecutive writes. Without writes, it polls the copy's progress.
     Forward {
-        /// The primary's.
+        /// The primary's epoch.
         epoch: Epoch,
         /// The position before the first write.
         prev: Position,
         /// Ascending, gapless.
         writes: Vec<Write>,
-        /// [`Digest::of_forward`]; checked where it is.
+        /// [`Digest::of_forward`]. Verified if present.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         digest: Option<Digest>,
     },
-    /// From a copy that is being filled to an in-sync copy.
+    /// Sent by a copy that is being filled, to request a key range from an in-sync copy.
     Chunk {
-        /// The stream's.
+        /// The stream's epoch.
         epoch: Epoch,
-        /// The stream's; the source must be past it.
+        /// The stream's base, which the source must have reached.
         base: Position,
-        /// The last key of the chunk before.
+        /// The last key of the previous chunk.
         after: Option<Key>,
-        /// Upper bound of the answer's keys and values, exceeded by at most one entry.
+        /// The size limit for the response's keys and values, exceeded by at most one entry.
         max_bytes: u64,
-        /// What the asker has there already. A source that doesn't know this field sends everything.
+        /// What the requester already has in this range. A source that doesn't know this field sends everything.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         have: Option<Box<OwnRange>>,
     },
 }
 
 impl Request {
-    /// The sender's epoch.
+    /// Returns the sender's epoch.
     pub fn epoch(&self) -> Epoch {
         match self {
             Self::Adopt { epoch, .. }
@@ -91,7 +91,7 @@ impl Request {
         }
     }
 
-    /// Bytes of the keys and values that it brings.
+    /// Returns the bytes of keys and values in the request.
     pub(super) fn size_bytes(&self) -> u64 {
         let writes = match self {
             Self::Align { alignment, .. } => &alignment.writes,
@@ -101,19 +101,19 @@ impl Request {
         writes.iter().map(|write| write.size_bytes() as u64).sum()
     }
 
-    /// A `forward` with its digest.
+    /// Builds a `forward` with its digest.
     pub(super) fn forward(epoch: Epoch, prev: Position, writes: Vec<Write>) -> Self {
         let digest = Some(Digest::of_forward(prev, &writes));
         Self::Forward { epoch, prev, writes, digest }
     }
 
-    /// An `align` with its digest.
+    /// Builds an `align` with its digest.
     pub(super) fn align(epoch: Epoch, alignment: Alignment) -> Self {
         let digest = Some(Digest::of_alignment(&alignment));
         Self::Align { epoch, alignment, digest }
     }
 
-    /// Whether what it brings to be stored is what was sent. What has no digest counts as that.
+    /// Whether the payload matches its digest. A request without a digest counts as intact.
     pub(super) fn is_intact(&self) -> bool {
         match self {
             Self::Forward { prev, writes, digest: Some(digest), .. } => {
@@ -129,81 +129,81 @@ impl Request {
     }
 }
 
-/// An answer to a [`Request`]. What it says is on the answering node's disk.
+/// A response to a [`Request`]. The state that it reports is durable on the responding node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Answer {
-    /// To `adopt`: done.
+    /// Response to `adopt`: the epoch is adopted.
     Adopted {
         /// The adopted epoch.
         epoch: Epoch,
         /// The copy's last position.
         last: Position,
-        /// Whether the copy is complete up to `last`; not while it is being filled.
+        /// Whether the copy is complete up to `last`. False while it is being filled.
         full: bool,
-        /// The last position that both logs have; `null` when it lies before what is remembered.
+        /// The last position that both logs have; `null` if it is older than the retained tails.
         common: Option<Position>,
         /// The copy's log after `common`.
         tail: Vec<TailEntry>,
     },
-    /// To `align`, `open` and `forward`: the copy has everything up to here.
+    /// Response to `align`, `open` and `forward`: the copy has all writes up to `last`.
     Have {
         /// The adopted epoch.
         epoch: Epoch,
-        /// Up to here.
+        /// The copy's last position.
         last: Position,
         /// As in `adopted`.
         full: bool,
     },
-    /// To `align` and `forward`: it does not follow what the copy has; nothing was done.
+    /// Response to `align`, `open` and `forward`: the request does not follow the copy's log. Nothing was done.
     Gap {
         /// The adopted epoch.
         epoch: Epoch,
         /// The copy's last position.
         last: Position,
     },
-    /// To `chunk`.
+    /// Response to `chunk`.
     Chunk {
         /// The source's epoch.
         epoch: Epoch,
-        /// The range, but for the entries that `same` names.
+        /// The range, without the entries listed in `same`.
         chunk: Chunk,
-        /// Which of the request's `have.entries` belong to the range just as they are; ascending.
+        /// The entries of the request's `have.entries` that are identical at the source, in ascending order.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         same: Vec<SameRun>,
-        /// [`Digest::of_chunk`]; checked where it is.
+        /// [`Digest::of_chunk`]. Verified if present.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         digest: Option<Digest>,
     },
-    /// To a `chunk` with `have`: the source has the same there.
+    /// Response to a `chunk` with `have`: the source's range is identical.
     Same {
         /// The source's epoch.
         epoch: Epoch,
         /// As in `have`.
         upto: Option<Key>,
-        /// The last position that the source had when it read.
+        /// The source's last position when it read the range.
         at: Position,
         /// As in a chunk.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         total_bytes: Option<u64>,
     },
-    /// To a `chunk` with `have` but without its `entries`: it isn't the same. Ask again with them.
+    /// Response to a `chunk` with `have` but without `entries`: the range differs. Repeat the request with `entries`.
     Differs {
         /// The source's epoch.
         epoch: Epoch,
     },
-    /// To `chunk`: the source is not yet past the base; ask again later.
+    /// The copy can't handle the request yet, for example because a source has not reached the base. Retry later.
     NotYet {
         /// The source's epoch.
         epoch: Epoch,
     },
-    /// To anything: the answering node knows this higher epoch; nothing was done.
+    /// Response to any request: the node knows a higher epoch. Nothing was done.
     StaleEpoch {
-        /// The higher one.
+        /// The higher epoch.
         epoch: Epoch,
     },
-    /// To anything: there is no copy of the shard here, or not yet.
+    /// Response to any request: the node has no copy of the shard, or none yet.
     NoCopy,
-    /// To `align` and `forward`: what came isn't what was sent, by its digest. Nothing was done; send it again.
+    /// Response to `align` and `forward`: the payload does not match its digest. Nothing was done. Send the request again.
     Damaged,
 }

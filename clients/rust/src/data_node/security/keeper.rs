@@ -1,5 +1,6 @@
-//! One round of a data node's upkeep: its files, its certificate, its roster.
+//! One round of a data node's security maintenance: refreshing its files, certificate and roster.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use http::Method;
@@ -17,6 +18,8 @@ use crate::wire::security::{CertificateRequest, RosterResponse, SecurityReport};
 
 /// Timeouts of an attempt and of a call, in milliseconds. The next round repeats what has failed.
 const TIMEOUTS_MS: (u64, u64) = (1_000, 3_000);
+/// The delay between renewals if even a new certificate is due, which happens when the leader's clock differs from this node's.
+const RENEW_AGAIN_MS: u64 = 60_000;
 
 #[derive(Debug, thiserror::Error)]
 enum Failure {
@@ -32,7 +35,7 @@ impl Failure {
     }
 }
 
-/// What has come of a round.
+/// The result of a round.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Round {
     Failed,
@@ -51,8 +54,14 @@ pub(super) struct Keeper {
     is_unsaved: bool,
     /// What is wrong with the node's files.
     fault: Option<String>,
-    /// The status of the last failure, so that a new kind is logged at once, and its repeats.
+    /// The last failure's status, so that a new kind of failure is logged immediately, and the rate limit for its repeats.
     failures: (Option<u16>, Recurring),
+    /// Whether a control node responded in the last round.
+    is_in_contact: bool,
+    /// The access file's CA, while it is trusted in addition to those that came with the node's certificate.
+    extra_ca_pem: Option<String>,
+    /// Boot time until which a certificate that is merely due is not renewed.
+    renew_after_ms: u64,
 }
 
 impl Keeper {
@@ -72,6 +81,9 @@ impl Keeper {
             is_unsaved: false,
             fault: None,
             failures: Default::default(),
+            is_in_contact: false,
+            extra_ca_pem: None,
+            renew_after_ms: 0,
         }
     }
 
@@ -83,7 +95,8 @@ impl Keeper {
         let access = self.stored.access(self.config.access.as_deref());
         let own = self.config.own_certificate.iter().try_for_each(|own| self.credentials.load_own(own));
         let updated = self.ask_leader(access.as_ref().ok().and_then(Option::as_ref)).await;
-        // A full disk must not keep a revoked token alive, so changes are in force before they are saved.
+        self.is_in_contact = !matches!(&updated, Err(Failure::Control(error)) if error.status().is_none());
+        // A full disk must not keep a revoked token valid, so changes take effect before they are saved.
         let has_changed = self.is_unsaved;
         let saved = if has_changed { self.stored.write().await } else { Ok(()) };
         self.is_unsaved = saved.is_err();
@@ -112,36 +125,74 @@ impl Keeper {
     }
 
     async fn ask_leader(&mut self, access: Option<&Access>) -> Result<(), Failure> {
-        access.iter().try_for_each(|access| self.trust_newer_ca(access))?;
-        let is_due = self.credentials.validity().is_none_or(|validity| validity.is_due(now_ms()));
+        self.follow_access_file(access)?;
         match self.fetch_roster().await {
-            Ok(false) if !is_due => return Ok(()),
+            Ok(false) => return self.renew_if_due().await,
             Err(failure) if !failure.is_unauthorized() => return Err(failure),
-            Ok(_) | Err(_) => {}
+            Ok(true) | Err(_) => {}
         }
         self.renew_or_join(access.and_then(|access| access.token.as_ref())).await?;
+        // A rotation retires the old CA once the node reports the new one, so save it first. `update` retries a failed write. A
+        // node that has joined again keeps its stored roster for now, since a restored cluster may have yet to compare it.
+        if self.stored.roster.is_some() {
+            drop(self.stored.write().await);
+        }
         self.fetch_roster().await.map(drop)
     }
 
-    /// A node that was off during a whole rotation learns the new CA from its access file. An older CA never comes back that way.
-    fn trust_newer_ca(&self, access: &Access) -> Result<(), SecurityError> {
-        match &self.stored.current {
-            None => self.credentials.trust(&access.trust, &access.ca_pem),
-            Some((_, issued)) if access.generation() > Some(issued.stage.generation) => {
-                self.credentials.trust(&access.trust, &format!("{}{}", issued.ca_pem, access.ca_pem))
-            }
-            Some(_) => Ok(()),
+    /// Trusts the access file's CA if needed, so that a node that was offline during a rotation learns the current CA. An older
+    /// CA is never trusted again this way.
+    ///
+    /// Rotating two copies of the security directory produces two CAs with the same generation number, and either the file or the
+    /// node may have the abandoned one. So such a CA is trusted only while no control node responds.
+    fn follow_access_file(&mut self, access: Option<&Access>) -> Result<(), SecurityError> {
+        let Some((_, issued)) = &self.stored.current else {
+            return access.map_or(Ok(()), |access| self.credentials.trust(&access.trust, &access.ca_pem));
+        };
+        let is_needed = |access: &&Access| match access.generation().cmp(&Some(issued.stage.generation)) {
+            Ordering::Greater => true,
+            Ordering::Equal => !self.is_in_contact && !access.has_ca(issued.ca_sha256),
+            Ordering::Less => false,
+        };
+        let extra = access.filter(is_needed).map(|access| access.ca_pem.clone());
+        if extra != self.extra_ca_pem {
+            let all = format!("{}{}", issued.ca_pem, extra.as_deref().unwrap_or_default());
+            self.credentials.trust(&issued.trust, &all)?;
+            self.extra_ca_pem = extra;
         }
+        Ok(())
     }
 
-    /// Reports, and takes a changed roster. Returns whether a new certificate is needed.
+    /// Renews a certificate that is due but that the leader still accepts. If the node's or the leader's clock is wrong, the node
+    /// keeps its working certificate: a new one closes all its connections, and the other data nodes may reject it.
+    async fn renew_if_due(&mut self) -> Result<(), Failure> {
+        let is_due = |credentials: &Credentials| credentials.validity().is_none_or(|it| it.is_due(now_ms()));
+        let Some((key, _)) = self.stored.current.clone() else { return Ok(()) };
+        if !is_due(&self.credentials) || SystemClock.boot_ms() < self.renew_after_ms {
+            return Ok(());
+        }
+        let issued = self.request_certificate(&key, None).await?;
+        let offered = Credentials::of_node(&key, &issued)?;
+        if is_due(&offered) {
+            self.renew_after_ms = SystemClock.boot_ms() + RENEW_AGAIN_MS;
+            tracing::warn!(node = %self.node, "a new certificate is due for renewal at once: set the clock of this node or of the leader");
+        }
+        if offered.validity().is_some_and(|it| (it.from_ms..=it.until_ms).contains(&now_ms())) {
+            self.install(key, issued)?;
+        }
+        Ok(())
+    }
+
+    /// Sends the node's security report, and installs the roster if it has changed. Returns whether a new certificate is needed.
     async fn fetch_roster(&mut self) -> Result<bool, Failure> {
         let Some((_, issued)) = &self.stored.current else { return Ok(true) };
         let report = SecurityReport::new(&self.credentials, issued.stage, issued.ca_sha256, None);
         let roster_revision = self.stored.roster.as_ref().map_or(0, |roster| roster.revision);
-        let report = SecurityReport { fault: self.fault.clone(), roster_revision, ..report };
+        let report =
+            SecurityReport { fault: self.fault.clone(), roster_revision, clock_ms: Some(now_ms()), ..report };
         let answer: RosterResponse = self.post("roster", &report, None).await?;
         if let Some(roster) = answer.roster.map(Arc::new) {
+            super::former::report(&self.control, &self.node, &self.credentials.roster(), &roster).await?;
             self.credentials.set_roster(roster.clone());
             (self.stored.roster, self.is_unsaved) = (Some(roster), true);
         }
@@ -159,21 +210,40 @@ impl Keeper {
         self.stored.next_key = Some(key.clone());
         self.stored.write().await?;
         self.certify(key, token).await?;
-        // It may be another cluster's, of the same revision.
+        // The stored roster may be from another cluster and still have the same revision.
         self.stored.roster = None;
         Ok(())
     }
 
     async fn certify(&mut self, key: NodeKey, token: Option<&Token>) -> Result<(), Failure> {
+        let issued = self.request_certificate(&key, token).await?;
+        Ok(self.install(key, issued)?)
+    }
+
+    async fn request_certificate(&self, key: &NodeKey, token: Option<&Token>) -> Result<Issued, Failure> {
         let request = CertificateRequest { public_key_pem: key.public_pem().to_owned() };
         let issued: Issued = self.post("certificate", &request, token).await?;
-        if self.stored.current.as_ref().is_some_and(|(_, held)| issued.stage < held.stage) {
-            let why = "the leader has an older CA than this node: give all control nodes the present security directory";
+        // Stages can't order two different CAs with the same generation number.
+        let is_older_than = |held: &Issued| {
+            issued.stage.generation < held.stage.generation
+                || (issued.stage < held.stage && issued.ca_sha256 == held.ca_sha256)
+        };
+        if self.stored.current.as_ref().is_some_and(|(_, held)| is_older_than(held)) {
+            let why = format!(
+                "the leader has an older CA than this node: give all control nodes the present security directory. If that is lost, \
+                 stop this node, delete its security.json, run `ruvector-cluster nodes rekey {}`, and start it with a join token",
+                self.node
+            );
             return Err(SecurityError::new(why).into());
         }
+        Ok(issued)
+    }
+
+    fn install(&mut self, key: NodeKey, issued: Issued) -> Result<(), SecurityError> {
         self.credentials.install(&key, &issued)?;
         tracing::info!(node = %self.node, ca = %issued.stage, "a new certificate is in use");
         (self.stored.current, self.stored.next_key, self.is_unsaved) = (Some((key, issued)), None, true);
+        self.extra_ca_pem = None;
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! `security.json` in a data node's directory: its key, its certificate and the roster, replaced as a whole.
+//! The file `security.json` in a data node's directory. It holds the key, certificate and roster, and is replaced as a whole.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,15 +18,15 @@ pub(super) struct Stored {
     format: u32,
     /// The control nodes of the last access file.
     pub(super) urls: Vec<String>,
-    /// The key that is signed, with its certificate.
+    /// The signed key, with its certificate.
     pub(super) current: Option<(NodeKey, Issued)>,
-    /// The key that is to be signed by a join token. The cluster may have recorded it.
+    /// The key to be signed using a join token. The cluster may already have recorded it.
     pub(super) next_key: Option<NodeKey>,
     pub(super) roster: Option<Arc<Roster>>,
 }
 
 impl Stored {
-    /// An empty one where there is no file.
+    /// Reads the file in `dir`, or returns an empty state if there is none.
     pub(super) fn read(dir: &Path) -> Result<Self, SecurityError> {
         let path = dir.join(FILE);
         if !path.try_exists().map_err(|error| SecurityError::of_file(&path, error))? {
@@ -48,7 +48,7 @@ impl Stored {
             .map_err(SecurityError::new)?
     }
 
-    /// Reads the access file. A node that has joined does without one that was deleted.
+    /// Reads the access file. A node that has joined tolerates a deleted file.
     pub(super) fn access(&self, path: Option<&Path>) -> Result<Option<Access>, SecurityError> {
         let Some(path) = path.filter(|path| self.current.is_none() || path.exists()) else { return Ok(None) };
         let access = Access::read(path)?;
@@ -67,7 +67,7 @@ impl Stored {
         }
     }
 
-    /// The credentials to begin with. They hold no token: only the request to join carries one.
+    /// Returns the initial credentials. They hold no token, since only the join request carries one.
     pub(super) fn credentials(
         &mut self,
         access: Option<&Path>,

@@ -65,7 +65,7 @@ impl Writer {
         self.u8(2).u64(version)
     }
 
-    /// Compressed where that is shorter, as chitchat does it.
+    /// Compresses each block if that makes it shorter, as chitchat does.
     pub(in crate::gossip) fn pack(mut self, content: &Self) -> Self {
         for block in content.0.chunks(16_384) {
             let packed = zstd::bulk::compress(block, 0).unwrap();
@@ -113,22 +113,22 @@ fn messages_of_members_are_admitted() {
     assert!(admitted(&Writer::message(3)).is_ok());
 }
 
-/// Each of these makes chitchat 0.13 panic, forget or remember without end.
+/// Each of these makes chitchat 0.13 panic, lose state, or use unbounded memory.
 #[test]
 fn harmful_messages_are_refused() {
     let (a, me) = (member("data/a", 1), member("data/me", 9));
     let values = || Writer::default().updated(&a, 0, 0);
     let foreign = |writer: &Writer| assert_eq!(ack(writer), Err(Refusal::Foreign));
-    // The highest version of the member is below that of a value.
+    // The member's maximum version is below the version of one of its values.
     foreign(&values().value("k", "v", 10).max_version(5));
-    // A key that is cut within a character.
+    // A key that chitchat would slice inside a character.
     foreign(&values().value("é", "v", 1));
     foreign(&values().value("", "v", 1));
     foreign(&values().value("k", &"v".repeat(MAX_VALUE_BYTES + 1), 1));
-    // Counters next to an overflow.
+    // Counters close to overflow.
     foreign(&values().value("k", "v", u64::MAX));
     assert_eq!(syn(&Writer::default().digest(&a, u64::MAX, 0, 1)), Err(Refusal::Foreign));
-    // Repeated versions, a member twice, and versions that were forgotten.
+    // A repeated version, a duplicate member, and garbage-collected versions.
     foreign(&values().value("k", "v", 2).value("l", "v", 2));
     foreign(&values().updated(&a, 0, 0));
     foreign(&Writer::default().updated(&a, 7, 0).value("k", "v", 8));
@@ -136,17 +136,17 @@ fn harmful_messages_are_refused() {
     let many = |count: u64| (1..=count).fold(values(), |values, n| values.value("k", "v", n));
     assert!(ack(&many(MAX_VERSION)).is_ok());
     foreign(&many(MAX_VERSION + 1));
-    // Values of the reader itself.
+    // Values of the receiving node itself.
     let about_me = Writer::default().updated(&me, 0, 0).value("client_url", "http://elsewhere:1", 9);
     assert_eq!(ack(&about_me), Err(Refusal::Impersonates));
-    // Heartbeats of the reader that it will not have counted for hours: those that it does count would be taken for old.
+    // A heartbeat counter far ahead of the receiver's real one would make its real heartbeats look stale for hours.
     let ahead = |heartbeat| syn(&Writer::default().digest(&me, heartbeat, 0, 4));
     assert_eq!(ahead(MAX_COUNT), Err(Refusal::Impersonates));
     assert!(ahead(60).is_ok(), "a little ahead of what was read last");
 }
 
 #[test]
-fn a_packet_that_unpacks_to_too_much_is_refused() {
+fn decompression_bomb_is_rejected() {
     let zeros = Writer(vec![0; 65_535]);
     let block = zstd::bulk::compress(&zeros.0, 0).unwrap();
     let mut bomb = Writer::message(0);
@@ -160,7 +160,7 @@ fn a_packet_that_unpacks_to_too_much_is_refused() {
 }
 
 #[test]
-fn no_more_members_than_fit_are_remembered() {
+fn member_count_is_limited() {
     let known: BTreeSet<MemberId> = (0..MAX_MEMBERS).map(|n| member(&format!("data/{n}"), 1)).collect();
     let packet = |name: &str| {
         let digest = Writer::default().digest(&member(name, 1), 1, 0, 1);
@@ -170,9 +170,9 @@ fn no_more_members_than_fit_are_remembered() {
     assert_eq!(admit(&packet("data/new"), &own(), &known), Err(Refusal::TooMany));
 }
 
-/// chitchat sends the table of all members whole: its size is what limits a cluster.
+/// chitchat sends the digest of all members in one datagram, so the digest's size limits the cluster's size.
 #[test]
-fn a_table_of_as_many_members_as_are_remembered_fits_into_a_datagram() {
+fn digest_of_max_members_fits_into_a_datagram() {
     let mut digest = Writer::default();
     let mut noise = 1_u64;
     let mut draw = |below: u64| {
@@ -180,7 +180,7 @@ fn a_table_of_as_many_members_as_are_remembered_fits_into_a_datagram() {
         (noise >> 33) % below
     };
     for n in 0..MAX_MEMBERS as u64 {
-        // Started within a month, counting for that long, all over a /16.
+        // Members started within a month, have heartbeat counters to match, and are spread over a /16.
         let ip = [10, 1, u8::try_from(draw(256)).unwrap(), u8::try_from(draw(256)).unwrap()];
         let id = MemberId {
             name: format!("data/vectors-{n}"),

@@ -1,4 +1,4 @@
-//! Data nodes in this process: copies in memory, a network that is a map, and one coordinator.
+//! An in-process test cluster: data nodes with in-memory copies, a mock network, and one mock coordinator.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -123,7 +123,7 @@ impl NodeStore for Disk {
     }
 }
 
-/// Who is at which address.
+/// The mock network, which maps addresses to nodes.
 #[derive(Clone, Default)]
 struct Net(Arc<Mutex<BTreeMap<String, Weak<Copies<Disk>>>>>);
 
@@ -141,7 +141,7 @@ impl Messenger for Net {
     }
 }
 
-/// The tasks of a process: they end with it.
+/// The tasks of a simulated process. They are aborted when it ends.
 #[derive(Default)]
 struct Tasks(Mutex<Vec<AbortOnDropHandle<()>>>);
 
@@ -170,7 +170,7 @@ pub(super) struct Cluster {
     processes: BTreeMap<u64, Process>,
 }
 
-/// Tries until it is so.
+/// Retries `attempt` until it returns true.
 pub(super) async fn retried<F: Future<Output = bool>>(attempt: impl Fn() -> F) {
     for _ in 0..5_000 {
         if attempt().await {
@@ -182,7 +182,7 @@ pub(super) async fn retried<F: Future<Output = bool>>(attempt: impl Fn() -> F) {
 }
 
 impl Cluster {
-    /// `count` nodes with shards of two copies, all opened.
+    /// Starts `count` nodes, and waits until all shards are initialized with two copies each.
     pub(super) async fn start(count: u64) -> Self {
         let coordinator = Coordinator::new(CoordinatorOptions::default());
         let (net, disks, processes) = (Net::default(), BTreeMap::new(), BTreeMap::new());
@@ -220,13 +220,13 @@ impl Cluster {
         self.processes.insert(n, Process { copies, lease, tasks });
     }
 
-    /// As SIGKILL does.
+    /// Stops the node abruptly, as SIGKILL would.
     pub(super) fn kill(&mut self, n: u64) {
         self.net.0.lock().unwrap().remove(&format!("d{n}:1"));
         assert!(self.processes.remove(&n).is_some());
     }
 
-    /// Nothing is left on its disk, but for its name.
+    /// Erases the node's disk. The node keeps its identity.
     pub(super) fn wipe(&mut self, n: u64) {
         self.disks.insert(n, Disk::default());
     }
@@ -246,7 +246,7 @@ impl Cluster {
         process.copies.write(SHARD, None, vec![write]).await.pop().unwrap()
     }
 
-    /// Writes to shard 0 wherever its primary is, until that is acknowledged.
+    /// Writes to the current primary of shard 0, retrying until the write is acknowledged.
     pub(super) async fn write(&self, key: &str) {
         retried(|| async { matches!(self.write_once(key).await, Outcome::Done { .. }) }).await;
     }

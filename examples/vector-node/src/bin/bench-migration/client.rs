@@ -1,4 +1,4 @@
-//! The client of the vector nodes: each request is sent once, to one node; nothing is repeated.
+//! The client for the vector nodes. It sends each request once, to one node, and never retries.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use vector_node::api::SHARD_EPOCH;
 use crate::keys::{KeyIndex, Keys, Written, point, version_of};
 use crate::record::{Kind, Records, Sample};
 
-/// A request that takes longer has failed: more than the 10 s for which a node holds it.
+/// Longer than the 10 s for which a node may hold a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// Neighbours that a search asks for.
+/// Number of neighbours that a search requests.
 const NEIGHBOURS: usize = 10;
 
 #[derive(Deserialize)]
@@ -37,7 +37,7 @@ struct Searched {
 /// Why a request failed.
 struct Failed {
     why: String,
-    /// Nothing was done, for certain.
+    /// Whether the request certainly had no effect.
     nothing_done: bool,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct DataClient {
 }
 
 impl DataClient {
-    /// A client that writes down what it does.
+    /// Creates a client that records its requests in `records`.
     pub(crate) fn new(keys: std::sync::Arc<Keys>, records: Records) -> Result<Self> {
         let http = reqwest::Client::builder()
             .no_proxy()
@@ -60,17 +60,15 @@ impl DataClient {
         Ok(Self { http, keys, records })
     }
 
-    /// The keys that it is about.
     pub(crate) fn keys(&self) -> &Keys {
         &self.keys
     }
 
-    /// Where it writes things down.
     pub(crate) fn records(&self) -> &Records {
         &self.records
     }
 
-    /// Writes many points, for loading: not counted.
+    /// Writes a batch of points for the initial load. The request is not recorded.
     pub(crate) async fn load(&self, addr: &str, keys: &[KeyIndex]) -> Result<(), String> {
         let points: Vec<Value> = keys.iter().map(|key| point(self.keys.name(*key), 1)).collect();
         let sent = self.post(addr, "/v1/vectors", &json!({ "points": points })).await;
@@ -82,7 +80,7 @@ impl DataClient {
         Ok(())
     }
 
-    /// Writes `version` of a key at the node of `addr`; says what came of it.
+    /// Writes `version` of a key through the node at `addr`. Returns the outcome and the epoch.
     pub(crate) async fn write(&self, addr: &str, key: KeyIndex, version: u32) -> (Written, Option<Epoch>) {
         let called = self.records.now();
         let body = json!({ "points": [point(self.keys.name(key), version)] });
@@ -106,7 +104,7 @@ impl DataClient {
         (written, epoch)
     }
 
-    /// Reads a key at the node of `addr`; the version that was found, if any, and its epoch, where it was answered.
+    /// Reads a key through the node at `addr`. Returns the version found, if any, and the epoch, or `None` if the request failed.
     pub(crate) async fn fetch(&self, addr: &str, key: KeyIndex) -> Option<(Option<u32>, Option<Epoch>)> {
         let called = self.records.now();
         let (name, shard) = (self.keys.name(key), Some(self.keys.shard(key)));
@@ -125,7 +123,7 @@ impl DataClient {
         }
     }
 
-    /// Reads a key that has one writer, and judges what was found.
+    /// Reads a key that has a single writer, and checks the result.
     pub(crate) async fn read(&self, addr: &str, key: KeyIndex) {
         let before = self.keys.versions(key).acknowledged;
         let Some((version, epoch)) = self.fetch(addr, key).await else { return };
@@ -139,7 +137,7 @@ impl DataClient {
         }
     }
 
-    /// Searches for a key that never changes, and judges what was found.
+    /// Searches for a key that never changes, and checks the result.
     pub(crate) async fn search(&self, addr: &str, key: KeyIndex) {
         let called = self.records.now();
         let name = self.keys.name(key);
@@ -188,11 +186,11 @@ async fn answered(sent: Result<reqwest::Response, reqwest::Error>) -> Result<(Va
     let epoch = response.headers().get(SHARD_EPOCH).and_then(|value| value.to_str().ok()?.parse().ok());
     let text = response.text().await.map_err(lost)?;
     if status == StatusCode::NOT_FOUND {
-        // An answer, if a wrong one: every key was written.
+        // This counts as a response, but a wrong one, because every key was written.
         return Ok((Value::Null, epoch.map(Epoch)));
     }
     if !status.is_success() {
-        // Refused as unavailable, but perhaps after some of it was done elsewhere: known only of single points.
+        // A 503 guarantees that nothing was done only for a single point. A batch may have been partly written.
         let nothing_done = status == StatusCode::SERVICE_UNAVAILABLE;
         return Err(Failed { why: format!("{status} {text}"), nothing_done });
     }
@@ -201,7 +199,7 @@ async fn answered(sent: Result<reqwest::Response, reqwest::Error>) -> Result<(Va
     Ok((body, epoch.map(Epoch)))
 }
 
-/// An error with its causes.
+/// Formats an error with its causes.
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

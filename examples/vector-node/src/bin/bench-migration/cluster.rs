@@ -1,4 +1,4 @@
-//! The cluster under test, as its control nodes tell of it: started, asked, and told to move shards.
+//! Starts the cluster under test, and queries it and moves its shards through the control nodes.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::time::Instant;
 
-/// Anything that is waited for longer has failed.
+/// Timeout for each wait.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
-/// Between two looks.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// The control nodes' client.
+/// A client for the control nodes.
 #[derive(Clone)]
 pub(crate) struct Cluster {
     control: ControlClient,
@@ -38,14 +38,13 @@ impl Cluster {
         }
         let cluster = Self { control };
         cluster.wait_for_rest(processes, vector_nodes).await?;
-        // What moves is what this benchmark moves.
+        // Disable balancing, so that only this benchmark moves shards.
         let policy = RebalancePolicy { enabled: false, ..cluster.get("/v1/rebalance/policy").await? };
         let call = Call::write(Method::PUT, "/v1/rebalance/policy", &policy)?;
         cluster.control.send::<serde_json::Value>(&call).await?;
         Ok(cluster)
     }
 
-    /// The client.
     pub(crate) fn control(&self) -> &ControlClient {
         &self.control
     }
@@ -55,12 +54,12 @@ impl Cluster {
         Ok(self.control.send(&Call::get(path)).await.with_context(|| path.to_owned())?.body)
     }
 
-    /// The map, linearizable.
+    /// Reads the map linearizably.
     pub(crate) async fn map(&self) -> Result<ShardMap> {
         self.get("/v1/map").await
     }
 
-    /// Waits until all copies are in sync on so many nodes and nothing moves.
+    /// Waits until `nodes` nodes are healthy, all copies are in sync, and no shard is migrating.
     pub(crate) async fn wait_for_rest(&self, processes: &mut Processes, nodes: u16) -> Result<()> {
         let begun = Instant::now();
         loop {
@@ -82,8 +81,8 @@ impl Cluster {
         }
     }
 
-    /// Asks for a migration of `shard`'s primary to `to`; where `to` holds a copy that is in sync, of the primaryship alone.
-    /// Waits, within a bound, while what an earlier one left there is being deleted.
+    /// Requests a migration of the primary of `shard` to `to`. If `to` has an in-sync copy, only the primary role moves. Retries,
+    /// up to a timeout, while `to` is still deleting a copy from an earlier migration.
     pub(crate) async fn migrate(&self, shard: ShardId, to: &NodeId) -> Result<Migration> {
         let request = MigrateRequest { shard, to: to.clone(), from: None, if_epoch: None };
         let begun = Instant::now();
@@ -115,7 +114,7 @@ impl Cluster {
     }
 }
 
-/// Shards that `node` leads.
+/// Returns the shards whose primary is `node`.
 pub(crate) fn led_by(map: &ShardMap, node: &NodeId) -> Vec<ShardId> {
     let shards = (0..).map(ShardId).zip(&map.shards);
     shards.filter(|(_, shard)| shard.primary.as_ref() == Some(node)).map(|(id, _)| id).collect()

@@ -1,8 +1,8 @@
-//! A primary's node that is killed, and one that is paused past its lease, both under load.
+//! Injects two faults under load: kills a primary's node, and pauses one until its lease has expired.
 //!
-//! Of each shard that the node led, a writer of its own finds out when writes are acknowledged again. While a node is paused,
-//! clients go on sending requests to it alone: they wait in its socket, and once it goes on it must not answer them as the
-//! primary that it no longer is.
+//! For each shard that the node was primary for, a dedicated writer measures when writes are acknowledged again. While a node is
+//! paused, clients keep sending requests directly to it. They queue in its socket, and after it resumes it must not serve them as
+//! the deposed primary.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,18 +22,18 @@ use crate::keys::Written;
 use crate::load::Targets;
 use crate::record::{Records, Spread};
 
-/// Clients of the history.
+/// Number of clients whose operations form the history.
 const CLIENTS: u32 = 6;
-/// Before a write that failed is followed by another.
+/// The delay before a failed write is retried.
 const RETRY: Duration = Duration::from_millis(5);
-/// Between two requests to a paused node, for each of its shards.
+/// The interval between requests to a paused node, per shard.
 const PROBE: Duration = Duration::from_millis(100);
-/// One round of those in so many writes. What comes of writes that are given up is unknown, and an order of many such of one key
-/// can't be searched.
+/// One in this many probe rounds writes. An abandoned write has an unknown outcome, and many of those on one key make the
+/// linearizability search intractable.
 const PROBE_WRITES_IN: usize = 10;
-/// How long things go on before and after.
+/// How long the load runs before and after a fault.
 const CALM: Duration = Duration::from_secs(2);
-/// Writes that are not acknowledged again after so long never are.
+/// Timeout for writes to resume.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The cluster and its clients.
@@ -47,19 +47,19 @@ pub(crate) struct Faults<'a> {
     pub(crate) nodes: &'a [(NodeId, String)],
 }
 
-/// What came of a fault.
+/// The measured effect of a fault.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Suffered {
-    /// From the fault to the first acknowledged write, in milliseconds, over the shards that the node led.
+    /// Milliseconds from the fault to the first acknowledged write, over the shards that the node was primary for.
     pub(crate) resumed_ms: Spread,
     /// Requests that failed meanwhile.
     pub(crate) failed: usize,
-    /// Requests that were sent to the paused node while it was.
+    /// Requests sent to the node while it was paused.
     pub(crate) probes: usize,
 }
 
 impl Faults<'_> {
-    /// Kills the node that leads the most shards, and starts it again.
+    /// Kills the node with the most primaries, and restarts it.
     pub(crate) async fn kill(&self, processes: &mut Processes) -> Result<Suffered> {
         let (victim, addr, led) = self.victim().await?;
         let (stop, mut clients) = self.begin(&format!("{victim} is killed with SIGKILL"));
@@ -80,7 +80,7 @@ impl Faults<'_> {
         Ok(Suffered { resumed_ms, failed: self.records.failures(from, to).len(), probes: 0 })
     }
 
-    /// Pauses the node that leads the most shards until others lead them, and lets it go on.
+    /// Pauses the node with the most primaries until they have failed over, then resumes it.
     pub(crate) async fn pause(&self, processes: &mut Processes) -> Result<Suffered> {
         let (victim, addr, led) = self.victim().await?;
         let (stop, mut clients) = self.begin(&format!("{victim} is paused with SIGSTOP"));
@@ -94,7 +94,7 @@ impl Faults<'_> {
         let probes = self.start_probes(&addr, &led, &probing);
         let resumed = self.resumed(&led, paused).await;
         tokio::time::sleep(CALM).await;
-        // Whatever happens, it is not left paused.
+        // Resume the node before checking for errors, so that it is never left paused.
         processes.resume(victim.as_str())?;
         let resumed_ms = resumed?;
         self.narrator.say(format!("{victim} goes on after {}", spell(paused.elapsed())));
@@ -137,7 +137,7 @@ impl Faults<'_> {
         Ok((node.clone(), addr.clone(), led))
     }
 
-    /// How long after `since` a write of each of `shards` was acknowledged.
+    /// Measures how long after `since` each of `shards` acknowledges a write.
     async fn resumed(&self, shards: &[ShardId], since: Instant) -> Result<Spread> {
         let mut writers = JoinSet::new();
         for shard in shards {
@@ -155,7 +155,8 @@ impl Faults<'_> {
         Ok(Spread::of(all.context("some shard's writes are not acknowledged again")?))
     }
 
-    /// Sends reads and writes of the shards to the node alone, until `stop`; says how many, once all were answered or given up.
+    /// Sends reads and writes for the shards directly to the node, until `stop`. Returns their number once all have completed or
+    /// timed out.
     fn start_probes(
         &self,
         addr: &str,
@@ -172,7 +173,7 @@ impl Faults<'_> {
                     break;
                 }
                 for shard in &led {
-                    // The first is for the writer that finds out when writes resume.
+                    // The first key belongs to the writer that measures when writes resume.
                     let keys = client.keys().judged(*shard).skip(1);
                     let key = keys.clone().nth(round % keys.len()).unwrap_or_default();
                     let (client, history, addr) = (client.clone(), history.clone(), addr.clone());

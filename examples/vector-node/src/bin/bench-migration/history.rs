@@ -1,7 +1,6 @@
-//! Clients that write and read a few keys of each shard, all of them all keys, and what they saw: a history that the checkers
-//! judge.
+//! Clients that concurrently write and read a few shared keys of each shard, and record a history for the checkers.
 //!
-//! Event numbers come from one counter, drawn before a request is sent and after its answer was read, so an operation that
+//! Event numbers come from one counter, incremented before a request is sent and after its response is read. So an operation that
 //! ended before another one began has the lower number.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -19,21 +18,21 @@ use crate::client::DataClient;
 use crate::keys::{KeyIndex, Written};
 use crate::load::Targets;
 
-/// Between two operations of one client.
+/// The delay between two operations of one client.
 const PAUSE: Duration = Duration::from_millis(8);
 
-/// Everything that was done; clones share it.
+/// All recorded operations. Clones share them.
 #[derive(Clone)]
 pub(crate) struct History {
     events: Arc<AtomicU64>,
     ops: Arc<Mutex<Vec<DataOp>>>,
     process: Arc<AtomicU32>,
-    /// Which node answered is not told, nor at which position; the checker used here looks at neither.
+    /// A placeholder, because responses name neither the serving node nor the position. The checker used here needs neither.
     unnamed: NodeId,
 }
 
 impl History {
-    /// It begins with the values that the keys have, as written by one client before all others.
+    /// Starts the history with the keys' current values, recorded as writes that precede all other operations.
     pub(crate) fn begin(client: &DataClient) -> Result<Self> {
         let history = Self {
             events: Arc::new(AtomicU64::new(1)),
@@ -50,7 +49,7 @@ impl History {
         Ok(history)
     }
 
-    /// A client that has done nothing yet.
+    /// Allocates the id of a new client.
     pub(crate) fn process(&self) -> u32 {
         self.process.fetch_add(1, Ordering::SeqCst)
     }
@@ -69,7 +68,7 @@ impl History {
         self.lock().push(DataOp { process, span, shard, key, act });
     }
 
-    /// A write, sent to `addr`; what came of it.
+    /// Sends a write to `addr`, records it, and returns its outcome.
     pub(crate) async fn write(
         &self,
         client: &DataClient,
@@ -85,7 +84,7 @@ impl History {
         outcome
     }
 
-    /// A read, sent to `addr`.
+    /// Sends a read to `addr`, and records it.
     pub(crate) async fn read(&self, client: &DataClient, process: u32, addr: &str, key: KeyIndex) {
         let call = self.event();
         let read = client.fetch(addr, key).await;
@@ -99,7 +98,7 @@ impl History {
         self.push(client, process, span, key, DataAct::Read(read));
     }
 
-    /// Starts `count` clients that ask any of `targets`, until `stop`.
+    /// Starts `count` clients that send requests to random `targets` until `stop`.
     pub(crate) fn start_clients(
         &self,
         count: u32,
@@ -126,7 +125,7 @@ impl History {
         clients
     }
 
-    /// How many operations, and what is wrong with them: an order of each key's operations must explain every answer.
+    /// Checks each key's operations for linearizability. Returns the number of operations and the violations.
     pub(crate) fn judge(&self) -> (usize, Vec<String>) {
         let ops = self.lock();
         let violations = wgl::check_data(&ops, Bounds::default());

@@ -1,11 +1,11 @@
-//! The keys of the run, what they are for, and what was promised of each.
+//! The keys of a run, their roles, and the acknowledged versions of each.
 //!
-//! Every shard has as many keys as every other, all written once before anything is measured. Of these, some are written
-//! again and again by the load, one by the writer of a shard that moves, some by the clients whose history is judged; the
-//! rest never change, so that a search for one of them has one right answer.
+//! Each shard has the same number of keys, all written once before measuring starts. The load repeatedly writes some of them. One
+//! belongs to the writer that runs while the shard moves, and some to the clients whose history is checked. The rest never
+//! change, so a search for one of them has exactly one right result.
 //!
-//! A value carries its version, which no other write of the key has. A key has one write under way at a time, those of the
-//! history apart; once the outcome of one is unknown, the load writes it no more.
+//! A value carries its version, which is unique per key. A key has at most one write in flight, except for the keys of the
+//! history. The load stops writing a key once a write to it has an unknown outcome.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -15,28 +15,28 @@ use serde_json::{Value, json};
 
 /// Components of each vector.
 pub(crate) const DIMENSIONS: usize = 128;
-/// Keys of a shard for the clients whose history is judged.
+/// Keys per shard for the clients whose history is checked.
 const JUDGED: usize = 8;
-/// One key in so many is written by the load.
+/// The load writes one in this many keys.
 const LIVE_IN: usize = 10;
 
-/// A key by its place.
+/// The index of a key.
 pub(crate) type KeyIndex = usize;
 
-/// How far the writes of a key are.
+/// The write progress of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Versions {
     /// The highest acknowledged.
     pub(crate) acknowledged: u32,
     /// The highest sent.
     pub(crate) attempted: u32,
-    /// Sent, with an outcome that nobody knows.
+    /// Versions whose write has an unknown outcome.
     pub(crate) unknown: Vec<u32>,
     busy: bool,
 }
 
 impl Versions {
-    /// Whether a read may find `version` that was called when `before` stood, and returned at these.
+    /// Returns whether a read may see `version`. `before` was acknowledged when the read started, and `self` is as of its end.
     pub(crate) fn allow(&self, before: u32, version: u32) -> bool {
         (before..=self.attempted).contains(&version) || self.unknown.contains(&version)
     }
@@ -50,7 +50,7 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// `per_shard` keys of each of `shards` shards.
+    /// Generates `per_shard` keys for each of `shards` shards.
     pub(crate) fn new(shards: u32, per_shard: usize) -> Self {
         let mut by_shard: Vec<Vec<String>> = vec![Vec::new(); shards as usize];
         let mut missing = by_shard.len() * per_shard;
@@ -70,22 +70,19 @@ impl Keys {
         Self { names, per_shard, versions }
     }
 
-    /// How many.
     pub(crate) fn count(&self) -> usize {
         self.names.len()
     }
 
-    /// How many shards.
+    /// Returns the number of shards.
     pub(crate) fn shards(&self) -> u32 {
         u32::try_from(self.names.len() / self.per_shard).unwrap_or(u32::MAX)
     }
 
-    /// Its name.
     pub(crate) fn name(&self, key: KeyIndex) -> &str {
         &self.names[key]
     }
 
-    /// Its shard.
     pub(crate) fn shard(&self, key: KeyIndex) -> ShardId {
         ShardId(u32::try_from(key / self.per_shard).unwrap_or(u32::MAX))
     }
@@ -95,20 +92,20 @@ impl Keys {
         shard.0 as usize * self.per_shard
     }
 
-    /// The keys of `shard` whose history is judged.
+    /// The keys of `shard` whose history is checked.
     pub(crate) fn judged(&self, shard: ShardId) -> std::ops::Range<KeyIndex> {
         let first = self.moving(shard) + 1;
         first..first + JUDGED
     }
 
-    /// A key that the load writes, by `choice`.
+    /// Picks a key that the load writes, using the random number `choice`.
     pub(crate) fn live(&self, choice: usize) -> KeyIndex {
         let live = self.per_shard / LIVE_IN;
         let (shard, place) = (choice % self.shards() as usize, choice / self.shards() as usize % live);
         shard * self.per_shard + 1 + JUDGED + place
     }
 
-    /// A key that never changes, by `choice`.
+    /// Picks a key that never changes, using the random number `choice`.
     pub(crate) fn still(&self, choice: usize) -> KeyIndex {
         let first = 1 + JUDGED + self.per_shard / LIVE_IN;
         let (shard, place) = (choice % self.shards() as usize, choice / self.shards() as usize);
@@ -119,12 +116,12 @@ impl Keys {
         self.versions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How far it is.
+    /// Returns the key's write progress.
     pub(crate) fn versions(&self, key: KeyIndex) -> Versions {
         self.lock()[key].clone()
     }
 
-    /// The next version to write; none while another write is under way, or the outcome of one is unknown.
+    /// Returns the next version to write, or `None` if a write is in flight or had an unknown outcome.
     pub(crate) fn attempt(&self, key: KeyIndex) -> Option<u32> {
         let versions = &mut self.lock()[key];
         if versions.busy || !versions.unknown.is_empty() {
@@ -135,14 +132,14 @@ impl Keys {
         Some(versions.attempted)
     }
 
-    /// A version of a judged key, which may have several writes under way.
+    /// Returns the next version of a history key, which may have several writes in flight.
     pub(crate) fn attempt_judged(&self, key: KeyIndex) -> u32 {
         let versions = &mut self.lock()[key];
         versions.attempted += 1;
         versions.attempted
     }
 
-    /// What came of a write.
+    /// Records the outcome of a write.
     pub(crate) fn settle(&self, key: KeyIndex, version: u32, outcome: Written) {
         let versions = &mut self.lock()[key];
         versions.busy = false;
@@ -154,20 +151,20 @@ impl Keys {
     }
 }
 
-/// What came of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Written {
     /// It was acknowledged.
     Yes,
-    /// It was refused, and nothing was done.
+    /// It was rejected, and had no effect.
     No,
-    /// It may or may not be there.
+    /// It may or may not have taken effect.
     Unknown,
 }
 
-/// The vector of a key's version: small exact numbers, the version first.
+/// Returns the vector for a version of a key. Its components are small exact numbers, and the first one is the version.
 pub(crate) fn vector_of(name: &str, version: u32) -> Vec<f32> {
-    // FNV-1a, then a step of splitmix64 a component.
+    // Seed with FNV-1a, then take one splitmix64 step per component.
     let seed = name
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
@@ -184,7 +181,7 @@ pub(crate) fn vector_of(name: &str, version: u32) -> Vec<f32> {
     vector
 }
 
-/// The version that a vector carries, where it is one of the key's.
+/// Returns the version in a vector, if the vector belongs to this key.
 pub(crate) fn version_of(name: &str, vector: &[f32]) -> Option<u32> {
     let version = *vector.first()? as u32;
     (vector_of(name, version) == vector).then_some(version)
@@ -217,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vector_tells_its_version_and_no_other_keys() {
+    fn vector_encodes_its_key_and_version() {
         let vector = vector_of("v7", 77);
         assert_eq!((version_of("v7", &vector), version_of("v8", &vector)), (Some(77), None));
         let through_json: Vec<f32> = serde_json::from_value(json!(vector)).unwrap();
@@ -225,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_written_by_one_at_a_time_and_not_after_an_unknown_outcome() {
+    fn key_has_one_write_in_flight_and_none_after_unknown_outcome() {
         let keys = Keys::new(1, 100);
         assert_eq!(keys.attempt(20), Some(1));
         assert_eq!(keys.attempt(20), None);

@@ -1,5 +1,5 @@
-//! The steady load: reads, writes and searches that arrive at fixed rates whether or not earlier ones were answered, each at
-//! a node drawn at random; and, before it, how much of the same mix the machine bears.
+//! The steady, open-loop load: reads, writes and searches arrive at fixed rates, each at a random node. A closed-loop trial first
+//! measures the machine's capacity for the same mix.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -13,28 +13,28 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::client::DataClient;
 use crate::record::Kind;
 
-/// Of so many requests,
+/// The request mix is defined per this many requests.
 const MIX: u64 = 400;
-/// so many are writes,
+/// Writes per `MIX` requests.
 const WRITES: u64 = 160;
-/// and so many searches, each of which reads all vectors; the others are reads.
+/// Searches per `MIX` requests. Each reads all vectors. The remaining requests are reads.
 const SEARCHES: u64 = 1;
-/// Requests under way; one more has failed.
+/// Maximum number of requests in flight. Further ones count as failed.
 const MAX_UNDER_WAY: usize = 2_048;
-/// Clients that find out what the machine bears, each with one request under way.
+/// Number of clients in the capacity trial, each with one request in flight.
 const CLIENTS: usize = 16;
 
-/// Requests a second.
+/// Requests per second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate(pub(crate) u64);
 
 impl Rate {
-    /// So many percent of it.
+    /// Returns `percent` percent of this rate, and at least 10.
     pub(crate) fn share(self, percent: u64) -> Self {
         Self((self.0 * percent / 100).max(10))
     }
 
-    /// In words.
+    /// Formats the rate with its mix.
     pub(crate) fn spell(self) -> String {
         let part = |of: u64| self.0 as f64 * of as f64 / MIX as f64;
         let reads = part(MIX - WRITES - SEARCHES);
@@ -47,36 +47,35 @@ impl Rate {
     }
 }
 
-/// The nodes that requests go to; clones share them.
+/// The nodes that receive requests. Clones share the list.
 #[derive(Clone)]
 pub(crate) struct Targets(Arc<RwLock<Vec<String>>>);
 
 impl Targets {
-    /// These addresses.
     pub(crate) fn new(addrs: Vec<String>) -> Self {
         Self(Arc::new(RwLock::new(addrs)))
     }
 
-    /// One of them.
+    /// Returns a random address.
     pub(crate) fn any(&self) -> String {
         let addrs = self.0.read().unwrap_or_else(PoisonError::into_inner);
         addrs[rand::rng().random_range(0..addrs.len())].clone()
     }
 
-    /// No more requests to this one.
+    /// Stops sending requests to `addr`.
     pub(crate) fn leave_out(&self, addr: &str) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).retain(|other| other != addr);
     }
 
-    /// Requests to this one again.
+    /// Resumes sending requests to `addr`.
     pub(crate) fn take_in(&self, addr: &str) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).push(addr.to_owned());
     }
 }
 
-/// What the `turn`th request is for: the same mix in any stretch of them.
+/// Returns the kind of request number `turn`. Any `MIX` consecutive requests have the same mix.
 fn kind_of(turn: u64) -> Kind {
-    // A step that is prime to the mix spreads each kind.
+    // A step that is coprime to `MIX` interleaves the kinds.
     match turn * 37 % MIX {
         place if place < WRITES => Kind::Write,
         place if place < WRITES + SEARCHES => Kind::Search,
@@ -90,7 +89,7 @@ async fn request(client: &DataClient, target: &str, kind: Kind) {
     match kind {
         Kind::Search => client.search(target, keys.still(choice)).await,
         Kind::Read => {
-            // Half of them of keys that are written.
+            // Half of the reads go to keys that the load writes.
             let key = if choice % 2 == 0 { keys.live(choice / 2) } else { keys.still(choice / 2) };
             client.read(target, key).await;
         }
@@ -109,7 +108,7 @@ async fn request(client: &DataClient, target: &str, kind: Kind) {
     }
 }
 
-/// Requests a second that are answered when each client asks again as soon as it was answered.
+/// Measures the closed-loop throughput: each client sends its next request as soon as it has a response.
 pub(crate) async fn capacity(client: &DataClient, targets: &Targets, duration: Duration) -> Rate {
     let (turns, answered) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let deadline = Instant::now() + duration;
@@ -129,21 +128,20 @@ pub(crate) async fn capacity(client: &DataClient, targets: &Targets, duration: D
     Rate(answered.load(Ordering::Relaxed) * 1_000 / (duration.as_millis() as u64).max(1))
 }
 
-/// A load that goes on until it is stopped.
+/// A load that runs until it is stopped.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
     arrivals: tokio::task::JoinHandle<()>,
 }
 
 impl Load {
-    /// Begins.
     pub(crate) fn start(client: DataClient, targets: Targets, rate: Rate) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let arrivals = tokio::spawn(arrive(client, targets, rate, stop.clone()));
         Self { stop, arrivals }
     }
 
-    /// No more requests; those under way are waited for.
+    /// Stops sending requests, and waits for those in flight.
     pub(crate) async fn stop(self) {
         self.stop.store(true, Ordering::Relaxed);
         self.arrivals.await.ok();
@@ -152,7 +150,7 @@ impl Load {
 
 async fn arrive(client: DataClient, targets: Targets, rate: Rate, stop: Arc<AtomicBool>) {
     let mut ticks = tokio::time::interval(Duration::from_micros(1_000_000 / rate.0.max(1)));
-    // Whatever should have arrived meanwhile arrives at once.
+    // After a delay, send the missed requests in a burst.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let room = Arc::new(Semaphore::new(MAX_UNDER_WAY));
     let mut under_way = JoinSet::new();
@@ -181,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_stretch_of_requests_have_the_same_mix() {
+    fn consecutive_requests_have_the_same_mix() {
         for from in [0, 7, 250] {
             let of = |kind| (from..from + MIX).filter(|turn| kind_of(*turn) == kind).count() as u64;
             assert_eq!((of(Kind::Write), of(Kind::Search)), (WRITES, SEARCHES));

@@ -1,8 +1,8 @@
-//! What `scripts/bench.sh migration` runs: a cluster of processes on loopback under a steady load, whose primaries are moved
-//! one after the other, then killed and paused; what that cost, and whether any answer was wrong.
+//! The benchmark behind `scripts/bench.sh migration`. It runs a cluster of processes on loopback under a steady load, moves
+//! primaries one by one, then kills one node and pauses one. It reports the cost, and whether any response was wrong.
 //!
-//! It exits with 1 if a request failed while primaries moved, or anything was lost, stale, twice there, or answered under an
-//! epoch that had ended; missed goals of time are named. However it ends, no process stays behind.
+//! It exits with 1 if a request failed while primaries moved, or if anything was lost, stale, duplicated or served under an
+//! outdated epoch. Missed latency goals are only reported. It always stops all processes before it exits.
 
 mod client;
 mod cluster;
@@ -53,13 +53,11 @@ fn at_least_hundred(text: &str) -> Result<usize, String> {
     if number < 100 { Err("a shard has at least 100 vectors".to_owned()) } else { Ok(number) }
 }
 
-/// Shards.
 const SHARDS: u32 = 8;
-/// Copies of each.
+/// The replication factor.
 const COPIES: u32 = 3;
-/// Vector nodes.
 const VECTOR_NODES: u16 = 4;
-/// Of data nodes; the default.
+/// The failure timeout for data nodes. This is the default value.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tokio::main]

@@ -1,5 +1,4 @@
-//! Migrations of primaries, one after the other, each under a writer of the moving shard that writes again as soon as it was
-//! acknowledged.
+//! Migrates primaries one at a time, each while a closed-loop writer writes to the moving shard.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,23 +16,23 @@ use crate::keys::Written;
 use crate::phases::{Entered, PhaseWatch};
 use crate::record::{Micros, Records};
 
-/// One migration in so many gives the primaryship to a copy that is there; the others copy.
+/// One in this many migrations promotes an existing copy. The others transfer the shard.
 const PROMOTE_IN: usize = 5;
-/// The writer goes on for so long after the migration.
+/// How long the writer runs before and after the migration.
 const AFTER: Duration = Duration::from_millis(150);
 
 /// One migration.
 #[derive(Clone, Debug)]
 pub(crate) struct Moved {
-    /// As it ended.
+    /// Its final row.
     pub(crate) migration: Migration,
-    /// It copied.
+    /// Whether it transferred the shard, as opposed to promoting a copy.
     pub(crate) is_move: bool,
-    /// Asked for, and heard to have ended.
+    /// When it was requested, and when its end was observed.
     pub(crate) span: (Micros, Micros),
     /// From the last write that was acknowledged under the old epoch to the first under the new one, in milliseconds.
     pub(crate) pause_ms: f64,
-    /// What a write took at other times, in milliseconds: the median.
+    /// The writer's median latency, in milliseconds.
     pub(crate) usual_ms: f64,
     /// Bytes of the shard.
     pub(crate) bytes: u64,
@@ -42,7 +41,7 @@ pub(crate) struct Moved {
 }
 
 impl Moved {
-    /// It was not aborted.
+    /// Whether it completed, as opposed to being aborted.
     pub(crate) fn is_done(&self) -> bool {
         self.migration.phase == Phase::Done
     }
@@ -56,7 +55,7 @@ struct Acknowledged {
     epoch: Option<Epoch>,
 }
 
-/// What the writer of a shard saw.
+/// The writer of a moving shard.
 struct Writer {
     stop: Arc<AtomicBool>,
     task: JoinHandle<Vec<Acknowledged>>,
@@ -87,7 +86,7 @@ impl Writer {
     }
 }
 
-/// Moves primaries, `count` of them.
+/// Moves primaries.
 pub(crate) struct Mover<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) client: &'a DataClient,
@@ -98,7 +97,7 @@ pub(crate) struct Mover<'a> {
 }
 
 impl Mover<'_> {
-    /// The `turn`th, from 0.
+    /// Runs migration number `turn`, counted from 0.
     pub(crate) async fn one(&self, turn: usize, processes: &mut Processes) -> Result<Moved> {
         processes.check()?;
         let map = self.cluster.map().await?;
@@ -167,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pause_lies_between_the_last_answer_under_one_epoch_and_the_first_under_the_next() {
+    fn pause_spans_the_epoch_change() {
         let write = |(called, returned, epoch)| Acknowledged { called, returned, epoch: Some(Epoch(epoch)) };
         let all = [(0, 10, 1), (10, 90, 1), (90, 95, 1), (95, 120, 2), (120, 200, 2)].map(write);
         assert_eq!(pause(&all), Some(25));

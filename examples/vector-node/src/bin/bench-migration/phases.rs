@@ -1,5 +1,5 @@
-//! When each phase of each migration was entered, as the control nodes' watch tells it, by the clock of this process: some
-//! milliseconds after it was committed.
+//! Records when each migration entered each phase, by following the control nodes' watch. Times are on this process's clock, a
+//! few milliseconds after the commit.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,15 +14,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::record::{Micros, Records};
 
-/// Before a stream that broke off is opened again.
+/// The delay before a broken stream is reopened.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A phase that was entered.
 #[derive(Clone, Debug)]
 pub(crate) struct Entered {
-    /// Which.
     pub(crate) phase: Phase,
-    /// When that was heard.
+    /// When the watch reported it.
     pub(crate) heard: Micros,
 }
 
@@ -35,7 +34,7 @@ pub(crate) struct PhaseWatch {
 }
 
 impl PhaseWatch {
-    /// From now on.
+    /// Starts following the watch.
     pub(crate) fn start(control: ControlClient, records: Records) -> Self {
         let seen: Arc<Mutex<Seen>> = Arc::default();
         let task = tokio::spawn(follow(control, records, seen.clone()));
@@ -46,9 +45,9 @@ impl PhaseWatch {
         lock(&self.seen)
     }
 
-    /// The phases of a migration that has ended, in order, once its end was heard.
+    /// Waits until the watch reports the migration's end, and returns its phases in order.
     pub(crate) async fn of(&self, migration: MigrationId) -> Vec<Entered> {
-        // The stream resumes without a gap, so the end is always heard; the bound is for a watch that can't be opened any more.
+        // The stream resumes without a gap, so the end always arrives. The limit is for a watch that can't be reopened.
         for _ in 0..500 {
             if let Some(entered) = self.lock().get(&migration)
                 && entered.last().is_some_and(|last| last.phase.is_ended())

@@ -1,7 +1,7 @@
-//! What was asked, when, and what came of it: every request once.
+//! Records the time and outcome of every request.
 //!
-//! Times are microseconds of the one clock of this process. Whether a read was right is judged by who made it; here is only
-//! counted, and kept with its time and what was going on.
+//! Times are microseconds on this process's clock. The caller decides whether a read was correct. This module only stores the
+//! result, with its time and the benchmark's current activity.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -11,34 +11,33 @@ use tokio::time::Instant;
 /// Microseconds since the beginning.
 pub(crate) type Micros = u64;
 
-/// What a request is for.
+/// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     /// One vector by its id.
     Read,
     /// One vector.
     Write,
-    /// The nearest over all shards.
+    /// A nearest-neighbour search over all shards.
     Search,
 }
 
-/// A request that was answered.
+/// A successful request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sample {
-    /// What it was for.
     pub(crate) kind: Kind,
-    /// Of which shard; none of a search.
+    /// `None` for a search.
     pub(crate) shard: Option<ShardId>,
     /// Before it was sent.
     pub(crate) called: Micros,
-    /// After the answer was read.
+    /// After the response was read.
     pub(crate) returned: Micros,
-    /// Under which the answer was given.
+    /// The epoch in the response.
     pub(crate) epoch: Option<Epoch>,
 }
 
 impl Sample {
-    /// How long it took.
+    /// Returns the latency.
     pub(crate) fn took(&self) -> Micros {
         self.returned - self.called
     }
@@ -49,9 +48,9 @@ impl Sample {
 pub(crate) struct Failure {
     /// Before it was sent.
     pub(crate) called: Micros,
-    /// When that was known.
+    /// When the failure was detected.
     pub(crate) returned: Micros,
-    /// In words, with what was going on.
+    /// A description, including the benchmark's activity at the time.
     pub(crate) what: String,
 }
 
@@ -64,7 +63,7 @@ struct Held {
     going_on: String,
 }
 
-/// Where everybody writes it down; clones share it.
+/// The record of all requests. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Records {
     began: Instant,
@@ -72,7 +71,7 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    /// Time counts from here.
+    /// Creates an empty record, and starts its clock.
     pub(crate) fn start() -> Self {
         Self { began: Instant::now(), held: Arc::default() }
     }
@@ -81,22 +80,21 @@ impl Records {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time now.
     pub(crate) fn now(&self) -> Micros {
         u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// What is going on from here, for those who look at failures.
+    /// Sets the description of the current activity, which is attached to failures.
     pub(crate) fn set_going_on(&self, what: impl Into<String>) {
         self.lock().going_on = what.into();
     }
 
-    /// An answer.
+    /// Records a successful request.
     pub(crate) fn answered(&self, sample: Sample) {
         self.lock().samples.push(sample);
     }
 
-    /// A failure of a request that was called then.
+    /// Records the failure of a request that was sent at `called`.
     pub(crate) fn failed(&self, kind: Kind, shard: Option<ShardId>, called: Micros, why: &str) {
         let returned = self.now();
         let mut held = self.lock();
@@ -110,13 +108,13 @@ impl Records {
         held.failures.push(Failure { called, returned, what });
     }
 
-    /// A read that was older than it may be, or of something else.
+    /// Records a read that returned a stale or foreign value.
     pub(crate) fn stale(&self, what: String) {
         let what = self.told(&what);
         self.lock().stale.push(what);
     }
 
-    /// A search that found the wrong thing, or a thing twice.
+    /// Records a search with a wrong or duplicate result.
     pub(crate) fn wrong_search(&self, what: String) {
         let what = self.told(&what);
         self.lock().wrong_searches.push(what);
@@ -126,13 +124,13 @@ impl Records {
         format!("{:.3} s: {what} ({})", self.now() as f64 / 1e6, self.lock().going_on)
     }
 
-    /// Everything that was answered and called in this time.
+    /// Returns the successful requests that were sent in this interval.
     pub(crate) fn samples(&self, from: Micros, to: Micros) -> Vec<Sample> {
         let is_in = |sample: &&Sample| (from..to).contains(&sample.called);
         self.lock().samples.iter().filter(is_in).copied().collect()
     }
 
-    /// Failures that were called, or known, in this time.
+    /// Returns the failed requests that overlap this interval.
     pub(crate) fn failures(&self, from: Micros, to: Micros) -> Vec<Failure> {
         let overlaps = |failure: &&Failure| failure.called < to && failure.returned >= from;
         self.lock().failures.iter().filter(overlaps).cloned().collect()
@@ -145,43 +143,39 @@ impl Records {
     }
 }
 
-/// The middle, the 99th percentile and the largest of some values, and how many there are.
+/// The count, median, 99th percentile and maximum of some values.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Spread {
-    /// Of how many.
     pub(crate) count: usize,
-    /// Half are no larger.
     pub(crate) p50: f64,
-    /// 99 in 100 are no larger.
     pub(crate) p99: f64,
-    /// The largest.
     pub(crate) max: f64,
 }
 
 impl Spread {
-    /// Of `values`; all 0 where there are none.
+    /// Summarizes `values`. All fields are 0 if there are none.
     pub(crate) fn of(mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
         let Some(max) = values.last().copied() else { return Self::default() };
-        // The smallest value that at least that share of all is no larger than.
+        // The nearest-rank percentile.
         let at = |percent: usize| values[(values.len() * percent).div_ceil(100).saturating_sub(1)];
         Self { count: values.len(), p50: at(50), p99: at(99), max }
     }
 
-    /// Of the times that requests took, in milliseconds.
+    /// Summarizes the requests' latencies, in milliseconds.
     pub(crate) fn of_samples<'a>(samples: impl Iterator<Item = &'a Sample>) -> Self {
         Self::of(samples.map(|sample| sample.took() as f64 / 1e3).collect())
     }
 }
 
-/// Requests that were answered under an epoch lower than one that had been told of the shard before they were called.
+/// Finds requests that were served under a lower epoch than one that their shard had returned before they were sent.
 pub(crate) fn under_old_epochs(samples: &[Sample]) -> Vec<String> {
     let mut points: Vec<(Micros, bool, &Sample)> = Vec::new();
     for sample in samples.iter().filter(|sample| sample.shard.is_some() && sample.epoch.is_some()) {
         points.push((sample.called, false, sample));
         points.push((sample.returned, true, sample));
     }
-    // What returns in the microsecond of a call may have come after it.
+    // Within one microsecond, order calls before returns: the return may have come later.
     points.sort_by_key(|(at, is_return, _)| (*at, *is_return));
     let mut told: std::collections::BTreeMap<(Option<ShardId>, Option<Epoch>), Micros> =
         std::collections::BTreeMap::new();
@@ -219,8 +213,8 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_under_an_epoch_that_ended_before_the_call_is_found() {
-        // Called before the newer epoch was told: that may be.
+    fn response_under_outdated_epoch_is_detected() {
+        // The request was sent before the newer epoch was returned, which is allowed.
         assert!(under_old_epochs(&[sample(0, 100, 1), sample(10, 20, 2)]).is_empty());
         assert_eq!(under_old_epochs(&[sample(10, 20, 2), sample(21, 30, 1)]).len(), 1);
         let mut other = sample(21, 30, 1);

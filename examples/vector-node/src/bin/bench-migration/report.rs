@@ -1,7 +1,7 @@
-//! What was measured, in a table, and what of it is not as it must be, or should be.
+//! Prints the measurements as a table, and checks them against the requirements and goals.
 //!
-//! A *must* is about answers: nothing failed, was lost, stale, twice there or answered under an old epoch. A *goal* is about
-//! time, on the machine that the first line names.
+//! A *must* is about correctness: nothing failed, or was lost, stale, duplicated or served under an old epoch. A *goal* is about
+//! latency, on the machine that the first line names.
 
 use std::time::Duration;
 
@@ -14,30 +14,30 @@ use crate::verify::Verified;
 use crate::watchers::{WATCHERS, Watched};
 use crate::yardstick::Throughput;
 
-/// Of each kind of thing that is wrong, so many are told in words.
+/// Number of cases printed per kind of violation.
 const TOLD: usize = 8;
-/// The 99th percentile of the pauses may be that long, in milliseconds.
+/// The goal for the 99th percentile of the write pauses, in milliseconds.
 const PAUSE_GOAL_MS: f64 = 25.0;
-/// The 99th percentile of other shards' requests may grow by that factor.
+/// The goal for the factor by which the p99 latency of other shards grows.
 const OTHERS_GOAL: f64 = 2.0;
-/// Beyond the failure timeout, writes resume within that time.
+/// Writes must resume within the failure timeout plus this.
 const RESUME_SLACK_MS: f64 = 500.0;
 
-/// All of it.
+/// All results of a run.
 pub(crate) struct Report {
     pub(crate) machine: String,
-    /// Of the data nodes, in milliseconds.
+    /// The failure timeout for data nodes.
     pub(crate) failure_timeout_ms: f64,
     pub(crate) load: String,
     pub(crate) moved: Vec<Moved>,
     pub(crate) moving_took: Duration,
     /// Requests while nothing moved.
     pub(crate) before: Vec<Sample>,
-    /// Requests to shards other than the one that moved, while it did.
+    /// Requests to the other shards during each migration.
     pub(crate) during: Vec<Sample>,
-    /// Answered from the first to the last request.
+    /// The number of successful requests in the whole run.
     pub(crate) answered: usize,
-    /// Failed at any time but around the two faults.
+    /// Requests that failed outside of the two injected faults.
     pub(crate) failures: Vec<Failure>,
     pub(crate) stale: Vec<String>,
     pub(crate) wrong_searches: Vec<String>,
@@ -71,7 +71,7 @@ impl Report {
         all.map(|moved| format!("{:?}", moved.migration)).collect()
     }
 
-    /// Prints everything; says whether all that must hold does.
+    /// Prints the report. Returns whether all requirements hold.
     pub(crate) fn print(&self) -> bool {
         println!("\nmachine    {}", self.machine);
         println!("load       {}", self.load);
@@ -140,7 +140,7 @@ impl Report {
         println!("history    {} operations on judged keys\n", count(self.history.0));
     }
 
-    /// Says whether one is broken.
+    /// Prints the requirements. Returns whether one is violated.
     fn print_musts(&self) -> bool {
         let failures: Vec<String> = self.failures.iter().map(|failure| failure.what.clone()).collect();
         let bound_ms = self.failure_timeout_ms + RESUME_SLACK_MS;

@@ -1,4 +1,4 @@
-//! The benchmark in order: loading, the machine's own speed, a baseline, migrations, the two faults, the count of everything.
+//! The benchmark's sequence: load the vectors, measure the machine, run a baseline, migrate, inject two faults, verify.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,20 +26,20 @@ use crate::watchers;
 use crate::yardstick::{self, Throughput};
 use crate::{Args, COPIES, FAILURE_TIMEOUT, SHARDS, VECTOR_NODES};
 
-/// Points a request while loading.
+/// Points per request while loading.
 const BATCH: usize = 500;
-/// Such requests at once.
+/// Concurrent requests while loading.
 const BATCHES: usize = 4;
-/// How long it is tried out what the machine bears.
+/// The duration of the capacity trial.
 const TRIAL: Duration = Duration::from_secs(5);
-/// How long the load goes on before anything moves.
+/// How long the load runs before the first migration.
 const BASELINE: Duration = Duration::from_secs(20);
-/// What is put off while loading is done before anything is measured.
+/// Time for work deferred during loading to finish before anything is measured.
 const SETTLE: Duration = Duration::from_secs(3);
-/// Migrations between two lines that say so.
+/// Migrations per progress line.
 const TOLD_EVERY: usize = 10;
 
-/// The cluster and whoever uses it.
+/// The cluster and its clients.
 struct Bench<'a> {
     narrator: Narrator,
     processes: &'a mut Processes,
@@ -50,14 +50,14 @@ struct Bench<'a> {
     nodes: Vec<(NodeId, String)>,
 }
 
-/// What came of the migrations.
+/// The results of the migrations.
 struct Moves {
     moved: Vec<Moved>,
     during: Vec<Sample>,
     took: Duration,
 }
 
-/// All of it.
+/// Runs the whole benchmark.
 pub(crate) async fn run(args: &Args, processes: &mut Processes) -> Result<Report> {
     let narrator = Narrator::start();
     narrator.say(format!(

@@ -1,4 +1,4 @@
-//! After everything: every key is read again, and the vectors of all shards are counted.
+//! The final check: reads every key again, and counts the vectors of all shards.
 
 use anyhow::Result;
 use futures::StreamExt;
@@ -10,7 +10,7 @@ use crate::client::DataClient;
 use crate::history::History;
 use crate::load::Targets;
 
-/// Requests at once.
+/// Concurrent requests.
 const AT_ONCE: usize = 16;
 
 /// What was found.
@@ -18,13 +18,13 @@ const AT_ONCE: usize = 16;
 pub(crate) struct Verified {
     /// Keys that were written.
     pub(crate) expected: usize,
-    /// Of these, not there, or older than what was acknowledged.
+    /// Those that are missing, or older than their acknowledged version.
     pub(crate) lost: Vec<String>,
-    /// Vectors that the primaries hold, all together.
+    /// The total number of vectors on the primaries.
     pub(crate) held: u64,
 }
 
-/// Looks at everything. The last reads of the judged keys become part of the history.
+/// Verifies all keys. The final reads of the history keys become part of the history.
 pub(crate) async fn verify(
     client: &DataClient,
     targets: &Targets,
@@ -39,7 +39,7 @@ pub(crate) async fn verify(
     }
     let reads = futures::stream::iter(0..keys.count()).map(async |key| {
         let versions = keys.versions(key);
-        // Writers of judged keys overtake each other: which version is the last, the history says.
+        // History keys have concurrent writers, so only the history check can tell which version is the last.
         let least = if judged.binary_search(&key).is_ok() { 1 } else { versions.acknowledged };
         let found = client.fetch(&targets.any(), key).await.map(|(version, _)| version);
         let is_there = found.flatten().is_some_and(|version| versions.allow(least, version));

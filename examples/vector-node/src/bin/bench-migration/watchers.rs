@@ -1,7 +1,7 @@
-//! How long it takes from a commit until many clients that watch have the new map, each with connections and a map of its own.
+//! Measures the time from a commit until many watching clients have the new map. Each has its own connections and map.
 //!
-//! They all run in this one process, so what is measured includes what it takes to read their streams on this machine. A watcher
-//! that had the map before the writer had its acknowledgement counts as 0 from then.
+//! All watchers run in this process, so the measurement includes the time to read their streams on this machine. A watcher that
+//! has the map before the write is acknowledged counts as 0 from the acknowledgement.
 
 use std::time::Duration;
 
@@ -17,18 +17,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::record::Spread;
 
-/// How many watch.
 pub(crate) const WATCHERS: usize = 1_000;
-/// Watchers that begin at once.
+/// Number of watchers started at once.
 const STARTING: usize = 50;
-/// Changes, one after the other.
+/// Number of sequential changes.
 const CHANGES: usize = 100;
-/// Between two of them.
+/// The delay between two changes.
 const PAUSE: Duration = Duration::from_millis(20);
-/// A watcher has its first map, and a change is seen by all, within this time, or something is wrong.
+/// Timeout for a watcher's first map, and for a change to reach all watchers.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What it took, in milliseconds, for each watcher and change.
+/// Latencies in milliseconds, over all watchers and changes.
 pub(crate) struct Watched {
     /// From the sending of the write.
     pub(crate) from_sending: Spread,
@@ -36,7 +35,7 @@ pub(crate) struct Watched {
     pub(crate) from_acknowledgement: Spread,
 }
 
-/// Lets them watch `coordinators`, and changes the labels of `node`.
+/// Starts the watchers on `coordinators`, and changes the labels of `node` repeatedly.
 pub(crate) async fn measure(
     control: &ControlClient,
     coordinators: Vec<String>,
@@ -75,7 +74,7 @@ pub(crate) async fn measure(
             let seen = tokio::time::timeout(PATIENCE, told.recv()).await;
             let seen = seen.with_context(|| format!("{left} watchers did not see revision {revision}"))?;
             let (before, now, at) = seen.context("no watcher is left")?;
-            // Each passes the revision once.
+            // Each watcher crosses the revision exactly once.
             if before < revision && now >= revision {
                 from_sending.push(ms(at, sent));
                 from_acknowledgement.push(ms(at, acknowledged));
@@ -89,7 +88,7 @@ pub(crate) async fn measure(
     })
 }
 
-/// Says, of each new map, which one it replaced and when.
+/// Reports the previous revision, the new revision and the arrival time of each new map.
 async fn report(router: Router, tell: mpsc::UnboundedSender<(Revision, Revision, Instant)>) {
     let mut versions = router.cache().subscribe();
     let mut before = versions.borrow_and_update().map_or(Revision(0), |version| version.revision);
@@ -103,7 +102,7 @@ async fn report(router: Router, tell: mpsc::UnboundedSender<(Revision, Revision,
     }
 }
 
-/// Each stream takes one.
+/// Raises the limit on open files, because each stream needs a descriptor.
 fn raise_descriptors() -> Result<()> {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);

@@ -1,5 +1,5 @@
-//! What the machine itself does, measured beside the cluster, in the same folder: sequential writes that are made durable, and
-//! a plain TCP stream on loopback. And what machine it is.
+//! Measures the machine's raw speed for comparison: durable sequential writes in the cluster's directory, and a plain TCP stream
+//! on loopback. Also describes the machine.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -17,23 +17,22 @@ const DISK_PIECES: usize = 64;
 /// Pieces sent over loopback.
 const LOOPBACK_PIECES: usize = 1_024;
 
-/// Bytes a second.
+/// Bytes per second.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Throughput(pub(crate) f64);
 
 impl Throughput {
-    /// So many in that time.
     pub(crate) fn of(bytes: u64, time: Duration) -> Self {
         Self(bytes as f64 / time.as_secs_f64().max(1e-9))
     }
 
-    /// In words.
+    /// Formats the throughput in MiB/s.
     pub(crate) fn spell(self) -> String {
         format!("{:.1} MiB/s", self.0 / f64::from(1 << 20))
     }
 }
 
-/// Writes of 1 MiB, one after the other, each made durable before the next.
+/// Measures sequential 1 MiB writes, each synced before the next.
 pub(crate) fn disk(folder: &Path) -> Result<Throughput> {
     let path = folder.join("yardstick");
     let written = write_pieces(&path).context("measuring the disk");
@@ -52,7 +51,7 @@ fn write_pieces(path: &Path) -> Result<Throughput> {
     Ok(Throughput::of((DISK_PIECES * PIECE) as u64, began.elapsed()))
 }
 
-/// One connection, read as it comes.
+/// Measures the throughput of one loopback connection.
 pub(crate) fn loopback() -> Result<Throughput> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let addr = listener.local_addr()?;
@@ -75,7 +74,7 @@ pub(crate) fn loopback() -> Result<Throughput> {
     Ok(Throughput::of(received, took))
 }
 
-/// The machine in one line: cores, kernel, and what `folder` is on.
+/// Describes the machine in one line: cores, kernel, and the file system of `folder`.
 pub(crate) fn machine(folder: &Path) -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();

@@ -1,7 +1,6 @@
-//! The client of the vector nodes: asks any node that is alive, and on a failure another one, until it is answered.
+//! The client for the vector nodes. It sends a request to any live node, and retries on another one until it succeeds.
 //!
-//! Every request is counted in the [`Tally`], and so is every failure, with its time: a repeated request that succeeds
-//! does not hide the one that failed.
+//! The [`Tally`] counts every request, and every failure with its time, so a successful retry does not hide a failure.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -17,21 +16,19 @@ use tokio::time::Instant;
 use crate::ledger::{Operation, Tally};
 use crate::shard_requests::ShardRequests;
 
-/// A request that takes longer has failed.
+/// Timeout for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// An operation that is not answered within this, with all its repetitions, ends the demo.
+/// Timeout for an operation including its retries. Exceeding it ends the demo.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Before a failed request is repeated.
+/// The delay before a retry.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Between two looks at which vector nodes are alive.
+/// The interval for refreshing the list of live vector nodes.
 const REFRESH: Duration = Duration::from_millis(250);
 
-/// What came of asking for one vector.
+/// A point that a read returned.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub(crate) struct Found {
-    /// Its numbers.
     pub(crate) vector: Vec<f32>,
-    /// What was written with it.
     #[serde(default)]
     pub(crate) metadata: Value,
 }
@@ -39,7 +36,6 @@ pub(crate) struct Found {
 /// One neighbour.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub(crate) struct Neighbour {
-    /// Whose.
     pub(crate) id: String,
     /// Euclidean distance.
     pub(crate) score: f64,
@@ -48,7 +44,7 @@ pub(crate) struct Neighbour {
 /// `GET /v1/nodes`.
 #[derive(Deserialize)]
 pub(crate) struct Nodes {
-    /// Up to the limit that was asked for.
+    /// At most as many as the request's limit.
     pub(crate) nodes: Vec<Node>,
 }
 
@@ -93,7 +89,7 @@ impl DataClient {
         })
     }
 
-    /// What it asked of each shard.
+    /// Returns the request counts per shard.
     pub(crate) fn asked(&self) -> &ShardRequests {
         &self.asked
     }
@@ -106,7 +102,7 @@ impl DataClient {
         }
     }
 
-    /// Looks once; a failure leaves the list as it was.
+    /// Refreshes the list once. A failure leaves it unchanged.
     pub(crate) async fn refresh(&self, control: &ControlClient) {
         let call = Call::get("/v1/nodes").query("consistency", "stale").query("limit", 1_000);
         if let Ok(answer) = control.send::<Nodes>(&call).await {
@@ -134,7 +130,7 @@ impl DataClient {
         Ok(())
     }
 
-    /// Reads one vector; None where the answer is that there is none.
+    /// Reads one vector. Returns `None` if it does not exist.
     pub(crate) async fn read(&self, turn: usize, id: &str) -> Result<Option<Found>> {
         let check = |answer: &Answer| match answer {
             Answer::Ok(body) => serde_json::from_value(body.clone()).map(Some).map_err(|e| e.to_string()),
@@ -146,7 +142,7 @@ impl DataClient {
         Ok(found)
     }
 
-    /// The `k` nearest over all shards; an answer from fewer shards is a failed request.
+    /// Returns the `k` nearest neighbours over all shards. A response that covers fewer shards counts as a failure.
     pub(crate) async fn search(&self, turn: usize, vector: &[f32], k: usize) -> Result<Vec<Neighbour>> {
         let body = json!({"vector": vector, "k": k});
         let check = |answer: &Answer| match answer {
@@ -227,7 +223,7 @@ impl DataClient {
     }
 }
 
-/// An error with its causes.
+/// Formats an error with its causes.
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -14,11 +14,11 @@ pub(crate) struct Digit {
     pub(crate) id: String,
     /// Grey values, 0 to 16.
     pub(crate) vector: Vec<f32>,
-    /// What it shows.
+    /// The digit that the image shows.
     pub(crate) label: u8,
 }
 
-/// Reads the unpacked file.
+/// Reads the decompressed file.
 pub(crate) fn read(path: &Path) -> Result<Vec<Digit>> {
     let text = std::fs::read_to_string(path).with_context(|| format!("can't read {}", path.display()))?;
     let digits: Result<Vec<Digit>> = text.lines().enumerate().map(|(n, line)| parse(n, line)).collect();

@@ -1,4 +1,4 @@
-//! What was promised: the acknowledged versions of the keys that the load writes, and the count of all requests.
+//! Tracks the acknowledged versions of the keys that the load writes, and counts all requests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// At most so many failures and wrong answers are kept in words; all are counted.
+/// Maximum number of descriptions retained for failures, and for wrong responses. All are counted.
 const KEPT: usize = 10;
 
-/// What a request is for.
+/// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Operation {
     /// One vector by its id.
     Read,
     /// Some vectors.
     Write,
-    /// The nearest over all shards.
+    /// A nearest-neighbour search over all shards.
     Search,
 }
 
@@ -28,12 +28,12 @@ struct Failure {
     why: String,
 }
 
-/// A time in which requests may fail: from the kill of a primary until its shards were answered for again.
+/// The interval in which requests may fail: from the kill of a primary until its shards serve again.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Gap {
     /// The kill.
     pub(crate) from: Instant,
-    /// The last of its shards was answered for.
+    /// When the last of its shards served again.
     pub(crate) to: Instant,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Tally {
     counts: Arc<Mutex<Counts>>,
 }
 
-/// What the tally came to.
+/// The totals of a tally.
 #[derive(Clone, Debug)]
 pub(crate) struct Totals {
     /// Answered operations by kind: reads, writes, searches.
@@ -63,15 +63,15 @@ pub(crate) struct Totals {
     pub(crate) failed_in_gap: usize,
     /// Requests that failed at another time.
     pub(crate) failed_outside: usize,
-    /// Some of those, in words.
+    /// Descriptions of some of those.
     pub(crate) outside: Vec<String>,
-    /// Wrong answers.
+    /// The number of wrong responses.
     pub(crate) wrong: usize,
-    /// Some of them, in words.
+    /// Descriptions of some of those.
     pub(crate) wrong_words: Vec<String>,
-    /// Longest time in which nobody was answered.
+    /// The longest interval without any successful response.
     pub(crate) longest_silence: Duration,
-    /// Longest time that one operation took, with all its repetitions.
+    /// The longest duration of one operation, including its retries.
     pub(crate) longest_wait: Duration,
 }
 
@@ -80,7 +80,7 @@ impl Tally {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An operation that began at `begun` was answered.
+    /// Records the success of an operation that started at `begun`.
     pub(crate) fn answered(&self, operation: Operation, begun: Instant) {
         let now = Instant::now();
         let mut counts = self.lock();
@@ -92,13 +92,13 @@ impl Tally {
         counts.last_answer = Some(now);
     }
 
-    /// A request failed.
+    /// Records a failed request.
     pub(crate) fn failed(&self, operation: Operation, sent: Instant, why: &str) {
         let why = format!("{operation:?} at {why}");
         self.lock().failures.push(Failure { sent, ended: Instant::now(), why });
     }
 
-    /// An answer was wrong.
+    /// Records a wrong response.
     pub(crate) fn wrong(&self, what: String) {
         let mut counts = self.lock();
         counts.wrong_count += 1;
@@ -107,7 +107,7 @@ impl Tally {
         }
     }
 
-    /// Sums up; a request that overlaps `gap` failed because of it.
+    /// Computes the totals. A failure that overlaps `gap` is attributed to it.
     pub(crate) fn totals(&self, gap: Option<Gap>) -> Totals {
         let counts = self.lock();
         let is_inside =
@@ -126,7 +126,7 @@ impl Tally {
     }
 }
 
-/// How far the writes of one key are.
+/// The write progress of one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Versions {
     /// The highest acknowledged.
@@ -146,7 +146,7 @@ impl Ledger {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next version of `key`, noted as attempted. Each key has one writer, who awaits the acknowledgement.
+    /// Returns the next version of `key`, and records it as attempted. Each key has one writer, which awaits the acknowledgement.
     pub(crate) fn attempt(&self, key: &str) -> u32 {
         let mut keys = self.lock();
         let versions = keys.entry(key.to_owned()).or_default();
@@ -154,17 +154,17 @@ impl Ledger {
         versions.attempted
     }
 
-    /// `version` of `key` was acknowledged.
+    /// Records that `version` of `key` was acknowledged.
     pub(crate) fn acknowledge(&self, key: &str, version: u32) {
         self.lock().entry(key.to_owned()).or_default().acknowledged = version;
     }
 
-    /// How far `key` is.
+    /// Returns the write progress of `key`.
     pub(crate) fn versions(&self, key: &str) -> Versions {
         self.lock().get(key).copied().unwrap_or_default()
     }
 
-    /// A key with an acknowledged version; any, by `choice`.
+    /// Picks a key by `choice`, and returns it if it has an acknowledged version.
     pub(crate) fn any(&self, choice: usize) -> Option<String> {
         let keys = self.lock();
         let (key, versions) = keys.iter().nth(choice % keys.len().max(1))?;

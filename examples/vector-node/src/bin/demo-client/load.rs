@@ -1,7 +1,7 @@
-//! The client that reads, writes and searches without pause, and checks each answer.
+//! The client that continuously reads, writes and searches, and checks each response.
 //!
-//! Written vectors carry their version in the first number, far from every digit, so that a search for a digit has one
-//! right answer. Each key has one writer; a read that began after version v was acknowledged must find v or a later one.
+//! A written vector has its version in the first component, offset far from every digit, so a search for a digit has exactly one
+//! right result. Each key has one writer. A read that starts after version v was acknowledged must return v or later.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,17 +16,15 @@ use crate::ledger::{Ledger, Tally};
 
 /// Writers, each with keys of its own.
 const WRITERS: usize = 2;
-/// Readers.
 const READERS: usize = 2;
-/// Searchers.
 const SEARCHERS: usize = 1;
-/// Readers who want only a few shards.
+/// Number of readers that target only a few shards.
 const FOCUSED: usize = 6;
 /// Keys of each writer.
 const KEYS: usize = 100;
-/// Between two operations of one worker: the demo shares its machine with nine nodes.
+/// The delay between two operations of one worker, because the demo shares its machine with nine nodes.
 const PAUSE: Duration = Duration::from_millis(2);
-/// Added to the version; digits have at most 16 in each place.
+/// Added to the version. A digit's components are at most 16.
 const FAR: f32 = 1_000.0;
 /// Distances that differ by less are equal.
 pub(crate) const TOLERANCE: f64 = 1e-3;
@@ -39,13 +37,13 @@ pub(crate) fn vector_of(key: &str, version: u32) -> Vec<f32> {
     vector
 }
 
-/// The version that a vector carries, where it is one of `key`'s.
+/// Returns the version in a vector, if the vector belongs to `key`.
 pub(crate) fn version_of(key: &str, vector: &[f32]) -> Option<u32> {
     let version = (vector.first()? - FAR) as u32;
     (vector_of(key, version) == vector).then_some(version)
 }
 
-/// What is written with it.
+/// Returns the metadata for a version.
 pub(crate) fn metadata_of(version: u32) -> Value {
     json!({ "version": version })
 }
@@ -65,7 +63,6 @@ struct Worker {
 }
 
 impl Load {
-    /// Begins.
     pub(crate) fn start(client: &DataClient, ledger: &Ledger, tally: &Tally, digits: &[Digit]) -> Self {
         let digits = Arc::new(digits.to_vec());
         let worker = |number: usize| Worker {
@@ -88,7 +85,7 @@ impl Load {
         Self { workers }
     }
 
-    /// More readers, of `digits` alone, without a pause between two reads. Answers how many.
+    /// Adds readers that read only `digits`, without pausing. Returns their number.
     pub(crate) fn focus(&mut self, client: &DataClient, tally: &Tally, digits: &[Digit]) -> usize {
         let digits = Arc::new(digits.to_vec());
         for number in 0..FOCUSED {
@@ -111,7 +108,7 @@ impl Load {
         }
     }
 
-    /// Ends every worker at once; a write that is under way may or may not have been taken.
+    /// Aborts all workers. A write in flight may or may not take effect.
     pub(crate) async fn stop(mut self) {
         self.workers.shutdown().await;
     }
@@ -132,7 +129,7 @@ impl Worker {
 
     async fn read_on(self) -> Result<()> {
         for turn in 0.. {
-            // Steps that are prime to the counts reach every key.
+            // A step that is coprime to the number of keys reaches every key.
             match self.ledger.any(turn * 37 + self.number) {
                 Some(key) if turn % 2 == 0 => self.read_live(turn, &key).await?,
                 _ => read_digit(&self.client, &self.tally, &self.digits, self.number, turn).await?,
@@ -193,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_vector_tells_its_key_and_version() {
+    fn vector_encodes_its_key_and_version() {
         let vector = vector_of("live-1-2", 77);
         assert_eq!(version_of("live-1-2", &vector), Some(77));
         assert_eq!(version_of("live-1-3", &vector), None);

@@ -1,8 +1,8 @@
-//! What scripts/demo.sh runs: a cluster as processes on loopback, real vectors, and a client that reads, writes and searches
-//! without pause while nodes join, die, come back, hand shards over and leave, and one of them becomes hot.
+//! The demo behind scripts/demo.sh: a cluster of processes on loopback, with real vectors. A client continuously reads, writes
+//! and searches while nodes join, die, return, hand shards over and leave, and one becomes hot.
 //!
-//! It prints what happens, then what it found, and exits with 1 if anything was lost, wrong, or failed outside the one
-//! gap that a killed primary costs. However it ends, no process stays behind, unless `--keep` asked for it.
+//! The demo prints its progress, then its findings. It exits with 1 if anything was lost or wrong, or if a request failed outside
+//! of the failover after a primary is killed. It always stops all processes, unless `--keep` is given.
 
 mod data;
 mod digits;
@@ -28,7 +28,7 @@ use ruvector_cluster_local::interruption::{INTERRUPTED, INTERRUPTED_WITHIN, STOP
 use ruvector_cluster_local::narrator::Narrator;
 use ruvector_cluster_local::processes::{Processes, Setup};
 
-/// All of it takes less than a minute with release builds, and some two with others on busy processors.
+/// Timeout for the whole demo. It takes under a minute with release builds, and about two with other builds on busy processors.
 const WITHIN: Duration = Duration::from_secs(600);
 
 /// Runs the demo on binaries that are built already. `scripts/demo.sh` builds them and calls this.

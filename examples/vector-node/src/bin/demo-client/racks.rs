@@ -1,4 +1,4 @@
-//! Follows `GET /v1/watch`, so that every change of where copies stand is judged.
+//! Follows `GET /v1/watch`, and checks every change of placement against the rack rule.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use ruvector_cluster_client::watch::{Event, EventReader};
 use ruvector_cluster_client::wire::WatchBookmark;
 use tokio::task::JoinSet;
 
-/// Before a broken stream is resumed.
+/// The delay before a broken stream is resumed.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The follower; it ends when dropped.
@@ -22,7 +22,6 @@ pub(crate) struct RackFollower {
 }
 
 impl RackFollower {
-    /// Begins to watch.
     pub(crate) fn start(control: ControlClient) -> Self {
         let seen = Arc::new(Mutex::new(RackWatch::default()));
         let mut tasks = JoinSet::new();
@@ -34,12 +33,12 @@ impl RackFollower {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How far it is.
+    /// Returns the last revision seen.
     pub(crate) fn revision(&self) -> Revision {
         self.lock().revision
     }
 
-    /// Revisions that were judged, and what was wrong at them, or is now that nothing is to move any more.
+    /// Returns the number of revisions checked, and the violations at those revisions and in the final placement.
     pub(crate) fn result(&self) -> (usize, Vec<String>) {
         let mut seen = self.lock().clone();
         seen.judge_rest();
@@ -49,7 +48,7 @@ impl RackFollower {
 
 async fn follow(control: ControlClient, seen: Arc<Mutex<RackWatch>>) {
     for turn in 0.. {
-        // Whoever was asked may be dead: the next one goes on where the stream broke off.
+        // If the control node died, the next one resumes the stream where it broke off.
         read_stream(&control, turn, &seen).await.ok();
         tokio::time::sleep(PAUSE).await;
     }

@@ -1,4 +1,4 @@
-//! What happens in the demo, in order, each step waited for by its condition.
+//! The steps of the demo, in order. Each waits for a condition, not for a fixed time.
 
 use std::time::Duration;
 
@@ -31,20 +31,20 @@ use ruvector_cluster_local::processes::{CONTROL_NODES, Processes};
 
 mod even;
 
-/// The racks of d1 to d5, and of d6, which joins later: one more than there are copies, so that a node can leave any of them.
+/// The racks of d1 to d5, and of d6, which joins later. There is one more rack than copies, so that a node can leave any rack.
 const RACKS: [&str; 6] = ["r1", "r2", "r3", "r4", "r1", "r2"];
 /// Vector nodes at the start.
 const FIRST: u16 = 5;
-/// Points a request while loading.
+/// Points per request while loading.
 const BATCH: usize = 100;
-/// Any step that takes longer has failed. Nodes that start on a busy machine may miss their first leases, and it takes a minute there until
-/// all primaries are handed back.
+/// Timeout for each step. Nodes that start on a busy machine may miss their first leases, and handing all primaries back then
+/// takes a minute.
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
-/// Nothing moves any more once nothing did for so long, and for [`PLANS_APART`] times as long as a plan takes.
+/// The cluster counts as settled once nothing has moved for this long, and for [`PLANS_APART`] times the duration of a plan.
 const AT_REST: Duration = Duration::from_millis(500);
-/// Between two plans the coordinator waits ten times as long as one takes; one may have been made just before the last change.
+/// Between two plans the coordinator waits ten times a plan's duration, and one may have started just before the last change.
 const PLANS_APART: u32 = 25;
-/// Between two looks at what is waited for.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(25);
 
 #[derive(Deserialize)]
@@ -60,7 +60,7 @@ fn control_client(coordinators: Vec<String>, credentials: Option<&Credentials>) 
     })
 }
 
-/// The demo under way.
+/// The running demo.
 pub(crate) struct Demo<'a> {
     narrator: Narrator,
     digits: &'a [Digit],
@@ -120,7 +120,7 @@ impl<'a> Demo<'a> {
         })
     }
 
-    /// All of it, up to the summary.
+    /// Runs all steps, and returns the summary.
     pub(crate) async fn play(mut self) -> Result<Summary> {
         self.start_vector_nodes().await.context("starting the vector nodes")?;
         self.load_digits().await.context("loading the digits")?;
@@ -225,7 +225,7 @@ impl<'a> Demo<'a> {
         self.wait("the shards of the killed node to be led by others", moved).await?;
         let verdict = spell(from.elapsed());
         self.answer_for(&led, map.num_shards).await?;
-        // The gap lasts until the client, too, knows that the node is down: its list of nodes trails by some 100 ms.
+        // The gap lasts until the client also knows that the node is down. Its list of nodes lags by a few hundred ms.
         self.client.refresh(&self.control).await;
         let gap = Gap { from, to: Instant::now() };
         self.gap = Some(gap);
@@ -242,7 +242,7 @@ impl<'a> Demo<'a> {
         Ok(())
     }
 
-    /// Writes one digit of each of `shards` as it is: whoever leads the shard has to answer.
+    /// Rewrites one digit in each of `shards` with its current value, which requires the shard's primary to respond.
     async fn answer_for(&self, shards: &[ShardId], num_shards: u32) -> Result<()> {
         let writes = shards.iter().map(|shard| {
             let digit = self.digits.iter().find(|digit| shard_of_key(&digit.id, num_shards) == *shard);
@@ -322,7 +322,7 @@ impl<'a> Demo<'a> {
         Ok(Summary { verified, totals, gap, revisions, rack_violations })
     }
 
-    /// Waits for so many alive nodes, all shards with all their copies in sync, and nothing moving for a while.
+    /// Waits until `nodes` nodes are alive, all copies are in sync, and nothing has moved for a while.
     async fn wait_for_rest(&mut self, nodes: u64) -> Result<()> {
         let (mut since, mut at_rest) = (Instant::now(), AT_REST);
         let rest = async |control: &ControlClient| {
@@ -352,7 +352,7 @@ impl<'a> Demo<'a> {
     }
 }
 
-/// Looks until there is something to see, as long as all processes and the load run.
+/// Polls `look` until it returns a value. Fails on timeout, or if a process or the load has stopped.
 async fn wait<T>(
     processes: &mut Processes,
     load: &mut Option<Load>,
@@ -377,7 +377,7 @@ async fn wait<T>(
     }
 }
 
-/// A leader that answers, and is not `old`.
+/// Waits for a responsive leader other than `old`.
 async fn wait_for_leader(
     processes: &mut Processes,
     control: &ControlClient,
@@ -401,7 +401,7 @@ async fn get<T: DeserializeOwned>(control: &ControlClient, path: &str) -> Result
     Ok(control.send(&call).await.with_context(|| path.to_owned())?.body)
 }
 
-/// None where the answer is 404.
+/// Like `get`, but returns `None` for a 404.
 async fn get_some<T: DeserializeOwned>(control: &ControlClient, path: &str) -> Result<Option<T>> {
     match control.send(&Call::get(path)).await {
         Ok(answer) => Ok(Some(answer.body)),
@@ -423,7 +423,7 @@ fn shards_led_by(map: &ShardMap, node: &NodeId) -> Vec<ShardId> {
     shards.filter(|(_, shard)| shard.primary.as_ref() == Some(node)).map(|(id, _)| id).collect()
 }
 
-/// A shard, its primary, and a node without a copy whose rack holds no other copy of it.
+/// Finds a shard, its primary, and a target without a copy whose rack holds no replica of the shard.
 fn a_move(map: &ShardMap) -> Option<(ShardId, NodeId, NodeId)> {
     let rack = |node: &NodeId| map.nodes.get(node).and_then(|node| node.rack.clone());
     (0..).map(ShardId).zip(&map.shards).find_map(|(id, shard)| {

@@ -1,4 +1,4 @@
-//! What the client asked of each shard, so that it can be told which node that fell on.
+//! Counts the client's requests per shard, so that they can be attributed to nodes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,18 +7,17 @@ use ruvector_cluster_client::hashing::shard_of_key;
 use ruvector_cluster_client::ids::NodeId;
 use ruvector_cluster_client::wire::ShardMap;
 
-/// Answered requests by shard, since the beginning.
+/// Successful requests per shard since the start.
 #[derive(Debug)]
 pub(crate) struct ShardRequests {
     reads: Vec<AtomicU64>,
     writes: Vec<AtomicU64>,
 }
 
-/// The same at one time.
+/// A snapshot of the read and write counts.
 pub(crate) struct Counts(Vec<(u64, u64)>);
 
 impl ShardRequests {
-    /// Nothing yet.
     pub(crate) fn new(num_shards: u32) -> Self {
         let zeros = || (0..num_shards).map(|_| AtomicU64::new(0)).collect();
         Self { reads: zeros(), writes: zeros() }
@@ -29,24 +28,24 @@ impl ShardRequests {
         shard_of_key(key, count).0 as usize
     }
 
-    /// One read.
+    /// Counts a read.
     pub(crate) fn read(&self, key: &str) {
         self.reads[self.shard(key)].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// One write.
+    /// Counts a write.
     pub(crate) fn wrote(&self, key: &str) {
         self.writes[self.shard(key)].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A search, which reads every shard.
+    /// Counts a search as a read of every shard.
     pub(crate) fn searched(&self) {
         self.reads.iter().for_each(|reads| {
             reads.fetch_add(1, Ordering::Relaxed);
         });
     }
 
-    /// As it is now.
+    /// Returns a snapshot of the counts.
     pub(crate) fn counts(&self) -> Counts {
         let both = self.reads.iter().zip(&self.writes);
         Counts(
@@ -57,7 +56,7 @@ impl ShardRequests {
 }
 
 impl Counts {
-    /// What fell on each of `nodes` since `before`: reads on primaries, writes on every copy.
+    /// Returns the requests per node since `before`. Reads count for the primary, and writes for every copy.
     pub(crate) fn by_node(&self, before: &Counts, map: &ShardMap, nodes: &[NodeId]) -> BTreeMap<NodeId, u64> {
         let mut loads: BTreeMap<NodeId, u64> = nodes.iter().map(|node| (node.clone(), 0)).collect();
         for ((now, before), shard) in self.0.iter().zip(&before.0).zip(&map.shards) {
@@ -71,20 +70,20 @@ impl Counts {
     }
 }
 
-/// How much is on the node with the most, and how much on the mean node.
+/// The distribution of a quantity over the nodes.
 pub(crate) struct Spread {
     /// The node with the most.
     pub(crate) fullest: NodeId,
-    /// What it has.
+    /// The maximum.
     pub(crate) most: u64,
-    /// What the node with the least has.
+    /// The minimum.
     pub(crate) least: u64,
-    /// The most over the mean.
+    /// The maximum divided by the mean.
     pub(crate) factor: f64,
 }
 
 impl Spread {
-    /// None where there is nothing.
+    /// Returns `None` if the total is 0.
     pub(crate) fn of(loads: &BTreeMap<NodeId, u64>) -> Option<Self> {
         let (fullest, most) = loads.iter().max_by_key(|(_, load)| **load)?;
         let least = *loads.values().min()?;
@@ -103,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fullest_node_is_told_against_the_mean() {
+    fn spread_compares_fullest_node_with_mean() {
         let loads = BTreeMap::from([(id("a"), 30), (id("b"), 10), (id("c"), 20)]);
         let spread = Spread::of(&loads).unwrap();
         assert_eq!((spread.fullest, spread.most, spread.least, spread.factor), (id("a"), 30, 10, 1.5));
@@ -112,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_counts_for_its_shard() {
+    fn requests_count_for_their_shard() {
         let asked = ShardRequests::new(4);
         let before = asked.counts();
         asked.read("a");

@@ -1,4 +1,4 @@
-//! What the demo found, and whether it is what was promised.
+//! The demo's findings, and whether they meet its guarantees.
 
 use std::time::Duration;
 
@@ -6,26 +6,26 @@ use crate::ledger::{Operation, Totals};
 use crate::verify::Verified;
 use ruvector_cluster_local::narrator::{count, spell};
 
-/// Wrong things are told in words, at most so many of a kind.
+/// Number of cases printed per kind of violation.
 const TOLD: usize = 5;
 
-/// All of it.
+/// All results of the demo.
 #[derive(Clone, Debug)]
 pub(crate) struct Summary {
     /// What was found at the end.
     pub(crate) verified: Verified,
-    /// What the client met under way.
+    /// What the client observed during the run.
     pub(crate) totals: Totals,
-    /// From the kill of a vector node until all its shards were answered for.
+    /// The time from the kill of a vector node until all its shards served again.
     pub(crate) gap: Option<Duration>,
-    /// Revisions of the map that were looked at.
+    /// The number of map revisions checked.
     pub(crate) revisions: usize,
     /// Changes that left too few copies of a shard outside one rack.
     pub(crate) rack_violations: Vec<String>,
 }
 
 impl Summary {
-    /// Nothing lost, nothing wrong, nothing failed outside the gap, no rack with more copies than it may hold.
+    /// Returns whether nothing was lost or wrong, no request failed outside the gap, and the rack rule always held.
     pub(crate) fn is_clean(&self) -> bool {
         let verified = &self.verified;
         let is_kept = verified.found == verified.expected && verified.expected > 0;
@@ -34,7 +34,7 @@ impl Summary {
         is_kept && is_right && agrees && self.totals.failed_outside == 0 && self.rack_violations.is_empty()
     }
 
-    /// The lines that end the demo.
+    /// Prints the final summary.
     pub(crate) fn print(&self) {
         let Self { verified, totals, .. } = self;
         let of = |operation| count(totals.answered.get(&operation).copied().unwrap_or(0));

@@ -8,7 +8,7 @@ use crate::digits::Digit;
 use crate::ledger::Ledger;
 use crate::load::{TOLERANCE, is_digit, metadata_of, version_of};
 
-/// Requests at once.
+/// Concurrent requests.
 const AT_ONCE: usize = 8;
 /// Digits whose neighbours are compared.
 const SEARCHES: usize = 200;
@@ -22,9 +22,9 @@ pub(crate) struct Verified {
     pub(crate) expected: usize,
     /// Of those, found as they were written.
     pub(crate) found: usize,
-    /// Acknowledged and not there.
+    /// Acknowledged but missing.
     pub(crate) lost: Vec<String>,
-    /// There, but not as written.
+    /// Present, but different from what was written.
     pub(crate) wrong: Vec<String>,
     /// Searches made.
     pub(crate) searches: usize,
@@ -38,7 +38,7 @@ enum Judgement {
     Wrong(String),
 }
 
-/// Looks at everything.
+/// Verifies all vectors and a sample of searches.
 pub(crate) async fn verify(client: &DataClient, digits: &[Digit], ledger: &Ledger) -> Result<Verified> {
     let mut verified = Verified::default();
     let loaded = futures::stream::iter(digits.iter().enumerate())

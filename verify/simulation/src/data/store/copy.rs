@@ -1,8 +1,8 @@
-//! The disk as the client library's shell sees it, in one process's life.
+//! Implements the client library's storage traits on the simulated disk, for one process.
 
 use async_trait::async_trait;
 use ruvector_cluster_client::agent::HostError;
-use ruvector_cluster_client::copies::{Carried, CopySize, CopyStore, NodeStore, group_of};
+use ruvector_cluster_client::copies::{Carried, CopySize, CopyStore, DiskAge, NodeStore, group_of};
 use ruvector_cluster_client::ids::ShardId;
 use ruvector_cluster_client::replica::Key;
 use ruvector_cluster_client::replica::store::{StoreAction, StoreError, StoreState};
@@ -10,7 +10,7 @@ use ruvector_cluster_client::replica::wire::Write;
 
 use super::{DataDisk, Life};
 
-/// What a disk of a data node is said to have free.
+/// The free space that a simulated disk reports.
 const FREE_BYTES: u64 = 1 << 40;
 
 /// A disk, opened by a process.
@@ -19,7 +19,7 @@ pub(crate) struct OpenDisk {
     life: Life,
 }
 
-/// One copy on it.
+/// One copy on the disk.
 pub(crate) struct DiskCopy {
     disk: DataDisk,
     life: Life,
@@ -27,7 +27,7 @@ pub(crate) struct DiskCopy {
 }
 
 impl OpenDisk {
-    /// A process begins, with what the one before left.
+    /// Opens the disk for a new process.
     pub(crate) fn new(disk: DataDisk) -> Self {
         let life = disk.open();
         Self { disk, life }
@@ -64,15 +64,24 @@ impl NodeStore for OpenDisk {
         Ok(())
     }
 
+    fn age(&self) -> Option<DiskAge> {
+        Some(self.disk.age())
+    }
+
+    async fn save_age(&self, age: DiskAge) -> Result<(), HostError> {
+        let is_saved = self.disk.save_age(self.life, age).await;
+        is_saved.then_some(()).ok_or_else(|| HostError("the disk is full".to_owned()))
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         Some(FREE_BYTES)
     }
 }
 
 impl DiskCopy {
-    /// The last write of `key`; none without a copy that can be read.
+    /// Returns the last write of `key`, or `None` if there is no readable copy.
     pub(crate) async fn read(&self, key: &Key) -> Option<Write> {
-        // Reading takes as long before it happens as after it.
+        // Split the read's latency between before and after the moment of the read.
         tokio::time::sleep(self.disk.sync_time() / 4).await;
         let write = self.disk.read(self.shard, key)?;
         tokio::time::sleep(self.disk.sync_time() / 4).await;
@@ -86,7 +95,7 @@ impl CopyStore for DiskCopy {
         Ok(self.disk.found(self.shard))
     }
 
-    /// One sync's worth.
+    /// Executes as many actions as share one sync.
     async fn carry_out(&self, mut actions: Vec<StoreAction>) -> Carried {
         let left = actions.split_off(group_of(&actions));
         if !self.disk.begin(self.life, self.shard, &actions) {
@@ -96,7 +105,7 @@ impl CopyStore for DiskCopy {
         tokio::time::sleep(self.disk.sync_time()).await;
         match self.disk.finish(self.life, self.shard) {
             Some(results) => Carried { results, left },
-            // The process has ended, so nothing returns any more.
+            // The process has ended, so the call never returns.
             None => std::future::pending().await,
         }
     }

@@ -1,4 +1,4 @@
-//! A cluster to test the shell with.
+//! A small cluster for the tests of the simulated data nodes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -42,7 +42,7 @@ pub(super) struct Cluster {
     control: Control,
 }
 
-/// The control node: its process and what outlives that.
+/// The control node: its process, and the state that outlives it.
 struct Control {
     host: Host,
     disk: SimDisk,
@@ -92,7 +92,7 @@ impl Control {
         let started = self.host.spawn(async move { server::start(&config, addr, parts).await });
         let running = started.await.unwrap().unwrap();
         net.listen_http(CONTROL, &self.host, running.router.clone());
-        // It runs as long as its process.
+        // Keep the server alive for as long as its process.
         drop(self.host.spawn(async move {
             std::future::pending::<()>().await;
             drop(running);
@@ -123,7 +123,7 @@ impl Cluster {
         Self { net, trace, nodes, recorder, keys: all, clients, parts, failures, chance, control }
     }
 
-    /// Waits for something, at most so many virtual seconds.
+    /// Waits up to `bound_s` virtual seconds for a condition.
     pub(super) async fn until(&self, what: &str, bound_s: u64, holds: impl Fn(&Self) -> bool) {
         for _ in 0..bound_s * 50 {
             self.assert_one_primary_an_epoch();
@@ -149,7 +149,7 @@ impl Cluster {
         self.recorder.records()
     }
 
-    /// Which node serves `shard`, under which epoch.
+    /// Returns the node that serves `shard`, and its epoch.
     pub(super) fn primary(&self, shard: ShardId) -> Option<(usize, Epoch)> {
         let serving = self.nodes.iter().enumerate().filter_map(|(at, node)| {
             let status = node.statuses().remove(&shard)?;
@@ -158,12 +158,12 @@ impl Cluster {
         serving.max_by_key(|(_, epoch)| *epoch)
     }
 
-    /// The epoch under which another node than `at` serves `shard`.
+    /// Returns the epoch under which a node other than `at` serves `shard`.
     pub(super) fn primary_but(&self, at: usize, shard: ShardId) -> Option<Epoch> {
         self.primary(shard).filter(|(other, _)| *other != at).map(|(_, epoch)| epoch)
     }
 
-    /// Every shard has three full copies, of a primary and two replicas, with the same content.
+    /// Whether every shard has three full copies with the same content.
     pub(super) fn is_whole(&self) -> bool {
         let full_role = |role| matches!(role, Some(Role::Primary | Role::Replica));
         let seated = self.nodes.iter().all(|node| {
@@ -180,7 +180,7 @@ impl Cluster {
         seated && equal && first.len() == NUM_SHARDS as usize && first.values().all(|(full, _)| *full)
     }
 
-    /// Power is lost everywhere, and comes back.
+    /// Cuts the power of all machines, then restarts them.
     pub(super) async fn lose_power(&mut self, seed: u64) {
         self.control.host.kill();
         self.nodes.iter().for_each(DataNode::kill);
@@ -192,7 +192,7 @@ impl Cluster {
         self.nodes = self.nodes.iter().map(DataNode::restart).collect();
     }
 
-    /// Stops the clients, reads everything, waits until all copies are equal, and judges.
+    /// Stops the clients, reads every key, waits until all copies are equal, and checks the history.
     pub(super) async fn finish(&mut self) {
         for client in self.clients.drain(..) {
             client.stop().await;
@@ -245,7 +245,7 @@ fn machine(n: u64, net: &Net, chance: &Chance, failures: &Failures) -> DataMachi
     }
 }
 
-/// A request that follows an answer is never answered under a lower epoch.
+/// Asserts that a request called after a response is never served under a lower epoch.
 pub(super) fn assert_epochs_never_fall(records: &[Record]) {
     let mut answered: Vec<(ShardId, u64, u64, Epoch)> = Vec::new();
     for record in records {
@@ -256,7 +256,7 @@ pub(super) fn assert_epochs_never_fall(records: &[Record]) {
         };
         answered.push((record.key.shard, record.call, record.returned, epoch));
     }
-    // In the order of returns: the highest epoch of an answer before a call.
+    // Compare each operation with the highest epoch that was returned before its call.
     answered.sort_by_key(|(_, _, returned, _)| *returned);
     for (at, (shard, call, _, epoch)) in answered.iter().enumerate() {
         let before = answered[..at].iter().filter(|(s, _, returned, _)| s == shard && returned < call);

@@ -1,4 +1,4 @@
-//! Data nodes for tests of the shell, with disks in memory and a map as network. The test is the coordinator.
+//! Data nodes for tests of the shell, with in-memory disks and an in-memory network. The test acts as the coordinator.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -49,7 +49,7 @@ pub(super) struct Trouble {
     pub(super) is_closed: AtomicBool,
 }
 
-/// A copy in memory on such a disk.
+/// An in-memory copy on a disk with injectable faults.
 pub(super) struct TestStore {
     memory: MemoryStore,
     trouble: Arc<Trouble>,
@@ -193,17 +193,17 @@ pub(super) fn name(n: u64) -> NodeId {
 }
 
 impl Node {
-    /// Node `n`, in the session of its first incarnation.
+    /// Starts node `n`, in the session of its first incarnation.
     pub(super) async fn start(n: u64, net: &Net, spawn: Arc<dyn Spawn>) -> Self {
         Self::restart(n, net, spawn, None).await
     }
 
-    /// The same on a disk with the copy that an earlier process left.
+    /// Starts node `n` on a disk with the copy that an earlier process left.
     pub(super) async fn restart(n: u64, net: &Net, spawn: Arc<dyn Spawn>, left: Option<MemoryCopy>) -> Self {
         Self::on(TestDisk { left, ..TestDisk::default() }, n, net, spawn).await
     }
 
-    /// Node `n` on a disk.
+    /// Starts node `n` on `disk`.
     pub(super) async fn on(disk: TestDisk, n: u64, net: &Net, spawn: Arc<dyn Spawn>) -> Self {
         let clock = Arc::new(TestClock(Instant::now()));
         let lease = LeaseWatch::new(clock.clone());
@@ -224,13 +224,13 @@ impl Node {
         node
     }
 
-    /// The session of `incarnation` begins.
+    /// Starts the session of `incarnation`.
     pub(super) async fn begin(&self, incarnation: u64) {
         self.lease.begin(Incarnation(incarnation));
         self.copies.begin(Incarnation(incarnation)).await;
     }
 
-    /// The session is over.
+    /// Ends the session.
     pub(super) async fn end(&self) {
         self.lease.reset();
         self.copies.pause().await;
@@ -241,7 +241,7 @@ impl Node {
         self.lease.granted(self.clock.boot_ms(), lease_ms, Revision(0));
     }
 
-    /// Installs an assignment, or that there is none.
+    /// Installs an assignment, or unassigns the shard.
     pub(super) async fn install(&mut self, assigned: Option<Assignment>) -> Result<(), HostError> {
         self.revision += 1;
         let update = AssignmentUpdate {
@@ -253,7 +253,7 @@ impl Node {
         self.copies.install(&update).await
     }
 
-    /// The next report.
+    /// Waits for the next report.
     pub(super) async fn report(&mut self) -> (Incarnation, u64, Report) {
         for _ in 0..1_000 {
             if let Some(report) = self.outbox.take() {
@@ -287,14 +287,14 @@ impl Node {
         self.copies.read_with(SHARD, None, read).await
     }
 
-    /// The copy on its disk.
+    /// Returns the copy on the node's disk.
     pub(super) async fn disk(&self) -> MemoryCopy {
         let store = self.copies.get(SHARD).unwrap().store.clone();
         store.run(|store| store.memory.copy()).await.unwrap().unwrap()
     }
 }
 
-/// An assignment with the first node as primary. The shard is founding, or was opened with all `nodes` in sync.
+/// Builds an assignment with the first node as primary. The shard is being initialized, or is open with all `nodes` in sync.
 pub(super) fn assignment(of: u64, nodes: u64, epoch: u64, founding: bool) -> Assignment {
     let role = |n| if n == 1 { Role::Primary } else { Role::Replica };
     let copy = |n| CopyInfo {
@@ -316,7 +316,7 @@ pub(super) fn assignment(of: u64, nodes: u64, epoch: u64, founding: bool) -> Ass
     }
 }
 
-/// The same while the primaryship is handed over to the second node.
+/// Adds a hand-over of the primary role to the second node.
 pub(super) fn handing_over(assignment: Assignment) -> Assignment {
     let at = |n| Some(NodeAddr { node: name(n), addr: format!("d{n}:1") });
     let (phase, kind) = (Phase::HandingOver, MigrationKind::Promote);

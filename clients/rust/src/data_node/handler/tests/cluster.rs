@@ -1,4 +1,4 @@
-//! Handlers under agents, and the in-memory coordinator over all.
+//! Tests of handlers with real agents and the in-memory coordinator.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ async fn founded(handlers: [Arc<dyn ShardHandler>; 3]) -> (Coordinator, Vec<Proc
 const SHARD: ShardId = ShardId(0);
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_of_defaults_goes_through_every_kind_of_migration_and_a_failover() {
+async fn default_handler_survives_migrations_and_failover() {
     let handler = || -> Arc<dyn ShardHandler> { Arc::new(Defaults) };
     let (coordinator, mut processes) = founded([handler(), handler(), handler()]).await;
     let shard = || coordinator.shard(SHARD).unwrap();
@@ -84,7 +84,7 @@ async fn a_handler_of_defaults_goes_through_every_kind_of_migration_and_a_failov
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_target_that_restarts_in_the_middle_of_copying_is_called_again() {
+async fn target_restart_during_copy_repeats_calls() {
     let (first, again) = (Arc::new(Recorder::default()), Arc::new(Recorder::default()));
     first.does("copy", Does::WaitForRelease);
     let (coordinator, mut processes) = founded([Arc::new(Defaults), Arc::new(Defaults), first.clone()]).await;
@@ -100,7 +100,7 @@ async fn a_target_that_restarts_in_the_middle_of_copying_is_called_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cancelled_migration_ends_its_call_and_deletes_what_it_made() {
+async fn cancelled_migration_stops_call_and_deletes_copy() {
     let handler = Arc::new(Recorder::default());
     handler.does("copy", Does::WaitForCancel);
     let (coordinator, _processes) = founded([Arc::new(Defaults), Arc::new(Defaults), handler.clone()]).await;

@@ -1,4 +1,4 @@
-//! A host over a handler that notes its calls and does as the test wants; the test is the agent.
+//! A host with a scripted handler that records its calls. The test acts as the agent.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -24,10 +24,10 @@ pub(super) enum Does {
     Nothing,
     Fail(DutyError),
     WaitForCancel,
-    /// Also where it is cancelled.
+    /// Waits for `release`, even if the call is cancelled.
     WaitForRelease,
     Panic,
-    /// Says how far it is, that often.
+    /// Reports these progress values, at this interval in milliseconds.
     Progress(Vec<(u64, u64)>, u64),
 }
 
@@ -49,14 +49,14 @@ impl Default for Released {
 }
 
 impl Recorder {
-    /// The next calls of that name do this, one after the other, and then nothing.
+    /// Queues a behavior for the next call with this name. Calls without a queued behavior do nothing.
     pub(super) fn does(&self, call: &str, does: Does) {
         self.script.lock().unwrap().entry(call.to_owned()).or_default().push_back(does);
     }
     pub(super) fn stands(&self, standing: Standing) {
         *self.standing.lock().unwrap() = standing;
     }
-    /// One call that waits for it.
+    /// Releases one waiting call.
     pub(super) fn release(&self) {
         self.released.0.add_permits(1);
     }
@@ -194,7 +194,7 @@ impl Rig {
         Self::with(HandlerOptions::default())
     }
 
-    /// In the session of this node's incarnation 11.
+    /// Starts a rig in the session of incarnation 11.
     pub(super) fn with(options: HandlerOptions) -> Self {
         let handler = Arc::new(Recorder::default());
         let (reporter, outbox) = Outbox::new();
@@ -222,7 +222,7 @@ impl Rig {
         self.try_install(all).await.unwrap();
     }
 
-    /// As a new session, or a repeated install, does: everything is news.
+    /// Installs with every assignment marked as changed, as a new session or a retried install does.
     pub(super) async fn install_anew(&mut self, all: &[Assignment]) {
         self.installed.clear();
         self.install(all).await;
@@ -232,7 +232,7 @@ impl Rig {
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
 
-    /// What is reported next.
+    /// Waits for the next report.
     pub(super) async fn report(&mut self) -> (Incarnation, u64, Report) {
         for _ in 0..100_000 {
             if let Some(report) = self.outbox.take() {
@@ -243,7 +243,7 @@ impl Rig {
         panic!("nothing is reported; the calls: {:?}", self.handler.calls());
     }
 
-    /// What was reported meanwhile, without an answer.
+    /// Drains the queued reports, without responding to them.
     pub(super) fn reports(&mut self) -> Vec<Report> {
         std::iter::from_fn(|| self.outbox.take()).map(|(_, _, report)| report).collect()
     }
@@ -258,7 +258,7 @@ impl Rig {
     }
 }
 
-/// Shard 0 as this node has it: led by d1 with d2 as replica, or the other way round.
+/// Builds this node's assignment of shard 0, with d1 as primary and d2 as replica, or the other way round.
 pub(super) fn assigned(role: Role) -> Assignment {
     let leads = role == Role::Primary;
     let copy = |n, role| CopyInfo {
@@ -283,7 +283,7 @@ pub(super) fn assigned(role: Role) -> Assignment {
     }
 }
 
-/// The same in a migration: to this node where it is a learner copy, else to d3.
+/// Builds an assignment in a migration. The target is this node if it is a learner copy, and d3 otherwise.
 pub(super) fn in_phase(role: Role, phase: Phase) -> Assignment {
     let mut assignment = assigned(role);
     let at = |n| Some(NodeAddr { node: node(n), addr: format!("d{n}:1") });

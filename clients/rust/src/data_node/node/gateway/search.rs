@@ -1,11 +1,13 @@
-//! Searches over all shards. The shards with the same primary are searched by one call.
+//! Searches across all shards. One call covers all shards with the same primary.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use http::StatusCode;
+use tokio::time::{Instant, timeout_at};
 
 use super::{Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target, unavailable};
 use crate::copies::Outcome;
@@ -32,7 +34,7 @@ enum NodeAnswer<F> {
 }
 
 impl<S: ShardStore> Gateway<S> {
-    /// Searches all shards, and returns what was found in each. There are no partial results.
+    /// Searches all shards, and returns each shard's result. Never returns partial results.
     ///
     /// # Errors
     /// [`RequestError::Overloaded`] if this node or another has too many searches; [`GatewayError::Unavailable`] if a shard could
@@ -49,13 +51,16 @@ impl<S: ShardStore> Gateway<S> {
         let mut found = Vec::new();
         let query = Arc::new(query);
         while !pending.is_empty() && !attempts.is_over() {
-            let turn = self.limits.search_turns.take_soon().await?;
+            let Ok(turn) = timeout_at(attempts.deadline, self.limits.search_turns.take_soon()).await else {
+                break;
+            };
+            let turn = turn?;
             attempts.hint = None;
-            let left_ms = attempts.left_ms();
+            let (deadline, left_ms) = (attempts.deadline, attempts.left_ms());
             let calls =
                 self.by_primary(&pending, &mut hints, &mut attempts)?.into_iter().map(|(node, at)| {
                     let query = query.clone();
-                    async move { self.search_node(node, at, query, left_ms).await }
+                    async move { self.search_node(node, at, query, deadline, left_ms).await }
                 });
             let answers = join_all(calls).await;
             drop(turn);
@@ -87,7 +92,7 @@ impl<S: ShardStore> Gateway<S> {
         }
     }
 
-    /// The shards that have a primary now, by that node.
+    /// Groups the shards that currently have a primary by that node.
     fn by_primary(
         &self,
         shards: &[ShardId],
@@ -105,16 +110,25 @@ impl<S: ShardStore> Gateway<S> {
         Ok(by_node)
     }
 
-    /// Searches shards on this node, and returns their outcomes in order.
+    /// Searches shards on this node for another node, and returns their outcomes in order.
     pub(in crate::data_node::node) async fn search_here(
         &self,
         shards: Vec<(ShardId, Option<Epoch>)>,
         query: Arc<S::Query>,
     ) -> Vec<Outcome<S::Found>> {
+        self.search_until(shards, query, Instant::now() + Duration::from_millis(HOLD_MS)).await
+    }
+
+    /// Searches shards on this node. A shard that is not searched by `deadline` counts as unavailable.
+    async fn search_until(
+        &self,
+        shards: Vec<(ShardId, Option<Epoch>)>,
+        query: Arc<S::Query>,
+        deadline: Instant,
+    ) -> Vec<Outcome<S::Found>> {
         let each = shards.into_iter().map(|(shard, epoch)| {
-            let (copies, query) = (self.copies.clone(), query.clone());
-            let search = async move { directory::search(&copies, shard, epoch, query).await };
-            async { self.threads.search(search).await.unwrap_or(Outcome::Unavailable) }
+            let search = directory::search(&self.copies, &self.threads, shard, epoch, query.clone());
+            async move { timeout_at(deadline, search).await.unwrap_or(Outcome::Unavailable) }
         });
         stream::iter(each).buffered(SHARDS_AT_A_TIME).collect().await
     }
@@ -124,11 +138,12 @@ impl<S: ShardStore> Gateway<S> {
         node: NodeId,
         Led { addr, shards }: Led,
         query: Arc<S::Query>,
+        deadline: Instant,
         left_ms: u64,
     ) -> NodeAnswer<S::Found> {
         let searched = shards.clone();
         let outcomes = if node == self.node {
-            self.search_here(shards, query).await
+            self.search_until(shards, query, deadline).await
         } else {
             let call = SearchCall { query: &*query, shards };
             match self.peers.search(&node, &addr, &call, left_ms.min(HOLD_MS / 2)).await {

@@ -24,26 +24,26 @@ use crate::node::row::{Row, StoreFault};
 use crate::node::store::{ShardStore, View};
 use renewal::Former;
 
-/// The prefix of the names of databases.
+/// The prefix of database names.
 const DATABASE: &str = "database-";
 
-/// Most bytes that are read for one message to another node, exceeded by at most one value.
+/// The maximum bytes read for one message to another node, exceeded by at most one value.
 const MAX_READ_BYTES: usize = 32 << 20;
-/// Changed keys at which a flush is due, even if the copy isn't idle.
+/// The number of changed keys at which a flush is due, even if the copy isn't idle.
 const FLUSH_AT: usize = 256;
-/// Most rows of one flush. Reads of a range wait for its end.
+/// The maximum number of rows in one flush. Range reads wait for a flush to complete.
 const FLUSH_ROWS: usize = 512;
-/// Most deletes of one flush. In some databases each is a transaction with its own fsync.
+/// The maximum number of deletes in one flush. In some databases each delete is a transaction with its own fsync.
 const FLUSH_DELETES: usize = 16;
-/// The growth of a journal at which a new one is due, in bytes.
+/// The journal growth at which a new journal is due, in bytes.
 const JOURNAL_BYTES: u64 = 8 << 20;
-/// The growth at which writes wait for a new journal, in bytes. It bounds what is replayed when the copy is opened.
+/// The journal growth at which writes wait for a new journal, in bytes. It bounds the replay when the copy is opened.
 const MAX_JOURNAL_BYTES: u64 = 4 * JOURNAL_BYTES;
-/// Most bytes that the database may lack when a new journal begins, exceeded by one flush.
+/// The maximum unflushed bytes when a new journal starts, exceeded by one flush.
 const MAX_LACKING_BYTES: u64 = JOURNAL_BYTES;
-/// Most values that the database may refuse. They are kept in memory and in the journal.
+/// The maximum number of values that the database may reject. They stay in memory and in the journal.
 const MAX_REFUSED: usize = 10_000;
-/// Most keys of refused values in a line of the log.
+/// The maximum number of rejected keys that one log line lists.
 const MAX_NAMED: usize = 5;
 /// How long to wait for the readers of a database that is to be closed, in steps of [`READERS_WAIT`].
 const READERS_STEPS: u32 = 400;
@@ -54,31 +54,31 @@ pub(super) struct Copy<S> {
     dir: PathBuf,
     /// Locked before `content` if both are needed.
     database: RwLock<Opened<S>>,
-    /// The database before the last move, as long as it is read.
+    /// The database from before the last compaction, while it still has readers.
     former: Mutex<Option<Former<S>>>,
     /// Rows that were deleted from the database since it was opened.
     rows_gone: AtomicU64,
-    /// No move into a new database begins before this time on the boot clock.
+    /// No compaction starts before this time on the boot clock.
     rests_until_ms: AtomicU64,
     /// How many calls wait for exclusive use of the database.
     awaited_by: AtomicUsize,
     journal: Mutex<Journal>,
     content: RwLock<Content>,
-    /// Locked for writing while the database changes, and for reading while several of its rows are read as of one moment.
+    /// Write-locked while the database changes. Read-locked to read several rows consistently.
     database_changes: RwLock<()>,
-    /// It is unknown how much of the journal's last frame is on disk. Nothing is appended before there is a new journal.
+    /// It is unknown how much of the journal's last frame is on disk. Nothing is appended until the journal is replaced.
     is_journal_spent: AtomicBool,
-    /// The database got an error from the system. Databases don't recover from that by themselves, so it has to be opened anew.
+    /// The database hit a system error. Databases don't recover from that by themselves, so it has to be reopened.
     is_database_spent: AtomicBool,
-    /// The database refused a row, or was found damaged: the copy is lost.
+    /// The copy is lost, because the database rejects writes or was found damaged.
     is_lost: AtomicBool,
 }
 
 /// A database in use.
 struct Opened<S> {
-    /// The name of its file or folder.
+    /// The name of its file or directory.
     name: String,
-    /// `None` after it failed, until it could be opened anew.
+    /// `None` after a failure, until it is reopened.
     store: Option<Arc<S>>,
 }
 
@@ -137,22 +137,22 @@ impl<S: ShardStore> Copy<S> {
         self.is_lost.load(Ordering::SeqCst)
     }
 
-    /// Whether the journal can't be appended to before there is a new one.
+    /// Whether the journal must be replaced before the next append.
     pub(super) fn is_journal_spent(&self) -> bool {
         self.is_journal_spent.load(Ordering::SeqCst)
     }
 
-    /// Whether the database has to be opened anew.
+    /// Whether the database has to be reopened.
     pub(super) fn is_database_spent(&self) -> bool {
         self.is_database_spent.load(Ordering::SeqCst)
     }
 
-    /// The database, if it is open.
+    /// Returns the database, if it is open.
     pub(super) fn database(&self) -> Result<Arc<S>, CopyError> {
         unpoison(self.database.read()).store()
     }
 
-    /// Notes an error of the database. Only errors of the system are temporary.
+    /// Records and classifies a database error. Only system errors are temporary.
     pub(super) fn database_failed(&self, error: StoreFault) -> CopyError {
         if Failing::told_by(&error.to_string()).is_none() {
             return damaged(error);
@@ -161,12 +161,12 @@ impl<S: ShardStore> Copy<S> {
         io::Error::other(error).into()
     }
 
-    /// Opens the database anew. The rows that it lacks then are in memory and in the journal.
+    /// Reopens the database. Any rows that it then lacks are in memory and in the journal.
     pub(super) fn reopen_database(&self, options: &S::Options) -> Result<(), CopyError> {
         let _changing = unpoison(self.database_changes.write());
         let closing = unpoison(self.database.write()).store.take();
         if let Some(store) = closing {
-            // No new reader can get it any more.
+            // No new reader can obtain the database. Wait for the existing ones.
             for _ in 0..READERS_STEPS {
                 if Arc::strong_count(&store) == 1 {
                     break;
@@ -198,7 +198,7 @@ impl<S: ShardStore> Copy<S> {
         Ok(self.read_keys(&[key.into()])?.pop().and_then(|write| write.value))
     }
 
-    /// The last writes of `keys`. Returns fewer if they exceed the size of a message.
+    /// Returns the last writes of `keys`, or fewer if they would exceed the size of a message.
     pub(super) fn read_keys(&self, keys: &[Key]) -> Result<Vec<Write>, CopyError> {
         let store = self.database()?;
         let content = unpoison(self.content.read());
@@ -220,7 +220,7 @@ impl<S: ShardStore> Copy<S> {
         until: Option<&Key>,
         max_bytes: u64,
     ) -> Result<Chunk, CopyError> {
-        // Writes go on meanwhile, but no flush: the rows of this moment stay in the database until they are read.
+        // Writes continue, but flushes are blocked, so the selected rows stay in the database until they are read.
         let _unchanged = unpoison(self.database_changes.read());
         let store = self.database()?;
         let (mut chunk, entries) = {
@@ -236,7 +236,7 @@ impl<S: ShardStore> Copy<S> {
         Ok(chunk)
     }
 
-    /// Runs `look` on the view of a search that begins now.
+    /// Runs `look` on a view for a search that starts now.
     pub(super) fn view<T>(&self, look: impl FnOnce(&View<'_, S>) -> T) -> Result<T, CopyError> {
         let open = unpoison(self.database.read());
         let store = open.store()?;
@@ -249,7 +249,7 @@ impl<S: ShardStore> Copy<S> {
         let path = dir.join("journal");
         // If the file can't be accessed, that is an error, and doesn't mean that there is no copy.
         if !path.try_exists()? {
-            // The remains of a creation that a crash interrupted. Nothing of it was acknowledged.
+            // A crash interrupted the copy's creation. Nothing in it was acknowledged.
             remove_dir(dir)?;
             return Ok(None);
         }
@@ -273,7 +273,7 @@ impl<S: ShardStore> Copy<S> {
 
     pub(super) fn log(&self, records: Vec<Record>) -> Result<(), CopyError> {
         if self.is_journal_spent() {
-            // The file may have lost its name since the caller checked, and then what is appended to it is lost.
+            // The file may have been unlinked since the caller checked. Anything appended to it would then be lost.
             return Err(io::Error::other("a new journal has to be begun first").into());
         }
         self.check_gapless(&records)?;
@@ -314,8 +314,8 @@ impl<S: ShardStore> Copy<S> {
         Ok(Write { position: entry.position, key: key.clone(), value: row.map(|row| row.value) })
     }
 
-    /// Flushes changes to the database, if enough are waiting or the copy is idle. One call at a time. Returns whether there is
-    /// more to do.
+    /// Flushes changes to the database, if enough are pending or the copy is idle. Calls must not overlap. Returns whether there
+    /// is more to do.
     pub(super) fn tend(&self, idle: Idle) -> Result<bool, CopyError> {
         let due = unpoison(self.content.read()).unflushed() >= FLUSH_AT;
         if due || idle == Idle::Yes {
@@ -324,7 +324,7 @@ impl<S: ShardStore> Copy<S> {
         Ok(self.is_behind())
     }
 
-    /// Whether the database lacks changes.
+    /// Whether there are unflushed changes.
     pub(super) fn is_behind(&self) -> bool {
         unpoison(self.content.read()).unflushed() > 0
     }
@@ -355,7 +355,7 @@ impl<S: ShardStore> Copy<S> {
             Ok(()) => (fresh, Vec::new()),
             Err(CopyError::Damaged(why)) => {
                 let apart = self.write_apart(&store, fresh, &doomed, &why);
-                // Another attempt would be refused again.
+                // A retry would be rejected again.
                 let is_lost = matches!(apart, Err(CopyError::Damaged(_)));
                 self.is_lost.fetch_or(is_lost, Ordering::SeqCst);
                 apart?
@@ -372,9 +372,10 @@ impl<S: ShardStore> Copy<S> {
         Ok(true)
     }
 
-    /// Writes rows one by one after the database refused them together, to distinguish single values that it refuses from a
-    /// database that accepts nothing. Single values must not make the copy count as lost, since all other copies have them too.
-    /// Returns the accepted rows and the refused ones.
+    /// Writes rows one by one after the database rejected them as a batch. Returns the accepted and the rejected rows.
+    ///
+    /// This distinguishes individual bad values from a database that accepts nothing. Bad values must not make the copy count as
+    /// lost, since all other copies have them too.
     fn write_apart(
         &self,
         store: &S,
@@ -411,8 +412,8 @@ impl<S: ShardStore> Copy<S> {
         Ok((taken, refused))
     }
 
-    /// Flushes until the database lacks few rows. Deletes may wait, since each may need an fsync. Faster writers have to wait
-    /// when the journal is full.
+    /// Flushes until few rows are pending. Deletes may stay pending, since each may need an fsync. Writers that outpace the flush
+    /// have to wait when the journal is full.
     pub(super) fn flush_most(&self) -> Result<(), CopyError> {
         while self.flush()? && self.lacks_much() {}
         Ok(())
@@ -423,7 +424,7 @@ impl<S: ShardStore> Copy<S> {
         content.lacking() >= FLUSH_AT || content.lacking_bytes() >= MAX_LACKING_BYTES
     }
 
-    /// Begins a new journal with the changes that the database lacks. Neither a flush nor an action may be under way.
+    /// Starts a new journal with the unflushed changes. No flush or action may be in progress.
     pub(super) fn rebase(&self) -> Result<(), CopyError> {
         let records = {
             let open = unpoison(self.database.read());
@@ -433,7 +434,7 @@ impl<S: ShardStore> Copy<S> {
         let mut journal = unpoison(self.journal.lock());
         // A failure up to here leaves the old journal in place, which has the same content.
         let prepared = Journal::prepare(&self.dir.join("journal"), &records)?;
-        // A failure from here on may leave the open journal without a name, so that what is appended to it would be lost.
+        // A failure from here on may leave the open journal unlinked, so that later appends would be lost.
         let spent = |_: &io::Error| self.is_journal_spent.store(true, Ordering::SeqCst);
         *journal = prepared.take_place().inspect_err(spent)?;
         self.is_journal_spent.store(false, Ordering::SeqCst);
@@ -457,7 +458,7 @@ pub(super) enum OpenError {
 }
 
 impl OpenError {
-    /// The temporary fault behind the error; `None` if the copy is damaged.
+    /// Returns the temporary fault behind the error, or `None` if the copy is damaged.
     pub(super) fn may_pass(&self) -> Option<Failing> {
         match self {
             Self::Journal(JournalError::Io(error)) | Self::Io(error) => Failing::told_by(&error.to_string()),
@@ -471,13 +472,13 @@ fn damaged(error: impl std::fmt::Display) -> CopyError {
     CopyError::Damaged(error.to_string())
 }
 
-/// The error for a database that could not be created.
+/// Classifies the error of a database that could not be created.
 fn unopened(error: StoreFault) -> CopyError {
     let passes = Failing::told_by(&error.to_string()).is_some();
     if passes { io::Error::other(error).into() } else { damaged(error) }
 }
 
-/// A name for a new database, which is never reused.
+/// Returns a name for a new database. Names are never reused.
 fn random_name() -> io::Result<String> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(io::Error::other)?;

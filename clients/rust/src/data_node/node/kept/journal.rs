@@ -1,11 +1,11 @@
 //! The journal of one shard copy: an append-only file of records, each durable when it is acknowledged.
 //!
-//! A frame is `length (u32 LE) | CRC-32 of the payload (u32 LE) | payload`; the payload is a format byte and JSON. All that
-//! one fsync makes durable is *one* frame. So a crash can only tear the last frame. A whole frame after a broken one proves that
-//! the broken one is damaged, not torn, and the copy then counts as unreadable.
+//! A frame is `length (u32 LE) | CRC-32 of the payload (u32 LE) | payload`. The payload is a format byte followed by JSON. Each
+//! fsync covers exactly *one* frame, so a crash can only tear the last frame. A valid frame after an invalid one proves that the
+//! invalid one is corrupt, not torn. The copy then counts as unreadable.
 //!
-//! Behind the last frame the file is filled with zeros in advance. So the fsync of a new frame needs no change of metadata, and
-//! doesn't wait for other work of the file system.
+//! The file is preallocated with zeros after the last frame. So the fsync of a new frame changes no metadata, and doesn't wait
+//! for other work of the file system.
 //!
 //! Caveat: damage to the very last frame can't be distinguished from a torn write.
 
@@ -19,17 +19,17 @@ use prometheus_client::metrics::histogram::Histogram;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The seconds that the syncs of all journals in this process have taken.
+/// The fsync durations of all journals in this process, in seconds.
 pub(crate) static JOURNAL_SYNCS: LazyLock<Histogram> = LazyLock::new(crate::metrics::latencies);
 
 /// JSON, version 2. Builds that only know version 1, whose base has no `fresh` and `doomed`, must not read it.
 const FORMAT: u8 = 2;
 const OLDER_FORMAT: u8 = 1;
-/// Bytes before a payload.
+/// The size of a frame header, in bytes.
 const HEAD: usize = 8;
-/// The largest payload. Messages of other nodes are at most half as large.
+/// The maximum payload size. Messages from other nodes are at most half as large.
 const MAX_FRAME_BYTES: usize = 128 << 20;
-/// Bytes of zeros that are written in advance at a time.
+/// How many bytes of zeros are preallocated at a time.
 const AHEAD_BYTES: usize = 128 << 10;
 
 /// The open file.
@@ -40,7 +40,7 @@ pub(super) struct Journal {
     base: u64,
     /// Bytes of all frames.
     len: u64,
-    /// Bytes of the file: from `len` on zeros.
+    /// The file size in bytes. Everything from `len` on is zeros.
     reserved: u64,
 }
 
@@ -81,7 +81,7 @@ pub(super) enum JournalError {
     Io(#[from] io::Error),
 }
 
-/// A frame of `record`.
+/// Encodes `record` as a frame.
 pub(super) fn frame(record: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut out = vec![0; HEAD];
     out.push(FORMAT);
@@ -103,7 +103,7 @@ impl Journal {
         Self::prepare(path, records)?.take_place()
     }
 
-    /// Writes a new journal that begins with `records`, a frame for each, beside the one at `path`, which stays as it is.
+    /// Writes a new journal with one frame for each of `records`, next to the journal at `path`, which is left unchanged.
     pub(super) fn prepare(path: &Path, records: &[impl Serialize]) -> io::Result<Prepared> {
         let temporary = path.with_extension("new");
         let mut file =
@@ -119,7 +119,7 @@ impl Journal {
             std::fs::remove_file(&temporary).ok();
             return Err(error);
         }
-        // Opened here, since the process may have no free file. Afterwards only fatal errors are left.
+        // Open the directory now, since the process may be out of file descriptors. After this only fatal errors remain.
         let dir = path.parent().map(File::open).transpose()?;
         Ok(Prepared {
             journal: Self { file, base: len, len, reserved: len },
@@ -129,7 +129,7 @@ impl Journal {
         })
     }
 
-    /// Opens the journal at `path` and reads its records; a torn last frame is cut off.
+    /// Opens the journal at `path` and reads its records. Truncates a torn last frame.
     pub(super) fn open<T: DeserializeOwned>(path: &Path) -> Result<(Self, Vec<T>), JournalError> {
         let mut file = OpenOptions::new().read(true).write(true).open(path)?;
         let mut bytes = Vec::new();
@@ -162,8 +162,8 @@ impl Journal {
     /// Appends one frame and makes it durable.
     pub(super) fn append(&mut self, frame: &[u8]) -> Result<(), Unappended> {
         if let Err(error) = self.write(frame) {
-            // Cuts off what was written. If that fails too, the next opening takes it for a torn frame, but nothing may be
-            // appended behind it.
+            // Truncate the partial write. If that fails too, the next open treats it as a torn frame, but nothing may be appended
+            // after it.
             self.file.set_len(self.len).map_err(Unappended::InDoubt)?;
             self.reserved = self.len;
             return Err(Unappended::Nothing(error));
@@ -171,7 +171,7 @@ impl Journal {
         let (begun, synced) = (tokio::time::Instant::now(), self.file.sync_data());
         JOURNAL_SYNCS.observe(begun.elapsed().as_secs_f64());
         if let Err(error) = synced {
-            // The next opening should not find a frame that was not acknowledged. If this fails too, it may.
+            // The next open should not find an unacknowledged frame. It may, if this truncation fails too.
             if let Err(error) = self.file.set_len(self.len) {
                 tracing::error!(%error, "a record that was not synced could not be taken back");
             }
@@ -187,7 +187,7 @@ impl Journal {
             self.reserved = match self.file.write_all_at(&[0; AHEAD_BYTES], end) {
                 Ok(()) => end + AHEAD_BYTES as u64,
                 Err(_) => {
-                    // There may be room for the frame alone.
+                    // There may still be space for the frame alone.
                     self.file.set_len(self.len)?;
                     end
                 }
@@ -196,23 +196,23 @@ impl Journal {
         self.file.write_all_at(frame, self.len)
     }
 
-    /// Bytes that were appended since the journal began.
+    /// Returns the bytes appended since the journal started.
     pub(super) fn grown(&self) -> u64 {
         self.len - self.base
     }
 
-    /// Bytes of all frames.
+    /// Returns the bytes of all frames.
     #[cfg(test)]
     pub(super) fn len(&self) -> u64 {
         self.len
     }
 }
 
-/// The payload of the frame at `at`, if there is a whole and undamaged one.
+/// Returns the payload of the frame at `at`, if the frame is complete and intact.
 fn frame_at(bytes: &[u8], at: usize) -> Option<&[u8]> {
     let head = bytes.get(at..at.checked_add(HEAD)?)?;
     let length = usize::try_from(u32::from_le_bytes([head[0], head[1], head[2], head[3]])).ok()?;
-    // A payload has its format byte and at least one character; zeros, as of a file that grew, are no frame.
+    // A payload has a format byte and at least one character. Zeros, as in a file that was extended, are not a frame.
     if !(2..=MAX_FRAME_BYTES).contains(&length) {
         return None;
     }
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tail_torn_at_any_byte_is_cut_off_and_the_journal_goes_on() {
+    fn torn_tail_is_truncated_at_any_byte() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
         let whole = written(&path, &["one", "two"]);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_with_whole_records_after_it_is_an_error_with_its_offset() {
+    fn corruption_before_valid_records_reports_offset() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
         let mut bytes = written(&path, &["one", "two"]);
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_after_the_last_record_are_room_for_the_next() {
+    fn appends_use_preallocated_zeros() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
         written(&path, &["one"]);
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_torn_within_the_zeros_is_cut_off() {
+    fn record_torn_in_preallocated_space_is_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
         let whole = written(&path, &["one", "two"]);

@@ -1,4 +1,4 @@
-//! Recovery of a copy after errors of the system, and the fault that it names meanwhile.
+//! Recovers a copy from system errors, and tracks the fault that the copy reports in the meantime.
 
 use std::io;
 use std::path::Path;
@@ -11,15 +11,15 @@ use crate::node::store::ShardStore;
 use crate::replica::store::{StoreAction, StoreError};
 use crate::wire::CopyFault;
 
-/// A disk with less free space, in bytes, counts as full. So other copies take over before a write gets stuck.
+/// A disk with less free space than this, in bytes, counts as full, so that other copies take over before a write gets stuck.
 const LOW_ROOM_BYTES: u64 = 1 << 20;
-/// After a disk was full, nothing is retried before it has so much free space, in bytes. Otherwise the copy would fail again at once.
+/// After a disk was full, retries wait for this much free space, in bytes. Otherwise the copy would fail again immediately.
 const MIN_ROOM_BYTES: u64 = 4 << 20;
 
 /// Bytes on disk that a database may need for each byte of keys and values.
 const DISK_BYTES_PER_BYTE: u64 = 8;
 
-/// The present faults.
+/// The current faults.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
     /// The journal can't be written.
@@ -30,7 +30,7 @@ pub(super) struct Faults {
     is_low: bool,
 }
 
-/// The temporary fault behind an error; `None` if the copy is damaged.
+/// Returns the temporary fault behind an error, or `None` if the copy is damaged.
 pub(super) fn may_pass(error: &CopyError) -> Option<Failing> {
     match error {
         // The files are gone, or a record exceeds the journal's limit.
@@ -54,7 +54,7 @@ impl<S: ShardStore> Kept<S> {
         self.has_remains.load(Ordering::SeqCst) && self.remove_remains().is_ok()
     }
 
-    /// Retries to open a copy that could not be opened before.
+    /// Retries opening a copy that could not be opened before.
     pub(super) fn open_again(&self) {
         if !matches!(&*unpoison(self.slot.read()), Slot::Unopened(_)) {
             return;
@@ -74,7 +74,7 @@ impl<S: ShardStore> Kept<S> {
             self.check_room()?;
         }
         if copy.is_journal_full() {
-            // With a longer journal the next opening would take too long.
+            // A longer journal would take too long to replay on the next open.
             let _tending = self.lock_tending();
             if copy.is_journal_full() {
                 let shortened = self.mend_database(&copy).and_then(|()| self.shorten_journal(&copy));
@@ -89,7 +89,7 @@ impl<S: ShardStore> Kept<S> {
         Ok(())
     }
 
-    /// Opens the database anew if it failed. Returns an error if the disk was full, and still is.
+    /// Reopens the database if it failed. Returns an error if the disk was full and still is.
     pub(super) fn mend_database(&self, copy: &Copy<S>) -> Result<(), CopyError> {
         if copy.is_database_spent() {
             copy.reopen_database(&self.options)?;
@@ -113,25 +113,25 @@ impl<S: ShardStore> Kept<S> {
         self.dir.parent().map_or(Ok(u64::MAX), free_bytes)
     }
 
-    /// Notes the result of an action.
+    /// Records the result of an action.
     pub(super) fn note_action(&self, action: &StoreAction, failing: Option<Failing>) {
         let failing = failing.map(|failing| self.named(&failing));
         let mut faults = unpoison(self.faults.lock());
         if !matches!(action, StoreAction::ReadKeys(_) | StoreAction::ReadChunk { .. }) {
             faults.journal = failing;
         } else if failing.is_some() {
-            // Cleared by the next maintenance, which opens the database anew.
+            // Cleared by the next maintenance, which reopens the database.
             faults.database = failing;
         }
     }
 
-    /// Notes the result of maintenance of the database.
+    /// Records the result of database maintenance.
     pub(super) fn note_database(&self, error: Option<&CopyError>) {
         let failing = error.and_then(may_pass).map(|failing| self.named(&failing));
         unpoison(self.faults.lock()).database = failing;
     }
 
-    /// Notes a failure of the database at a client's read, and returns the result.
+    /// Records a database failure during a client's read, and returns the result.
     pub(super) fn note_read<T>(&self, read: Result<T, CopyError>) -> Result<T, CopyError> {
         let read = match read {
             Err(error @ CopyError::Damaged(_)) => self.copy()?.probe_database().and(Err(error)),
@@ -143,7 +143,7 @@ impl<S: ShardStore> Kept<S> {
         read
     }
 
-    /// The fault for which the copy fails now.
+    /// Returns the copy's current fault, if any.
     pub(super) fn current_fault(&self) -> Option<Failing> {
         if let Slot::Unopened(failing) = &*unpoison(self.slot.read()) {
             return Some(self.named(failing));
@@ -193,7 +193,7 @@ fn free_bytes(dir: &Path) -> io::Result<u64> {
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
-/// The text of an error with all its causes.
+/// Formats an error with all its causes.
 pub(super) fn with_causes(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {}", with_causes(cause)))
 }

@@ -30,12 +30,12 @@ fn open_with(dir: &Path, gate: &Gate) -> Kept<Plain> {
     Kept::open(dir.join("7"), gate.clone())
 }
 
-/// Does something while the database takes what was fresh before.
+/// Runs `act` while a flush to the database is in progress.
 fn during_flush<T>(store: &Kept<Plain>, gate: &Gate, act: impl FnOnce() -> T) -> T {
     during(gate, || _ = store.tend(Idle::Yes).unwrap(), act)
 }
 
-/// Does something while `work` writes to a database.
+/// Runs `act` while `work` writes to a database.
 fn during<T>(gate: &Gate, work: impl FnOnce() + Send, act: impl FnOnce() -> T) -> T {
     let closed = gate.close();
     std::thread::scope(|scope| {
@@ -55,9 +55,9 @@ fn everything(store: &dyn ReplicaStore) -> (StoreState, Vec<Write>) {
     (store.state().unwrap().unwrap(), store.read_chunk(None, None, u64::MAX).unwrap().writes)
 }
 
-/// One value that no database took had every copy of its shard counted as lost.
+/// A value that every database rejects must not make all copies of its shard count as lost.
 #[test]
-fn a_value_that_the_database_refuses_costs_no_copy() {
+fn rejected_value_does_not_lose_copy() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -80,7 +80,7 @@ fn a_value_that_the_database_refuses_costs_no_copy() {
 }
 
 #[test]
-fn what_was_written_is_there_after_a_crash_whether_flushed_or_not() {
+fn writes_survive_crash_whether_flushed_or_not() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     assert_eq!(store.state().unwrap(), None);
@@ -105,7 +105,7 @@ fn what_was_written_is_there_after_a_crash_whether_flushed_or_not() {
 }
 
 #[test]
-fn a_search_sees_what_the_database_lacks_and_which_of_its_rows_are_outdated() {
+fn search_sees_unflushed_and_outdated_rows() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -120,7 +120,7 @@ fn a_search_sees_what_the_database_lacks_and_which_of_its_rows_are_outdated() {
 }
 
 #[test]
-fn what_changes_while_it_is_flushed_is_as_it_was_changed() {
+fn write_during_flush_is_kept() {
     for then in ["crash", "go on"] {
         let (dir, gate) = (tempfile::tempdir().unwrap(), Gate::default());
         let store = open_with(dir.path(), &gate);
@@ -154,7 +154,7 @@ fn what_changes_while_it_is_flushed_is_as_it_was_changed() {
 }
 
 #[test]
-fn a_deleted_key_is_not_found_while_the_database_takes_its_value() {
+fn key_deleted_during_flush_is_not_found() {
     let (dir, gate) = (tempfile::tempdir().unwrap(), Gate::default());
     let store = open_with(dir.path(), &gate);
     store.create().unwrap();
@@ -168,7 +168,7 @@ fn a_deleted_key_is_not_found_while_the_database_takes_its_value() {
 }
 
 #[test]
-fn a_journal_that_grows_long_is_begun_anew_with_what_the_database_lacks() {
+fn long_journal_is_rotated_with_unflushed_rows() {
     let (dir, gate) = (tempfile::tempdir().unwrap(), Gate::default());
     let store = open_with(dir.path(), &gate);
     store.create().unwrap();
@@ -190,9 +190,9 @@ fn a_journal_that_grows_long_is_begun_anew_with_what_the_database_lacks() {
     assert_eq!(everything(&store).1[..8], before.1[..]);
 }
 
-/// A journal of the build before could be read only if its base needs no field of this one's.
+/// Journals of older builds have no `fresh` or `doomed` in their base, and must stay readable.
 #[test]
-fn a_base_without_what_the_database_lacks_is_read_as_lacking_nothing() {
+fn old_base_record_has_no_unflushed_changes() {
     let base = Content::default().base("database-1");
     let mut json = serde_json::to_value(Record::Base(base)).unwrap();
     for field in ["fresh", "doomed"] {
@@ -203,12 +203,12 @@ fn a_base_without_what_the_database_lacks_is_read_as_lacking_nothing() {
 }
 
 #[test]
-fn files_that_cannot_be_removed_are_an_error_and_tried_again_later() {
+fn failed_file_removal_is_an_error_and_retried() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
     store.delete().unwrap();
-    // No folder can be removed in the place of a file.
+    // Removing a directory fails if the path is a file.
     let gone = dir.path().join("7.gone");
     std::fs::remove_dir_all(&gone).unwrap();
     std::fs::write(&gone, "in the way").unwrap();
@@ -218,7 +218,7 @@ fn files_that_cannot_be_removed_are_an_error_and_tried_again_later() {
 }
 
 #[test]
-fn the_files_of_a_copy_that_went_do_not_take_the_room_of_the_next() {
+fn create_removes_files_of_previous_copy() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -249,7 +249,7 @@ fn a_torn_tail_loses_only_what_was_not_acknowledged() {
 }
 
 #[test]
-fn damage_or_a_missing_database_is_an_error_and_creating_replaces_it() {
+fn damaged_copy_is_an_error_until_recreated() {
     for harm in ["journal", "database"] {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
@@ -276,7 +276,7 @@ fn damage_or_a_missing_database_is_an_error_and_creating_replaces_it() {
 }
 
 #[test]
-fn a_deleted_copy_is_gone_for_good_and_can_be_made_again() {
+fn deleted_copy_is_removed_and_can_be_recreated() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -319,7 +319,7 @@ fn alive(copy: &dyn ReplicaStore) -> (StoreState, Vec<Write>) {
     (state, writes.into_iter().filter(|write| write.value.is_some()).collect())
 }
 
-/// One of the actions that change a copy, where it is possible now.
+/// Returns the mutating action for `choice`, if it is valid in the current state.
 fn drawn(
     choice: u64,
     random: &mut dyn FnMut(u64) -> u64,
@@ -362,10 +362,9 @@ fn drawn(
     })
 }
 
-/// The disk store and the model take the same random actions and must agree after each, also across crashes at any point
-/// and flushes at any time.
+/// The disk store and the model execute the same random actions, and must agree after each, despite random crashes and flushes.
 #[test]
-fn random_actions_leave_what_the_model_has() {
+fn random_actions_match_the_model() {
     let mut seed = 0x9e37_79b9_7f4a_7c15_u64;
     let mut random = move |below: u64| {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -414,9 +413,9 @@ fn random_actions_leave_what_the_model_has() {
     }
 }
 
-/// A range is compared with its values, so what was damaged here is sent, under the stamp that is here already.
+/// Range comparison covers values, so the source resends a locally corrupted value with the stamp that is already here.
 #[test]
-fn a_value_that_was_damaged_is_replaced_by_the_sources_under_the_same_stamp() {
+fn fill_replaces_corrupt_value_with_same_stamp() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -434,7 +433,7 @@ fn a_value_that_was_damaged_is_replaced_by_the_sources_under_the_same_stamp() {
 }
 
 #[test]
-fn a_copy_whose_journal_cannot_be_looked_at_is_damaged_and_not_removed() {
+fn inaccessible_journal_is_an_error_and_not_removed() {
     let dir = tempfile::tempdir().unwrap();
     let journal = dir.path().join("7").join("journal");
     std::fs::create_dir(journal.parent().unwrap()).unwrap();
@@ -444,7 +443,7 @@ fn a_copy_whose_journal_cannot_be_looked_at_is_damaged_and_not_removed() {
 }
 
 #[test]
-fn a_copy_whose_new_journal_could_not_be_put_in_place_takes_no_more_writes_until_it_can_be() {
+fn failed_journal_replacement_blocks_writes() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -453,7 +452,7 @@ fn a_copy_whose_new_journal_could_not_be_put_in_place_takes_no_more_writes_until
     std::fs::remove_file(&journal).unwrap();
     std::fs::create_dir_all(journal.join("in-the-way")).unwrap();
     assert!(store.close().is_err());
-    // The open journal has no name any more: what it took could not be found again.
+    // The open journal is unlinked, so anything appended to it would be lost.
     let action = StoreAction::Append(vec![write(1, 2, "b", Some(1))]);
     assert_eq!(store.carry_out_all(std::slice::from_ref(&action)), []);
     assert!(store.failing().is_some());

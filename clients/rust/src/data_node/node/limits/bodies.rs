@@ -1,7 +1,7 @@
-//! The limits on bodies of requests: for the size of one, and for the bytes of all at a time.
+//! Limits on request bodies: the size of each, and memory budgets for all that are held at a time.
 //!
-//! A refused body is still read to its end, within a bound, and dropped. A client that is still sending would otherwise see a
-//! broken connection instead of the response.
+//! A rejected body is still drained, up to a bound. Otherwise a client that is still sending would see a broken connection
+//! instead of the response.
 
 use std::ops::Deref;
 use std::pin::pin;
@@ -10,26 +10,29 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::{Stream, StreamExt};
+use http::HeaderMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{is_message, is_of_a_peer};
+use crate::body::{BodyError, decode_json_body, is_plain};
 use crate::node::MAX_PEER_BODY_BYTES;
 use crate::node::request_error::RequestError;
 
-/// Bytes of clients' bodies, and also of values that are being written.
+/// The budget for client bodies, and separately for values being written, in bytes.
 const CLIENTS_BYTES: usize = 128 << 20;
-/// Bytes of requests that other nodes pass on for their clients.
+/// The budget for requests that other nodes forward for their clients, in bytes.
 const PASSED_ON_BYTES: usize = 256 << 20;
-/// Bytes of messages between copies.
+/// The budget for replication messages, in bytes.
 const MESSAGES_BYTES: usize = 512 << 20;
-/// The part of each body that doesn't count. Most requests are shorter, so they are never refused because of long ones.
+/// The part of each body that is exempt from the budget. Most requests are smaller, so large ones never cause their rejection.
 const FREE_BYTES: usize = 64 << 10;
-/// Timeout for receiving a body. The longest one takes so long at about 1 MiB per second.
+/// The timeout for receiving a body. The largest body takes this long at about 1 MiB per second.
 const BODY_WITHIN: Duration = Duration::from_secs(60);
-/// Most bytes that are read of a refused body.
+/// The maximum bytes drained from a rejected body.
 const DRAINED_BYTES: u64 = 4 * MAX_PEER_BODY_BYTES as u64;
 
-/// A limit on the bytes of one kind of body.
+/// The memory budget for one kind of body.
+#[derive(Clone)]
 struct Room {
     free: Arc<Semaphore>,
     bytes: usize,
@@ -46,14 +49,14 @@ impl Room {
     }
 }
 
-/// The part of a limit that one body takes. It grows with the body.
+/// One body's reservation in a budget. It grows with the body.
 struct Part<'a> {
     of: &'a Room,
     held: Option<OwnedSemaphorePermit>,
 }
 
 impl Part<'_> {
-    /// Extends the part to `bytes`. A body that exceeds the whole limit is accepted if there is no other one.
+    /// Extends the reservation to `bytes`. A body that exceeds the whole budget is accepted if it is the only one.
     fn reach(&mut self, bytes: usize) -> Result<(), RequestError> {
         let held = self.held.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
         let more = bytes.saturating_sub(FREE_BYTES).min(self.of.bytes).saturating_sub(held);
@@ -71,7 +74,7 @@ impl Part<'_> {
     }
 }
 
-/// The limits on bytes of a node.
+/// A node's memory budgets.
 pub(in crate::data_node::node) struct Rooms {
     clients: Room,
     passed_on: Room,
@@ -99,7 +102,7 @@ impl Rooms {
         }
     }
 
-    /// Takes room for values of so many bytes, until the permit is dropped.
+    /// Reserves `bytes` for values, until the permit is dropped.
     ///
     /// # Errors
     /// [`RequestError::Overloaded`].
@@ -113,11 +116,11 @@ impl Rooms {
     }
 }
 
-/// The whole body of a request. Keep it until the request is answered, since its bytes count against the limits as long as it lives.
+/// The complete body of a request. Keep it until you have responded: its bytes count against the limits until it is dropped.
 #[derive(Debug)]
 pub struct ReceivedBody {
     bytes: Bytes,
-    _room: Option<OwnedSemaphorePermit>,
+    room: Option<OwnedSemaphorePermit>,
 }
 
 impl Deref for ReceivedBody {
@@ -131,7 +134,7 @@ impl Deref for ReceivedBody {
 /// Reads the body of a request to `path`. `length` is its `Content-Length`, if it has one.
 ///
 /// # Errors
-/// [`RequestError`]. The body was read to its end even then, within a bound.
+/// [`RequestError`]. The body is drained even on error, up to a bound.
 pub(in crate::data_node::node) async fn receive<E>(
     rooms: &Rooms,
     path: &str,
@@ -152,10 +155,45 @@ pub(in crate::data_node::node) async fn receive<E>(
     };
     let too_slow = |_| RequestError::TooSlow(BODY_WITHIN.as_secs());
     let bytes = tokio::time::timeout(BODY_WITHIN, receiving).await.map_err(too_slow)??;
-    Ok(ReceivedBody { bytes, _room: part.held })
+    Ok(ReceivedBody { bytes, room: part.held })
 }
 
-/// Reads the rest of a refused body, of which `seen` bytes were read, so that the client can read the response. Within bounds.
+/// Decodes a client's JSON body. The decoded bytes also count against the budget for client bodies.
+///
+/// # Errors
+/// [`RequestError::Undecodable`] and [`RequestError::Overloaded`].
+pub(in crate::data_node::node) async fn decode_json(
+    rooms: &Rooms,
+    headers: &HeaderMap,
+    body: ReceivedBody,
+) -> Result<ReceivedBody, RequestError> {
+    let clients = rooms.clients.clone();
+    if is_plain(headers, &body) {
+        return decode_within(&clients, headers, body);
+    }
+    let headers = headers.clone();
+    match tokio::task::spawn_blocking(move || decode_within(&clients, &headers, body)).await {
+        Ok(decoded) => decoded,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down.
+        Err(_) => Err(RequestError::BrokenOff),
+    }
+}
+
+fn decode_within(room: &Room, headers: &HeaderMap, body: ReceivedBody) -> Result<ReceivedBody, RequestError> {
+    let (mut total, mut part) = (body.len(), Part { of: room, held: body.room });
+    let reserve = |bytes| {
+        total += bytes;
+        part.reach(total).is_ok()
+    };
+    match decode_json_body(headers, body.bytes, MAX_PEER_BODY_BYTES, reserve) {
+        Ok(bytes) => Ok(ReceivedBody { bytes, room: part.held }),
+        Err(BodyError::Overloaded) => Err(RequestError::Overloaded(room.what)),
+        Err(error) => Err(RequestError::Undecodable(error)),
+    }
+}
+
+/// Drains a rejected body, up to a size and time limit, so that the client can read the response. `seen` bytes were already read.
 pub(in crate::data_node::node) async fn discard<E>(
     body: impl Stream<Item = Result<Bytes, E>>,
     mut seen: u64,
@@ -180,7 +218,8 @@ async fn keep<E>(
         let what = "a body".to_owned();
         fits.ok_or(RequestError::TooLarge { what, bytes, limit_bytes: MAX_PEER_BODY_BYTES })
     };
-    // Takes the room for the announced length at once. Of several bodies that grow side by side, none might reach its end.
+    // Reserve the announced length up front. Otherwise concurrently growing bodies could exhaust the budget before any of them
+    // completes.
     let announced = fitting(length.unwrap_or(0))?;
     part.reach(announced)?;
     let mut kept = BytesMut::with_capacity(announced);

@@ -8,14 +8,14 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// A limit below this is logged as low, since connections alone may reach it.
 const FEW: u64 = 4_096;
-/// Files that must remain free after a copy was created, for connections and for files that replace others.
+/// File descriptors that must remain free after a copy is created, for connections and for files that replace others.
 const SPARE: usize = 32;
 /// What operators can do about a low limit.
 const REMEDY: &str =
     "raise the hard limit of open files: ulimit -n, LimitNOFILE= of systemd, --ulimit nofile= of Docker";
 
 /// Raises the soft limit on open files to the hard limit, since the usual soft limit is too low for servers. Returns the limit,
-/// `None` if there is none, and logs a low one.
+/// or `None` if it is unlimited. Logs a warning if the limit is low.
 pub fn raise_open_files() -> Option<u64> {
     let allowed = getrlimit(Resource::Nofile).maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: allowed, maximum: allowed }) {
@@ -31,8 +31,8 @@ pub fn raise_open_files() -> Option<u64> {
     limit
 }
 
-/// Checks that enough files can still be opened after the database of a new copy was. The last one of several copies that are
-/// created at a time sees all of them.
+/// Checks that enough file descriptors remain after opening a new copy's database. If several copies are created concurrently,
+/// the last check accounts for all of them.
 ///
 /// # Errors
 /// The system's error if too few files can be opened. The copy must not be created then.

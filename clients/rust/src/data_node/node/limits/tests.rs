@@ -15,7 +15,7 @@ const CLIENTS: &str = "/v1/vectors";
 const WRITES: &str = "/peer/v1/shards/3/writes";
 const MESSAGES: &str = "/peer/v1/shards/3/messages";
 
-/// So many pieces of 1 MiB, counted as they are taken.
+/// Returns a stream of `count` pieces of 1 MiB, and counts them as they are consumed.
 fn pieces(count: usize, taken: &AtomicUsize) -> impl Stream<Item = io::Result<Bytes>> {
     let piece = Bytes::from(vec![0; MIB]);
     stream::iter(0..count).map(move |_| {
@@ -29,7 +29,7 @@ async fn receive_mib(rooms: &Rooms, path: &str, mib: usize) -> Result<ReceivedBo
 }
 
 #[tokio::test]
-async fn a_body_that_is_too_large_is_read_to_its_end_and_refused_with_its_limit() {
+async fn oversized_body_is_drained_and_rejected() {
     let (rooms, mib) = (Rooms::default(), MAX_PEER_BODY_BYTES / MIB + 1);
     for path in [CLIENTS, WRITES, MESSAGES] {
         for length in [None, Some((mib * MIB) as u64)] {
@@ -44,9 +44,9 @@ async fn a_body_that_is_too_large_is_read_to_its_end_and_refused_with_its_limit(
     }
 }
 
-/// Thirty batches of tiny points at once were all taken in, and all of them timed out.
+/// Without this limit, thirty concurrent batches of tiny points are all admitted, and all time out.
 #[test]
-fn large_batches_are_refused_where_others_are_under_way_and_small_writes_are_not() {
+fn key_limit_rejects_large_batches_but_not_small_writes() {
     let limits = Limits::new(1);
     let mut held: Vec<Place> = Vec::new();
     let refused = loop {
@@ -62,7 +62,7 @@ fn large_batches_are_refused_where_others_are_under_way_and_small_writes_are_not
 }
 
 #[tokio::test]
-async fn long_bodies_share_a_bounded_room_which_short_ones_and_messages_between_copies_do_not_need() {
+async fn client_budget_exempts_small_bodies_and_peers() {
     let (rooms, mut held) = (Rooms::default(), Vec::new());
     let refused = loop {
         match receive_mib(&rooms, CLIENTS, 16).await {
@@ -82,7 +82,7 @@ async fn long_bodies_share_a_bounded_room_which_short_ones_and_messages_between_
 }
 
 #[tokio::test]
-async fn a_refused_body_is_read_to_its_end_also_where_only_room_is_lacking() {
+async fn body_over_budget_is_drained() {
     let (rooms, taken) = (Rooms::default(), AtomicUsize::new(0));
     let _held =
         (receive_mib(&rooms, CLIENTS, 64).await.unwrap(), receive_mib(&rooms, CLIENTS, 63).await.unwrap());
@@ -92,7 +92,7 @@ async fn a_refused_body_is_read_to_its_end_also_where_only_room_is_lacking() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_body_that_never_ends_is_given_up_and_makes_room() {
+async fn stalled_body_times_out_and_frees_budget() {
     let rooms = Rooms::default();
     let taken = AtomicUsize::new(0);
     let endless = || pieces(1, &taken).chain(stream::pending()).boxed_local();
@@ -107,7 +107,7 @@ async fn a_body_that_never_ends_is_given_up_and_makes_room() {
 }
 
 #[tokio::test]
-async fn a_body_that_breaks_off_is_not_taken_for_a_whole_one() {
+async fn truncated_body_is_an_error() {
     let taken = AtomicUsize::new(0);
     let broken = pieces(1, &taken).chain(stream::iter([Err(io::ErrorKind::BrokenPipe.into())]));
     let refused = receive(&Rooms::default(), CLIENTS, None, broken.boxed_local()).await.unwrap_err();
@@ -115,7 +115,7 @@ async fn a_body_that_breaks_off_is_not_taken_for_a_whole_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_turn_is_waited_for_in_line_and_for_a_bounded_time() {
+async fn wait_for_permit_is_bounded() {
     let places = Places::new(1, "searches");
     let held = places.take().unwrap();
     assert_eq!(places.take().unwrap_err(), RequestError::Overloaded("searches"));
@@ -125,7 +125,7 @@ async fn a_turn_is_waited_for_in_line_and_for_a_bounded_time() {
 }
 
 #[tokio::test]
-async fn a_search_whose_client_has_gone_is_not_begun_and_a_read_does_not_wait_for_searches() {
+async fn cancelled_search_is_skipped_and_reads_do_not_wait() {
     let threads = StoreThreads::start(1).unwrap();
     let (release, released) = std::sync::mpsc::channel::<()>();
     let blocked = tokio::task::spawn_blocking(move || released.recv().unwrap_or_default());

@@ -1,8 +1,8 @@
-//! The threads on which the store works for clients.
+//! The thread pools for client reads and searches.
 //!
-//! Searches use all processor time that they get. So they have one thread for each core, with a lower priority than everything
-//! else on the machine: heartbeats, replication and health checks go first. Reads are short, and have threads of their own, so
-//! that they neither wait for searches nor delay replication.
+//! Searches use all the CPU time that they get. So they have one thread per core, at a lower priority than everything else on the
+//! machine: heartbeats, replication and health checks go first. Reads are short and have their own pool, so that they neither
+//! wait for searches nor delay replication.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -12,13 +12,13 @@ use std::sync::Arc;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Semaphore;
 
-/// Threads for reads, for each core. Some wait for the disk.
+/// Read threads per core. Some of them wait for the disk.
 const READS_PER_CORE: usize = 4;
-/// By how much the priority of searches is lowered. When both want to run, a search gets a third of another thread's time.
+/// The nice increment of search threads. Under contention, a search gets a third of another thread's CPU time.
 #[cfg(target_os = "linux")]
 const SEARCH_NICENESS: i32 = 5;
 
-/// A runtime whose threads for blocking calls are bounded.
+/// A runtime with a bounded number of blocking threads.
 struct Pool(Option<Runtime>);
 
 impl Pool {
@@ -52,21 +52,21 @@ async fn within<T>(pool: Option<&Handle>, work: impl Future<Output = T>) -> T {
     .await
 }
 
-/// The threads of a node.
+/// A node's thread pools.
 pub(in crate::data_node::node) struct StoreThreads {
     /// The runtime that polls searches.
     own: Handle,
     searching: Arc<Pool>,
-    /// One for each thread. A search whose client has gone leaves the queue.
+    /// One permit per thread. A search whose client has disconnected leaves the queue.
     search_turns: Arc<Semaphore>,
     reading: Pool,
 }
 
 impl StoreThreads {
-    /// Starts the threads for a machine of so many cores.
+    /// Starts the pools for a machine with `cores` cores.
     ///
     /// # Errors
-    /// If the system refuses them.
+    /// If the system can't start the threads.
     pub(in crate::data_node::node) fn start(cores: usize) -> io::Result<Self> {
         Ok(Self {
             own: Handle::current(),
@@ -76,8 +76,8 @@ impl StoreThreads {
         })
     }
 
-    /// Runs the search of one shard once a thread is free. It is not begun if the caller has gone by then, and runs to its end
-    /// otherwise. `None` if it panicked.
+    /// Runs the search of one shard once a thread is free. The search is skipped if the caller has cancelled by then, and
+    /// otherwise runs to completion. Returns `None` if it panicked.
     pub(in crate::data_node::node) async fn search<T, F>(&self, search: F) -> Option<T>
     where
         T: Send + 'static,

@@ -1,4 +1,4 @@
-//! The coordinator in its smallest form: one shard, the rules of in-sync sets, failover and migration.
+//! A minimal coordinator for one shard, with the rules for in-sync sets, failover and migration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,9 +28,11 @@ pub(super) struct Coordinator {
     pub(super) down: BTreeSet<NodeId>,
     pub(super) incarnations: BTreeMap<NodeId, u64>,
     pub(super) migration: Option<Migration>,
-    /// Raised by each change; nodes install what they have not yet.
+    /// Incremented by each change. Nodes install the revisions that they lack.
     pub(super) revision: u64,
     migrations: u64,
+    /// Whether primaries may yield. Control nodes of older builds reject that.
+    pub(super) knows_yields: bool,
 }
 
 impl Coordinator {
@@ -50,6 +52,7 @@ impl Coordinator {
             migration: None,
             revision: 1,
             migrations: 0,
+            knows_yields: false,
         }
     }
 
@@ -134,7 +137,7 @@ impl Coordinator {
         }
     }
 
-    /// The node's lease has run out.
+    /// Handles the expiry of the node's lease.
     pub(super) fn expire(&mut self, node: &NodeId) {
         self.down.insert(node.clone());
         self.changed();
@@ -175,7 +178,7 @@ impl Coordinator {
         self.changed();
     }
 
-    /// Ends the handing over: forward when the target can, else the old primary goes on.
+    /// Ends the hand-over. The target becomes primary if it can. Otherwise the old primary continues.
     pub(super) fn cut_over(&mut self) {
         let Some(migration) = self.migration.take() else { return };
         let target = migration.target.clone();
@@ -221,7 +224,7 @@ impl Coordinator {
         self.changed();
     }
 
-    /// Takes a report, as it is applied.
+    /// Applies a report.
     pub(super) fn report(
         &mut self,
         node: &NodeId,
@@ -243,6 +246,10 @@ impl Coordinator {
             return self.take_lost(node);
         }
         if let Some(set) = &report.in_sync_set {
+            if self.knows_yields && report.error.as_deref() == Some(PEER_AHEAD) {
+                self.take_yield(&set.members[0]);
+                return Ok(());
+            }
             return self.take_set(node, set);
         }
         self.take_phase(node, report)
@@ -258,6 +265,17 @@ impl Coordinator {
         }
         self.migrate(MigrationKind::Add, node, None);
         Ok(())
+    }
+
+    fn take_yield(&mut self, to: &InSyncMember) {
+        if to.incarnation.0 == self.incarnations[&to.node] && !self.down.contains(&to.node) {
+            self.abort();
+            if self.replicas.remove(&to.node) {
+                self.version += u64::from(self.in_sync.insert(to.node.clone()));
+                self.replicas.insert(std::mem::replace(&mut self.primary, to.node.clone()));
+            }
+        }
+        self.raise_epoch();
     }
 
     fn take_set(&mut self, node: &NodeId, set: &InSyncProposal) -> Result<(), &'static str> {

@@ -1,11 +1,11 @@
-//! Copies whose stores can't be used for a while.
+//! Tests of copies whose stores fail temporarily.
 
 use super::world::*;
 use super::*;
 use crate::replica::wire::Write;
 
 #[test]
-fn a_replica_whose_store_fails_answers_that_at_once_and_writes_go_on_without_it() {
+fn writes_continue_at_once_without_failing_replica() {
     let mut world = opened(3, 3);
     let (n1, n3) = (node("n1"), node("n3"));
     let begun_ms = world.now_ms;
@@ -24,7 +24,7 @@ fn a_replica_whose_store_fails_answers_that_at_once_and_writes_go_on_without_it(
 }
 
 #[test]
-fn a_replica_whose_store_works_again_is_caught_up_and_readmitted_without_being_filled() {
+fn recovered_replica_is_readmitted_without_fill() {
     let mut world = opened(3, 3);
     let (n1, n3) = (node("n1"), node("n3"));
     world.put(&n1, "a", "1");
@@ -42,9 +42,9 @@ fn a_replica_whose_store_works_again_is_caught_up_and_readmitted_without_being_f
     assert_eq!(world.filling_bytes, 0, "it lacked a few writes only");
 }
 
-/// Old builds take `have` that is not full for a copy that no longer counts, and go on without it.
+/// Older builds treat a `have` with `full: false` as a copy that no longer counts, and continue without it.
 #[test]
-fn a_failing_copy_answers_what_every_build_understands_and_delays_repetitions() {
+fn failing_copy_responds_compatibly_and_delays_repeats() {
     let mut world = opened(3, 3);
     let n3 = node("n3");
     world.put(&node("n1"), "k", "v");
@@ -66,7 +66,7 @@ fn a_failing_copy_answers_what_every_build_understands_and_delays_repetitions() 
     assert_eq!(replica.step(now_ms, forward(901)), []);
     assert_eq!(replica.step(now_ms + 499, Event::Tick), []);
     assert_eq!(replica.step(now_ms + 500, Event::Tick), unsure(901));
-    // A newer primary need not wait for the same word.
+    // A newer primary gets its first response without delay.
     let request = Request::Adopt { epoch: Epoch(2), marks: vec![position(0, 0)] };
     let effects =
         replica.step(now_ms + 500, Event::Request { ticket: Ticket(902), from: node("n2"), request });
@@ -77,7 +77,7 @@ fn a_failing_copy_answers_what_every_build_understands_and_delays_repetitions() 
 }
 
 #[test]
-fn a_primary_whose_store_fails_begins_no_write_reads_on_and_hands_over_at_once() {
+fn failing_primary_serves_only_reads_and_hands_over() {
     let mut world = opened(3, 3);
     let (n1, n2) = (node("n1"), node("n2"));
     world.put(&n1, "k", "v");
@@ -110,7 +110,7 @@ fn a_primary_whose_store_fails_begins_no_write_reads_on_and_hands_over_at_once()
 }
 
 #[test]
-fn a_write_that_a_failing_primary_holds_is_refused_in_time_with_nothing_done() {
+fn failing_primary_refuses_held_write_after_timeout() {
     let mut world = opened(1, 1);
     let n1 = node("n1");
     world.fail_store(&n1);
@@ -124,7 +124,7 @@ fn a_write_that_a_failing_primary_holds_is_refused_in_time_with_nothing_done() {
 }
 
 #[test]
-fn a_primary_that_cannot_adopt_its_epoch_gives_it_away() {
+fn primary_that_cannot_adopt_epoch_hands_over() {
     let mut world = opened(3, 3);
     let (n1, n2, n3) = (node("n1"), node("n2"), node("n3"));
     world.fail_store(&n2);
@@ -144,7 +144,7 @@ fn a_primary_that_cannot_adopt_its_epoch_gives_it_away() {
 }
 
 #[test]
-fn a_copy_that_is_to_go_is_deleted_though_its_store_takes_nothing_else() {
+fn retiring_copy_is_deleted_despite_pending_actions() {
     let mut world = opened(3, 3);
     let n3 = node("n3");
     world.put(&node("n1"), "k", "v");
@@ -160,7 +160,7 @@ fn a_copy_that_is_to_go_is_deleted_though_its_store_takes_nothing_else() {
 }
 
 #[test]
-fn a_copy_that_could_not_be_opened_at_first_is_neither_lost_nor_made_anew() {
+fn unopened_copy_is_neither_lost_nor_recreated() {
     let mut world = opened(3, 3);
     let n3 = node("n3");
     world.put(&node("n1"), "k", "v");

@@ -1,4 +1,4 @@
-//! Filling a copy from a source that is only a store: the amount of data that is sent, and the resulting content.
+//! Tests of filling a copy from a bare store. They check the amount of data sent and the resulting content.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +15,19 @@ use crate::replica::memory::{MemoryCopy, MemoryStore};
 use crate::replica::store::{ReplicaStore, StoreState};
 use crate::wire::Report;
 
-/// A message counts as unanswered after that time, whatever of its answer has arrived.
+/// A message times out after this long, even if part of its response has arrived.
 const TRANSPORT_WAIT_MS: u64 = 3_000;
 
-/// The stream's epoch. What was there before is of lower ones.
+/// The stream's epoch. Existing entries are from lower epochs.
 const EPOCH: Epoch = Epoch(3);
 
 /// How the source answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum How {
     Well,
-    /// As a build that does not compare.
+    /// Like an older build that does not compare ranges.
     Plainly,
-    /// A bit flips on the way.
+    /// The response is corrupted in transit.
     Damaged,
     /// There is no answer.
     Lost,
@@ -40,14 +40,14 @@ struct Filling {
     disk: MemoryStore,
     queue: VecDeque<(OpId, StoreAction)>,
     source: MemoryStore,
-    /// Before the first of `log`.
+    /// The position before the first write of `log`.
     start: Position,
     /// The primary's writes of this epoch.
     log: Vec<Write>,
-    /// The number up to which the target was forwarded.
+    /// The write number up to which writes were forwarded to the target.
     forwarded: u64,
     asked: Vec<(CallId, Request)>,
-    /// Of requests for chunks and their answers, as JSON.
+    /// The JSON size of chunk requests and their responses, in bytes.
     bytes: usize,
     /// Entries that were sent.
     entries: usize,
@@ -68,7 +68,7 @@ fn copy_of(last: Position, full: bool, writes: impl IntoIterator<Item = Write>) 
 }
 
 impl Filling {
-    /// Over a target and a source with these entries; the source has the log up to `start`.
+    /// Creates a target and a source with these entries. The source has the log up to `start`.
     fn new(start: Position, target: Vec<Write>, source: Vec<Write>, limits: Limits) -> Self {
         let mut coordinator = Coordinator::new(&[node("n1"), node("n2"), node("n3")], 2);
         (coordinator.founding, coordinator.epoch) = (false, EPOCH.0);
@@ -183,7 +183,7 @@ impl Filling {
         self.step(Event::Answer { call, answer });
     }
 
-    /// The source answers over a link of so many bytes a millisecond. What takes longer than a transport waits does not arrive.
+    /// The source responds over a link of `bytes_per_ms`. A response that exceeds the transport's timeout is lost.
     fn answer_slowly(&mut self, bytes_per_ms: usize) {
         let Some((call, request)) = self.asked.pop() else { return };
         self.asked.clear();
@@ -225,7 +225,7 @@ impl Filling {
         self.disk.state().unwrap().unwrap().full
     }
 
-    /// Without faults, to the end.
+    /// Runs the fill to completion, without faults.
     fn finish(&mut self) {
         for _ in 0..10_000 {
             self.apply_at_source();
@@ -243,7 +243,7 @@ impl Filling {
         panic!("it is not filled: {:?}", self.target);
     }
 
-    /// What the log makes of the source's content.
+    /// Applies the whole log to both copies, and asserts that they are equal.
     fn check(&mut self) {
         while self.source.state().unwrap().unwrap().tail.last().n < self.start.n + self.log.len() as u64 {
             self.apply_at_source();
@@ -257,7 +257,7 @@ impl Filling {
         assert_eq!(filled.state.tail.last(), source.state.tail.last());
     }
 
-    /// Bytes done and to do as reported.
+    /// Returns the reported progress: bytes done and total bytes.
     fn progress(&self) -> Vec<(u64, u64)> {
         let progress = self.reports.iter().filter(|report| report.bytes_done.is_some());
         progress.map(|report| (report.bytes_done.unwrap(), report.bytes_total.unwrap_or(0))).collect()
@@ -281,9 +281,9 @@ fn small_chunks() -> Limits {
     Limits { chunk_bytes: 2_000, ..Limits::default() }
 }
 
-/// Any content on both sides, chunks of any size, writes forwarded at any time: it ends equal to the source, with the writes.
+/// The target ends up equal to the source, with all forwarded writes, for any initial content, chunk size and timing.
 #[test]
-fn whatever_was_there_before_a_filling_ends_equal_to_the_source_and_keeps_what_was_forwarded() {
+fn fill_converges_from_any_content() {
     let (mut sames, mut plain, mut runs) = (0, 0, 0);
     for seed in 0..1_500 {
         let mut random = Random(seed);
@@ -293,7 +293,7 @@ fn whatever_was_there_before_a_filling_ends_equal_to_the_source_and_keeps_what_w
             let there = entry(at(2, 1 + random.below(40) as u64), &key, &format!("v{}", random.below(3)));
             match random.below(8) {
                 0..4 => target.push(there.clone()),
-                // Damaged, older, and of a tail that was lost.
+                // A corrupted entry, an older entry, and an entry from a lost tail.
                 4 => target.push(entry(there.position, &key, "?")),
                 5 => target.push(entry(at(1, 1 + random.below(60) as u64), &key, "old")),
                 6 => target.push(Write { value: None, ..entry(at(1, random.below(90) as u64), &key, "") }),
@@ -326,7 +326,7 @@ fn whatever_was_there_before_a_filling_ends_equal_to_the_source_and_keeps_what_w
                     filling.write(&format!("k{:02}", random.below(13)), value);
                 }
                 37 => {
-                    // What comes next does not follow: the stream is over, and another begins.
+                    // Leave a gap, which ends the stream, and open another one.
                     filling.write("k05", None);
                     filling.forwarded = filling.start.n + filling.log.len() as u64 - 1;
                     filling.forward();
@@ -345,7 +345,7 @@ fn whatever_was_there_before_a_filling_ends_equal_to_the_source_and_keeps_what_w
 }
 
 #[test]
-fn a_filling_that_begins_anew_is_sent_only_what_it_lacks() {
+fn restarted_fill_transfers_only_missing_entries() {
     let source = keys(0..1_000, VALUE);
     let whole = {
         let mut filling = Filling::new(at(2, 1_000), Vec::new(), source.clone(), small_chunks());
@@ -353,7 +353,7 @@ fn a_filling_that_begins_anew_is_sent_only_what_it_lacks() {
         assert_eq!(filling.entries, 1_000);
         filling.bytes
     };
-    // Of a filling that broke off at three quarters, nothing is sent again but what was being written.
+    // After a fill that stopped at three quarters, only entries that were being written are sent again.
     let mut filling = Filling::new(at(2, 1_000), keys(0..750, VALUE), source, small_chunks());
     filling.write("k00010", Some("new".to_owned()));
     filling.finish();
@@ -363,7 +363,7 @@ fn a_filling_that_begins_anew_is_sent_only_what_it_lacks() {
 }
 
 #[test]
-fn of_ranges_that_differ_only_the_entries_that_do_are_sent() {
+fn only_differing_entries_are_sent() {
     let source: Vec<Write> = keys(0..1_000, VALUE);
     let mut target = source.clone();
     for i in (0..1_000).step_by(10) {
@@ -389,7 +389,7 @@ fn a_copy_that_is_equal_already_is_sent_nothing() {
 }
 
 #[test]
-fn damaged_chunks_are_requested_again_and_after_three_the_migration_is_reported_as_broken() {
+fn three_corrupt_chunks_break_the_migration() {
     let mut filling = Filling::new(at(2, 20), Vec::new(), keys(0..20, VALUE), Limits::default());
     let damaged =
         |filling: &Filling| filling.reports.iter().any(|r| r.error.as_deref() == Some("damaged_chunks"));
@@ -409,7 +409,7 @@ fn damaged_chunks_are_requested_again_and_after_three_the_migration_is_reported_
 }
 
 #[test]
-fn an_answer_that_does_not_fit_the_question_is_not_believed() {
+fn mismatched_response_is_rejected() {
     let mut filling = Filling::new(at(2, 20), keys(0..10, VALUE), keys(0..20, VALUE), Limits::default());
     filling.store_all();
     let same = |upto: Option<Key>| Answer::Same { epoch: EPOCH, upto, at: at(2, 20), total_bytes: None };
@@ -443,9 +443,9 @@ fn an_answer_that_does_not_fit_the_question_is_not_believed() {
     filling.check();
 }
 
-/// An answer of a type that is not known here comes to nothing.
+/// A response of an unknown type counts as no response.
 #[test]
-fn a_source_that_answers_a_comparison_with_an_unknown_type_is_asked_without_one() {
+fn fill_stops_comparing_after_unanswered_requests() {
     let mut filling = Filling::new(at(2, 20), keys(0..20, VALUE), keys(0..20, VALUE), Limits::default());
     filling.store_all();
     for _ in 0..3 {
@@ -461,7 +461,7 @@ fn a_source_that_answers_a_comparison_with_an_unknown_type_is_asked_without_one(
 }
 
 #[test]
-fn the_next_chunk_is_asked_for_while_two_at_most_are_being_stored_and_the_end_waits_for_both() {
+fn fill_stores_at_most_two_chunks_and_waits_for_them() {
     let mut filling = Filling::new(at(2, 100), Vec::new(), keys(0..100, VALUE), small_chunks());
     filling.store_all();
     filling.answer(How::Well);
@@ -481,7 +481,7 @@ fn the_next_chunk_is_asked_for_while_two_at_most_are_being_stored_and_the_end_wa
 }
 
 #[test]
-fn bytes_done_never_fall_in_a_filling_and_come_to_the_total() {
+fn progress_is_monotonic_and_reaches_total() {
     let mut filling =
         Filling::new(at(2, 1_000), keys(300..600, VALUE), keys(0..1_000, VALUE), small_chunks());
     for i in 0..400 {
@@ -509,7 +509,7 @@ fn bytes_done_never_fall_in_a_filling_and_come_to_the_total() {
 }
 
 #[test]
-fn a_copy_is_filled_over_a_slow_link_in_pieces_that_arrive_and_count_as_progress() {
+fn fill_makes_progress_over_slow_link() {
     let value = "v".repeat(512);
     let mut filling = Filling::new(at(2, 6_000), Vec::new(), keys(0..6_000, &value), Limits::default());
     let (begun_ms, mut still_ms, mut done) = (filling.now_ms, 0, 0);
@@ -532,7 +532,7 @@ fn a_copy_is_filled_over_a_slow_link_in_pieces_that_arrive_and_count_as_progress
 }
 
 #[test]
-fn a_filling_over_a_slow_link_that_begins_anew_goes_on_where_it_ended() {
+fn restarted_fill_resumes_over_slow_link() {
     let value = "v".repeat(512);
     let source = keys(0..6_000, &value);
     let there = source[..4_000].to_vec();
@@ -549,7 +549,7 @@ fn a_filling_over_a_slow_link_that_begins_anew_goes_on_where_it_ended() {
 }
 
 #[test]
-fn a_copy_made_by_this_process_is_not_read_before_it_is_filled() {
+fn new_empty_copy_is_not_read_before_fill() {
     let mut learner = Learner::new();
     let call = learner.open();
     learner.answer(call, None, position(1, 0), Vec::new());
@@ -559,7 +559,7 @@ fn a_copy_made_by_this_process_is_not_read_before_it_is_filled() {
     assert_eq!(learner.coordinator.migration.as_ref().map(|m| MigrationId(m.id)), Some(MigrationId(1)));
 }
 
-/// 10,000 keys. `missed` is what the second copy missed since; how much traffic the filling took.
+/// Returns the bytes that a fill of 10,000 keys transfers. `missed` selects the keys whose writes the second copy missed.
 fn bytes_to_catch_up(missed: impl Fn(usize) -> usize) -> usize {
     const KEYS: usize = 10_000;
     let value = "v".repeat(512);
@@ -592,8 +592,8 @@ fn bytes_to_catch_up(missed: impl Fn(usize) -> usize) -> usize {
 }
 
 #[test]
-fn a_replica_that_missed_more_than_is_remembered_is_sent_about_what_it_missed() {
-    // What is sent of a value is base64 within JSON: 1,500 of them take 1.15 MB, all 10,000 take 7.7 MB.
+fn fill_traffic_is_proportional_to_missed_writes() {
+    // Values travel as base64 in JSON: 1,500 of them take 1.15 MB, and all 10,000 take 7.7 MB.
     let scattered = bytes_to_catch_up(|i| i * 10_000 / 1_500);
     assert!((1_100_000..1_500_000).contains(&scattered), "{scattered}");
     let together = bytes_to_catch_up(|i| 4_000 + i);
@@ -602,7 +602,7 @@ fn a_replica_that_missed_more_than_is_remembered_is_sent_about_what_it_missed() 
 }
 
 #[test]
-fn a_damaged_forward_is_not_stored_but_sent_again_and_a_copy_that_nothing_reaches_intact_is_dropped() {
+fn corrupt_forward_is_resent_until_copy_is_dropped() {
     let mut world = World::new(3, 3);
     world.run(500);
     let (n1, n3) = (node("n1"), node("n3"));

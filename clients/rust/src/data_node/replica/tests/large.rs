@@ -1,10 +1,10 @@
-//! Values as large as clients may write.
+//! Tests with values of the maximum size that clients may write.
 
 use super::world::*;
 use super::*;
 
 const LARGE: usize = 8 << 20;
-/// What one message may bring: as base64 in JSON it is within what nodes take from each other.
+/// The maximum payload of one message. As base64 in JSON, it fits the body limit between nodes.
 const MAX_MESSAGE: u64 = 44 << 20;
 
 fn put_large(world: &mut World, keys: std::ops::Range<usize>) -> Vec<Ticket> {
@@ -13,7 +13,7 @@ fn put_large(world: &mut World, keys: std::ops::Range<usize>) -> Vec<Ticket> {
     keys.map(|key| world.client(&node("n1"), &format!("k{key}"), write(key))).collect()
 }
 
-/// An open shard on three nodes, with the limits that nodes have.
+/// Creates an open shard on three nodes, with the default limits.
 pub(super) fn world() -> World {
     let mut world = World::new(3, 3);
     world.limits = Limits::default();
@@ -26,7 +26,7 @@ pub(super) fn world() -> World {
 }
 
 #[test]
-fn large_values_are_replicated_several_at_once_and_no_copy_is_hurt() {
+fn concurrent_large_values_are_replicated() {
     let mut world = world();
     let tickets = put_large(&mut world, 0..6);
     world.run(0);
@@ -39,7 +39,7 @@ fn large_values_are_replicated_several_at_once_and_no_copy_is_hurt() {
 }
 
 #[test]
-fn a_replica_that_missed_many_large_values_is_sent_them_in_pieces() {
+fn missed_large_values_are_sent_in_pieces() {
     let mut world = world();
     let n3 = node("n3");
     put_large(&mut world, 0..1);
@@ -56,7 +56,7 @@ fn a_replica_that_missed_many_large_values_is_sent_them_in_pieces() {
 }
 
 #[test]
-fn a_value_that_no_message_could_bring_is_refused_with_nothing_done() {
+fn value_larger_than_a_message_is_refused() {
     let mut world = world();
     let value = Some(Value::from(vec![7; 50 << 20]));
     let ticket = world.client(&node("n1"), "k", Operation::Write { key: "k".into(), value });

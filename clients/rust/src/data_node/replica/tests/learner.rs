@@ -1,9 +1,9 @@
-//! A learner copy that is to be filled, by itself.
+//! Tests of filling a learner copy, in isolation.
 
 use super::world::*;
 use super::*;
 
-/// A learner copy that is to be filled, alone with its store; effects other than the store's come back.
+/// A learner copy with its store. Store effects are executed, and all other effects are returned to the test.
 pub(super) struct Learner {
     pub(super) replica: Replica,
     store: memory::MemoryStore,
@@ -62,7 +62,7 @@ impl Learner {
         self.ask(Request::forward(Epoch(1), prev, vec![write]))
     }
 
-    /// The source has these, after what it was asked for.
+    /// Delivers the source's response with these writes.
     pub(super) fn answer(&mut self, call: CallId, upto: Option<Key>, at: Position, writes: Vec<wire::Write>) {
         let chunk = wire::Chunk { after: None, upto, at, writes, total_bytes: None };
         let answer = Answer::Chunk { epoch: Epoch(1), chunk, same: Vec::new(), digest: None };
@@ -75,7 +75,7 @@ impl Learner {
 }
 
 #[test]
-fn a_copy_is_not_full_before_the_stream_is_past_what_its_source_had() {
+fn copy_is_not_full_until_stream_reaches_source_position() {
     let mut learner = Learner::new();
     let call = learner.open();
     let ahead = wire::Write { position: position(1, 2), key: "k".into(), value: Some(Value::from("v")) };
@@ -88,7 +88,7 @@ fn a_copy_is_not_full_before_the_stream_is_past_what_its_source_had() {
 }
 
 #[test]
-fn a_gap_in_the_forwards_ends_the_filling_and_is_reported() {
+fn gap_ends_fill_and_is_reported() {
     let mut learner = Learner::new();
     let call = learner.open();
     learner.forward(1, "j");

@@ -1,10 +1,10 @@
-//! Copies that are missing, or fail.
+//! Tests of missing and failed copies.
 
 use super::world::*;
 use super::*;
 
 #[test]
-fn a_missing_copy_is_reported_lost_and_not_made_anew() {
+fn missing_copy_is_reported_lost_and_not_recreated() {
     let mut world = opened(3, 3);
     let n2 = node("n2");
     world.crash(&n2, 0);
@@ -16,10 +16,10 @@ fn a_missing_copy_is_reported_lost_and_not_made_anew() {
     assert_eq!(world.nodes[&n2].store.copy(), None);
 }
 
-/// Its directory was copied back, or its machine was set back to a snapshot: it registered in time to stay primary, and made the
-/// others equal to itself. What had been acknowledged since then was gone.
+/// A primary restored from a copied directory or a snapshot may register in time to stay primary. Aligning the others with it
+/// would lose the writes acknowledged since then.
 #[test]
-fn a_primary_whose_store_was_set_back_is_reported_lost_and_takes_nothing_back() {
+fn rolled_back_primary_is_reported_lost_and_aligns_nothing() {
     let mut world = opened(3, 3);
     let n1 = node("n1");
     world.put(&n1, "old", "1");
@@ -54,7 +54,7 @@ fn a_primary_whose_store_was_set_back_is_reported_lost_and_takes_nothing_back() 
     assert_eq!(world.serving(), []);
 }
 
-/// The primary takes a write, and the store of `replica` fails at it.
+/// Has the primary accept a write that the store of `replica` fails to persist.
 fn fail_a_write_at(world: &mut World, replica: &NodeId) {
     world.put(&node("n1"), "k", "v");
     while let Some(message) = world.messages.pop() {
@@ -72,15 +72,14 @@ fn a_copy_that_fails_is_reported_lost() {
     assert!(world.messages.iter().any(|m| matches!(m, Message::Answer { answer: Answer::NoCopy, .. })));
 }
 
-/// Both waited for each other until the migration was given up: the primary took the copy for the one that it had known, and the
-/// copy waited to be begun with.
+/// If the primary kept the lost copy's peer state, it and the new copy would wait for each other until the migration was aborted.
 #[test]
-fn a_primary_that_learns_late_of_a_lost_copy_begins_anew_with_its_successor() {
+fn primary_resets_peer_after_learning_late_of_lost_copy() {
     let mut world = opened(2, 2);
     let (n1, n2) = (node("n1"), node("n2"));
     fail_a_write_at(&mut world, &n2);
     world.nodes.get_mut(&n2).unwrap().store.delete().unwrap();
-    // The primary does not know yet when the new copy answers.
+    // The new copy responds before the primary has learned of the loss.
     for _ in 0..100 {
         while let Some(message) = world.messages.pop() {
             world.deliver(message);
@@ -97,7 +96,7 @@ fn a_primary_that_learns_late_of_a_lost_copy_begins_anew_with_its_successor() {
 }
 
 #[test]
-fn a_learner_copy_that_fails_while_it_may_have_been_admitted_is_made_anew_only_for_a_new_filling() {
+fn failed_learner_is_recreated_only_in_preparing() {
     let world = opened(2, 1);
     let (n1, n2) = (node("n1"), node("n2"));
     let target = world.coordinator.assignment(&n1).unwrap().copies[0].clone();

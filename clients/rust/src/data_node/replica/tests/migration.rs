@@ -1,10 +1,10 @@
-//! Migrations, as the copies see them.
+//! Tests of migrations from the copies' side.
 
 use super::world::*;
 use super::*;
 
 #[test]
-fn a_learner_copy_is_filled_admitted_and_takes_over_while_requests_are_held_not_failed() {
+fn move_holds_requests_and_fails_none() {
     let mut world = opened(4, 3);
     let (n1, n4) = (node("n1"), node("n4"));
     for i in 0..30 {
@@ -39,7 +39,7 @@ fn a_learner_copy_is_filled_admitted_and_takes_over_while_requests_are_held_not_
 }
 
 #[test]
-fn the_primaryship_alone_goes_to_an_in_sync_copy() {
+fn promotion_hands_primary_role_to_in_sync_copy() {
     let mut world = opened(3, 3);
     let (n1, n2) = (node("n1"), node("n2"));
     world.coordinator.migrate(MigrationKind::Promote, &n2, None);
@@ -89,10 +89,10 @@ fn a_target_that_restarts_while_copying_begins_again() {
     assert_eq!(world.contents().len(), 1);
 }
 
-/// Its primary still requires it then, and so lets it follow instead of filling it: the migration waited for a stream until it was
-/// aborted for want of progress.
+/// The primary still requires the target, so it streams writes to it instead of filling it. The migration must not wait for a
+/// fill stream until it is aborted for lack of progress.
 #[test]
-fn a_target_that_restarts_while_its_admission_is_under_way_is_admitted_in_its_next_run() {
+fn target_restarted_during_admission_is_admitted() {
     let mut world = opened(4, 3);
     let (n1, n4) = (node("n1"), node("n4"));
     for i in 0..5 {
@@ -128,9 +128,9 @@ fn a_target_that_restarts_while_its_admission_is_under_way_is_admitted_in_its_ne
     assert_eq!(world.contents().len(), 1);
 }
 
-/// The report of a primary whose disk then failed completed a move, and the other copy, the last one, was deleted.
+/// Otherwise the report of a primary whose disk then fails could complete a move, which would delete the last other copy.
 #[test]
-fn nothing_rests_on_a_new_primarys_copy_before_its_epoch_is_on_disk() {
+fn new_primary_reports_done_only_after_epoch_is_durable() {
     let world = opened(2, 2);
     let (n1, n2) = (node("n1"), node("n2"));
     let of_primary = world.coordinator.assignment(&n1).unwrap();

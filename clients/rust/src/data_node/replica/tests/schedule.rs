@@ -1,5 +1,5 @@
-//! Random schedules: every message may be late, lost or repeated, every node may crash between any two steps, every store may
-//! fail for a while, and the coordinator fails over and migrates meanwhile. Seeds make each run repeatable.
+//! Tests with random schedules. Any message may be delayed, lost or duplicated. Any node may crash between two steps, and any
+//! store may fail temporarily. Meanwhile the coordinator fails over and migrates. Seeds make each run repeatable.
 
 use super::world::*;
 use crate::wire::MigrationKind;
@@ -66,7 +66,7 @@ fn deliver_any(world: &mut World, random: &mut Random) {
     if world.messages.is_empty() {
         return;
     }
-    // Mostly the oldest one, so that things move on.
+    // Usually deliver the oldest message, so that the run makes progress.
     let bound = if random.below(3) == 0 { world.messages.len() } else { 1 };
     let message = world.messages.remove(random.below(bound));
     match random.below(30) {
@@ -125,6 +125,7 @@ fn migrate(world: &mut World, random: &mut Random) {
 
 fn explore(seed: u64, steps: usize) -> (usize, usize, u64) {
     let mut world = World::new(4, 3);
+    world.coordinator.knows_yields = !seed.is_multiple_of(3);
     let mut random = Random(seed);
     let mut counter = 0;
     for step in 0..steps {
@@ -133,7 +134,7 @@ fn explore(seed: u64, steps: usize) -> (usize, usize, u64) {
             world.check();
         }
     }
-    // Everything heals: nothing acknowledged is gone, one primary serves, and the copies are equal.
+    // Heal all faults. Then no acknowledged write may be lost, one primary must serve, and the copies must be equal.
     for name in world.names() {
         world.restart(&name);
         world.mend_store(&name);
@@ -152,7 +153,7 @@ fn explore(seed: u64, steps: usize) -> (usize, usize, u64) {
 }
 
 #[test]
-fn no_schedule_loses_what_was_acknowledged_or_read_or_lets_two_primaries_answer() {
+fn random_schedules_lose_no_data_and_have_one_primary() {
     let (mut acknowledged, mut reads, mut epochs) = (0, 0, 0);
     for seed in 0..150 {
         let (a, r, e) = explore(seed, 3_000);
@@ -160,6 +161,6 @@ fn no_schedule_loses_what_was_acknowledged_or_read_or_lets_two_primaries_answer(
         reads += r;
         epochs += e;
     }
-    // The schedules are worth something only if they get somewhere.
+    // The schedules prove something only if they make enough progress.
     assert!(acknowledged > 2_000 && reads > 300 && epochs > 300, "{acknowledged} {reads} {epochs}");
 }

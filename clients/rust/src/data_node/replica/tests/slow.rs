@@ -1,15 +1,15 @@
-//! A replica at the end of a slow link.
+//! Tests of a replica behind a slow link.
 
 use super::large;
 use super::world::*;
 use super::*;
 
-/// What the link carries.
+/// The link's bandwidth.
 const BYTES_PER_MS: u64 = 100;
 /// A message whose answer takes longer counts as unanswered.
 const TRANSPORT_WAIT_MS: u64 = 3_000;
 
-/// What is on its way to the node, one after the other, and when each arrives or is given up.
+/// The messages in flight to the node, in order, with the time at which each arrives or times out.
 #[derive(Default)]
 struct Link {
     under_way: VecDeque<(u64, bool, Message)>,
@@ -59,14 +59,14 @@ fn pass(world: &mut World, link: &mut Link, slow: &NodeId) {
 }
 
 #[test]
-fn a_replica_on_a_slow_link_is_caught_up_and_holds_up_no_write() {
+fn slow_replica_catches_up_without_blocking_writes() {
     let mut world = large::world();
     let (n1, n3) = (node("n1"), node("n3"));
     world.crash(&n3, 0);
     world.put(&n1, "k", "v");
     world.run(3_000);
     assert!(!world.coordinator.in_sync.contains(&n3));
-    // As one message, what it missed would take 13 s.
+    // As a single message, the missed writes would take 13 s.
     for i in 0..100 {
         world.put(&n1, &format!("k{i:02}"), &"v".repeat(10_000));
         world.run(0);

@@ -1,4 +1,4 @@
-//! A shard's nodes, their disks, the network between them and the coordinator, advanced one small step at a time.
+//! Simulates a shard's nodes, their disks, the network and the coordinator, one small step at a time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -63,7 +63,7 @@ pub(super) struct World {
     pub(super) acknowledged: usize,
     pub(super) reads: usize,
     pub(super) limits: Limits,
-    /// Of requests for chunks and their answers, as JSON.
+    /// The JSON size of chunk requests and their responses, in bytes.
     pub(super) filling_bytes: usize,
     /// Bytes of keys and values in the largest message.
     pub(super) largest_message: u64,
@@ -117,7 +117,7 @@ impl World {
         self.take_effects(name, effects);
     }
 
-    /// The node's store fails from now on, and its actions wait.
+    /// Makes the node's store fail, so that its actions wait.
     pub(super) fn fail_store(&mut self, name: &NodeId) {
         let Some(replica) = &mut self.nodes.get_mut(name).unwrap().replica else { return };
         self.stuck.insert(name.clone());
@@ -125,7 +125,7 @@ impl World {
         self.take_effects(name, effects);
     }
 
-    /// It works again.
+    /// Makes the node's store work again.
     pub(super) fn mend_store(&mut self, name: &NodeId) {
         self.stuck.remove(name);
         let Some(replica) = &mut self.nodes.get_mut(name).unwrap().replica else { return };
@@ -233,7 +233,7 @@ impl World {
         self.replies.iter().find(|(_, replied, _)| *replied == ticket).map(|(_, _, reply)| reply)
     }
 
-    /// Carries out the oldest store action of a node.
+    /// Executes a node's oldest store action.
     pub(super) fn complete_store(&mut self, name: &NodeId) {
         if self.stuck.contains(name) {
             return;
@@ -319,7 +319,7 @@ impl World {
         self.step(name, event);
     }
 
-    /// A heartbeat and its answer, at once; refused to a node that is behind or down.
+    /// Simulates a heartbeat and its immediate response. A node that is behind or down gets no lease.
     pub(super) fn heartbeat(&mut self, name: &NodeId) {
         if self.nodes[name].replica.is_none() || self.nodes[name].installed != self.coordinator.revision {
             return;
@@ -335,7 +335,7 @@ impl World {
         self.step(name, Event::LeaseUntil(self.now_ms + LEASE_MS));
     }
 
-    /// The verdict on a node whose lease has run out.
+    /// Declares a node down if its lease has expired.
     pub(super) fn expire(&mut self, name: &NodeId) {
         let over = self.now_ms >= self.granted[name] + LEASE_MS * 105 / 100;
         if over && !self.coordinator.down.contains(name) {
@@ -379,7 +379,7 @@ impl World {
         self.granted.insert(name.clone(), self.now_ms);
     }
 
-    /// Time passes everywhere.
+    /// Advances the time on all nodes.
     pub(super) fn tick(&mut self, ms: u64) {
         self.now_ms += ms;
         for name in self.names() {
@@ -396,7 +396,7 @@ impl World {
         self.nodes.iter().filter(|(_, node)| serves(node)).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Runs without faults until nothing is under way, then for `ms` of time.
+    /// Runs without faults until nothing is in flight, and then for another `ms`.
     pub(super) fn run(&mut self, ms: u64) {
         let until = self.now_ms + ms;
         loop {
@@ -446,7 +446,7 @@ impl World {
         }
     }
 
-    /// The contents of all in-sync copies.
+    /// Returns the distinct contents of the in-sync copies.
     pub(super) fn contents(&self) -> BTreeSet<Vec<(String, Value)>> {
         let copies = self.coordinator.in_sync.iter().map(|name| self.nodes[name].store.copy().unwrap());
         let values = |copy: MemoryCopy| {
@@ -461,7 +461,7 @@ fn json_bytes(message: &impl serde::Serialize) -> usize {
     serde_json::to_string(message).unwrap().len()
 }
 
-/// The last write of a key: a deleted one is found in the log.
+/// Returns the last write of a key. A delete is looked up in the tail.
 fn last_write(copy: &MemoryCopy, key: &str) -> (Position, Option<Value>) {
     let stored = copy.writes.get(key).map(|write| (write.position, write.value.clone()));
     let logged = copy.state.tail.entries.iter().rev().find(|entry| &*entry.key == key);

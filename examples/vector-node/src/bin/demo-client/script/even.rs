@@ -1,4 +1,4 @@
-//! How evenly copies and load lie, before and after: what a join, a drain and a skewed load come to.
+//! Measures the balance of copies and load before and after a join, a drain and a skewed load.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,15 +18,15 @@ use crate::digits::Digit;
 use crate::shard_requests::Spread;
 use ruvector_cluster_local::narrator::{count, spell};
 
-/// The skewed load counts as known once a node is shown to carry so much more than its share.
+/// The skewed load counts as detected once a node is reported at this multiple of its share.
 const KNOWN_FACTOR: Thousandths = Thousandths(1_300);
-/// It counts as spread once the hottest node carries no more than that over the mean.
+/// The load counts as balanced once the hottest node is at most this multiple of the mean.
 const SPREAD_FACTOR: f64 = 1.2;
-/// How long requests are counted to tell who carries how many.
+/// How long requests are counted to measure each node's load.
 const COUNTED: Duration = Duration::from_secs(3);
 
 impl Demo<'_> {
-    /// How the copies lie on the nodes that are to have some, in words; one that holds none yet counts.
+    /// Describes the distribution of copies over the schedulable nodes, including those that have none yet.
     pub(super) async fn copies(&self) -> Result<String> {
         let map: ShardMap = get(&self.control, "/v1/map").await?;
         let nodes = self.nodes_in_use().await?;
@@ -38,7 +38,7 @@ impl Demo<'_> {
         Ok(format!("{least} to {most} copies a node, the fullest {factor:.2} times the mean"))
     }
 
-    /// Readers want what one node leads, and nothing else; then that load is spread.
+    /// Adds readers that target only one node's primaries, then rebalances that load.
     pub(super) async fn heat_a_node(&mut self) -> Result<()> {
         let hot = NodeId::new("d1")?;
         let map: ShardMap = get(&self.control, "/v1/map").await?;
@@ -98,7 +98,7 @@ impl Demo<'_> {
         Ok(())
     }
 
-    /// Who carries most of what the client asks for now.
+    /// Measures how the client's current requests are distributed over the nodes.
     async fn fullest(&mut self) -> Result<Spread> {
         let before = self.client.asked().counts();
         let until = Instant::now() + COUNTED;

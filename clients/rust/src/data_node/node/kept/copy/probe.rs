@@ -1,6 +1,7 @@
-//! Whether a database can be read at all.
+//! Checks whether a database can be read at all.
 //!
-//! A read may fail for its query or for one value, on every copy alike. That must cost no copy, so other rows decide.
+//! A read may fail because of its query or a single value, and then fails on every copy. That must not take a copy out of
+//! service, so the probe reads other rows.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -8,11 +9,11 @@ use std::sync::atomic::Ordering;
 use super::{Copy, CopyError, unpoison};
 use crate::node::store::ShardStore;
 
-/// Most rows that are tried, spread over all keys. A database that works returns the first.
+/// The maximum number of rows to try, spread over all keys. A working database returns the first.
 const PROBED_ROWS: usize = 16;
 
 impl<S: ShardStore> Copy<S> {
-    /// Fails if the database has several rows and returns none of those tried. It has to be opened anew then.
+    /// Fails if the database has several rows and returns none of the probed ones. It then has to be reopened.
     pub(in crate::data_node::node::kept) fn probe_database(&self) -> Result<(), CopyError> {
         let store = self.database()?;
         let content = unpoison(self.content.read());

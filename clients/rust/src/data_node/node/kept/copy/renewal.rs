@@ -1,12 +1,12 @@
-//! Moving a copy into a new database when most rows of the old one are deleted.
+//! Compaction: moves a copy into a new database when most rows of the old one are deleted.
 //!
-//! Databases keep the space of deleted rows, on disk and in memory, and delete slowly, since each row may be a transaction. So
-//! the remaining rows are copied into a new database. The old one is not changed meanwhile: new writes only go to the journal.
-//! Then a new journal names the new database, and the old one is removed.
+//! Databases retain the space of deleted rows, on disk and in memory. They also delete slowly, since each row may be a
+//! transaction. So compaction copies the live rows into a new database. The old one does not change meanwhile: new writes go only
+//! to the journal. Then a new journal refers to the new database, and the old one is removed.
 //!
-//! Invariants: a journal and the database that it names are complete together, whichever journal a crash leaves. Any other
-//! database is removed at the next opening. Nothing is flushed to the new database before the last reader of the old one has
-//! finished, so until then both have the remaining rows.
+//! Invariants: whichever journal survives a crash, it and the database that it refers to hold all data. The next open removes any
+//! other database. Nothing is flushed to the new database until the last reader of the old one has finished, so until then both
+//! have the live rows.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,30 +15,30 @@ use std::sync::{Arc, MutexGuard, TryLockError};
 use super::*;
 use crate::clock::{Clock, SystemClock};
 
-/// One copy of the process moves at a time, since that needs additional disk space and memory.
+/// A process compacts one copy at a time, since compaction needs extra disk space and memory.
 static TURN: Mutex<()> = Mutex::new(());
-/// A copy waits so many steps of [`READERS_WAIT`] for its turn, and then does other maintenance.
+/// A copy waits this many steps of [`READERS_WAIT`] for its turn, and then does other maintenance.
 const TURN_STEPS: u32 = 4;
-/// A move that failed or was given up is retried after so many times its duration, and at the earliest after [`REST_MS`].
+/// A failed or aborted compaction is retried after this multiple of its duration, and no sooner than [`REST_MS`].
 const REST_TIMES: u64 = 10;
 const REST_MS: u64 = 5_000;
 
-/// Fewer deleted rows than this are not worth a move.
+/// Fewer deleted rows than this are not worth a compaction.
 const MIN_GONE: u64 = 256;
-/// A copy with more rows than this moves only while it is idle.
+/// A copy with more rows than this is compacted only while it is idle.
 const MAX_BESIDE_WRITES: u64 = 4_096;
 /// Bytes of values that are copied at a time, exceeded by at most one value.
 const PART_BYTES: usize = 8 << 20;
 
-/// A new database with the remaining rows of the old one.
+/// A new database with the live rows of the old one.
 pub(in crate::data_node::node::kept) struct Renewed<S> {
     name: String,
     store: S,
-    /// Keys that were deleted before the move, which the new database never had.
+    /// Keys that were deleted before the compaction, and so were never in the new database.
     gone: Vec<Key>,
 }
 
-/// Marks that a call waits for exclusive use of the database, as long as this lives.
+/// A guard that signals that a call is waiting for exclusive use of the database.
 pub(in crate::data_node::node::kept) struct Awaited<'a>(&'a AtomicUsize);
 
 impl Drop for Awaited<'_> {
@@ -47,14 +47,14 @@ impl Drop for Awaited<'_> {
     }
 }
 
-/// The database that a copy moved out of.
+/// The database that a compaction replaced.
 pub(super) struct Former<S> {
     path: PathBuf,
     store: Arc<S>,
 }
 
 impl<S: ShardStore> Copy<S> {
-    /// Whether the copy is to move into a new database now.
+    /// Whether the copy should be compacted now.
     pub(in crate::data_node::node::kept) fn is_mostly_gone(&self, idle: Idle) -> bool {
         let content = unpoison(self.content.read());
         let gone = self.rows_gone.load(Ordering::SeqCst) + content.doomed_count();
@@ -63,15 +63,15 @@ impl<S: ShardStore> Copy<S> {
         is_worth_it && may_now && SystemClock.boot_ms() >= self.rests_until_ms.load(Ordering::SeqCst)
     }
 
-    /// A move that began at `begun_ms` failed, or was given up: it is not begun again at once.
+    /// Backs off after a compaction that started at `begun_ms` failed or was aborted.
     pub(in crate::data_node::node::kept) fn rest(&self, begun_ms: u64) {
         let now_ms = SystemClock.boot_ms();
         let rest_ms = now_ms.saturating_sub(begun_ms).saturating_mul(REST_TIMES).max(REST_MS);
         self.rests_until_ms.store(now_ms.saturating_add(rest_ms), Ordering::SeqCst);
     }
 
-    /// Takes the process's turn to move, until the guard is dropped. `None` if another copy has it, or a call waits for this
-    /// copy's database.
+    /// Acquires the process-wide compaction lock. Returns `None` if another copy holds it, or a call is waiting for this copy's
+    /// database.
     pub(in crate::data_node::node::kept) fn take_turn(&self) -> Option<MutexGuard<'static, ()>> {
         for _ in 0..TURN_STEPS {
             match TURN.try_lock() {
@@ -84,7 +84,7 @@ impl<S: ShardStore> Copy<S> {
         None
     }
 
-    /// Marks that a call waits for the database, until the guard is dropped. A move under way is then given up.
+    /// Signals that a call is waiting for the database, until the guard is dropped. This aborts a compaction in progress.
     pub(in crate::data_node::node::kept) fn awaited(&self) -> Awaited<'_> {
         self.awaited_by.fetch_add(1, Ordering::SeqCst);
         Awaited(&self.awaited_by)
@@ -94,8 +94,8 @@ impl<S: ShardStore> Copy<S> {
         self.awaited_by.load(Ordering::SeqCst) > 0
     }
 
-    /// Copies the remaining rows into a new database. Writes to the copy go on meanwhile, but no flush. `None` if the move was
-    /// given up because writes would have to wait for it.
+    /// Copies the live rows into a new database. Writes to the copy continue meanwhile, but flushes don't. Returns `None` if it
+    /// aborted because writes would have to wait for it.
     pub(in crate::data_node::node::kept) fn renew(
         &self,
         options: &S::Options,
@@ -131,12 +131,12 @@ impl<S: ShardStore> Copy<S> {
                 return Ok(None);
             }
         }
-        // It has to be durable before a journal names it.
+        // The database must be durable before a journal refers to it.
         journal::sync_parent(path)?;
         Ok(Some((new, gone)))
     }
 
-    /// Begins a new journal that names the new database. Neither a flush nor an action may be under way.
+    /// Starts a new journal that refers to the new database. No flush or action may be in progress.
     pub(in crate::data_node::node::kept) fn move_into(&self, renewed: Renewed<S>) -> Result<(), CopyError> {
         let Renewed { name, store, gone } = renewed;
         let (records, doomed) = {
@@ -155,12 +155,12 @@ impl<S: ShardStore> Copy<S> {
         };
         {
             let mut journal = unpoison(self.journal.lock());
-            // If this fails, it is unknown which database would be in use after a crash, so both stay.
+            // If this fails, it is unknown which database would be in use after a crash, so both are kept.
             let spent = |_: &io::Error| self.is_journal_spent.store(true, Ordering::SeqCst);
             *journal = prepared.take_place().inspect_err(spent)?;
             self.is_journal_spent.store(false, Ordering::SeqCst);
         }
-        // New readers get the new database together with the list of its deleted rows.
+        // New readers get the new database together with its pending deletes.
         let mut open = unpoison(self.database.write());
         unpoison(self.content.write()).set_doomed(doomed);
         let former = std::mem::replace(&mut *open, Opened { name, store: Some(Arc::new(store)) });
@@ -171,7 +171,7 @@ impl<S: ShardStore> Copy<S> {
         Ok(())
     }
 
-    /// Removes the database that the copy moved out of. Returns false if a long search still reads it.
+    /// Removes the database that the last compaction replaced. Returns false if a long search is still reading it.
     pub(in crate::data_node::node::kept) fn leave_former(&self) -> bool {
         let mut held = unpoison(self.former.lock());
         let Some(Former { path, store }) = held.take() else { return true };
@@ -188,8 +188,8 @@ impl<S: ShardStore> Copy<S> {
     }
 }
 
-/// Removes the databases in `dir` that its journal doesn't name, which a crash during a move has left. Files whose names begin
-/// with the name of the database in use belong to it (such as SQLite's `-wal`), and stay.
+/// Removes the databases in `dir` that the journal doesn't refer to, which a crash during compaction left behind. Keeps files
+/// whose names start with the current database's name, such as SQLite's `-wal`.
 pub(super) fn remove_others(dir: &Path, named: &str) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
@@ -203,7 +203,7 @@ pub(super) fn remove_others(dir: &Path, named: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a database. If that fails, it is removed at the next opening.
+/// Removes a database. If that fails, the next open removes it.
 fn remove_database(path: &Path) {
     let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
     if let Err(error) = removed

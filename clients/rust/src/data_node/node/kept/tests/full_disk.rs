@@ -1,4 +1,4 @@
-//! Copies on disks that are really full, and others that can't be used for a while.
+//! Tests of copies on real full disks, and with other temporary faults.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -8,11 +8,11 @@ use std::process::Command;
 use super::*;
 use crate::wire::CopyFault;
 
-/// A small file system of its own.
+/// A small dedicated file system.
 struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
-    /// Mounts one. `None` if that is not permitted, since it takes root; a message goes to the real standard error then.
+    /// Mounts the file system. That requires root; without it, prints a message to the real standard error and returns `None`.
     fn mount() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let mounted =
@@ -57,7 +57,7 @@ fn cause(store: &Kept<Plain>) -> Option<CopyFault> {
 }
 
 #[test]
-fn a_write_that_finds_no_room_is_left_and_done_when_there_is_some() {
+fn write_on_full_disk_succeeds_once_space_is_free() {
     let Some(disk) = SmallDisk::mount() else { return };
     let store = open(disk.0.path());
     store.create().unwrap();
@@ -79,7 +79,7 @@ fn a_write_that_finds_no_room_is_left_and_done_when_there_is_some() {
 }
 
 #[test]
-fn a_database_that_finds_no_room_is_opened_anew_and_lacks_nothing() {
+fn database_is_reopened_after_full_disk() {
     let Some(disk) = SmallDisk::mount() else { return };
     let store = open(disk.0.path());
     store.create().unwrap();
@@ -100,7 +100,7 @@ fn a_database_that_finds_no_room_is_opened_anew_and_lacks_nothing() {
 }
 
 #[test]
-fn a_copy_goes_from_a_full_disk_and_makes_room_for_the_next() {
+fn deleting_copy_frees_space_for_the_next() {
     let Some(disk) = SmallDisk::mount() else { return };
     let store = open(disk.0.path());
     store.create().unwrap();
@@ -112,7 +112,7 @@ fn a_copy_goes_from_a_full_disk_and_makes_room_for_the_next() {
 }
 
 #[test]
-fn a_copy_on_a_disk_without_room_names_the_fault_before_it_is_written_to() {
+fn full_disk_is_reported_before_a_write() {
     let Some(disk) = SmallDisk::mount() else { return };
     let store = open(disk.0.path());
     store.create().unwrap();
@@ -123,9 +123,9 @@ fn a_copy_on_a_disk_without_room_names_the_fault_before_it_is_written_to() {
     assert_eq!(store.failing(), None);
 }
 
-/// A copy that can't be looked at for a while, as without a free file descriptor.
+/// The copy is temporarily inaccessible, as when no file descriptor is free.
 #[test]
-fn a_copy_that_could_not_be_opened_is_opened_when_it_can_be() {
+fn failed_open_is_retried() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -144,7 +144,7 @@ fn a_copy_that_could_not_be_opened_is_opened_when_it_can_be() {
 }
 
 #[test]
-fn a_new_journal_begins_with_any_amount_that_the_database_lacks() {
+fn new_journal_holds_any_amount_of_unflushed_data() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -166,9 +166,9 @@ fn a_new_journal_begins_with_any_amount_that_the_database_lacks() {
     assert_eq!(everything(&store).1[..4], before.1[..]);
 }
 
-/// Only errors of the system were named: a primary with a corrupt database stayed primary, and health said nothing.
+/// A corrupt database must be reported like a system error. Otherwise its node would stay primary, and health would not show it.
 #[test]
-fn a_database_that_returns_no_row_fails_its_copy_and_one_bad_row_does_not() {
+fn unreadable_database_fails_copy_but_one_bad_row_does_not() {
     let reads: [fn(&Kept<Plain>) -> bool; 2] =
         [|store| store.read(&"k1".into()).is_ok(), |store| store.search(&()).is_ok()];
     for is_read in reads {

@@ -1,4 +1,4 @@
-//! The plainest database: one file, written anew and synced at each change.
+//! A minimal database: one file, rewritten and synced on each change.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,30 +14,30 @@ use crate::node::row::{Row, Stamp, StoreFault};
 use crate::node::store::{ShardStore, View};
 use crate::replica::{Key, Value};
 
-/// Where changes of a database can be held up.
+/// Lets a test block a database's writes.
 #[derive(Clone, Default)]
 pub(super) struct Gate {
     passage: Arc<Mutex<()>>,
     is_wanted: Arc<AtomicBool>,
-    /// Rows whose key begins so can't be read.
+    /// Rows whose key has this prefix can't be read.
     pub(super) corrupt: Arc<Mutex<Option<&'static str>>>,
 }
 
 impl Gate {
-    /// Changes wait while this is held.
+    /// Blocks writes while the guard is held.
     pub(super) fn close(&self) -> MutexGuard<'_, ()> {
         let closed = self.passage.lock().unwrap();
         self.is_wanted.store(false, Ordering::SeqCst);
         closed
     }
 
-    /// A change waits.
+    /// Whether a write is waiting.
     pub(super) fn is_wanted(&self) -> bool {
         self.is_wanted.load(Ordering::SeqCst)
     }
 }
 
-/// What this database does not take.
+/// The value that this database rejects.
 pub(super) const REFUSED: &str = "refused";
 
 pub(super) struct Plain {

@@ -1,4 +1,4 @@
-//! Copies that move into a new database, without the rows that are gone.
+//! Tests of compaction, which moves a copy into a new database without the deleted rows.
 
 use super::*;
 
@@ -7,7 +7,7 @@ pub(super) fn renew(store: &Kept<Plain>) {
     store.renew(&store.copy().unwrap()).unwrap();
 }
 
-/// Does something while the copy moves.
+/// Runs `act` during a compaction.
 pub(super) fn during_renewal(store: &Kept<Plain>, gate: &Gate, act: impl FnOnce()) {
     during(gate, || renew(store), act);
 }
@@ -17,9 +17,9 @@ fn databases(dir: &Path) -> Vec<String> {
     names.filter_map(|name| name.into_string().ok()).filter(|name| name.starts_with("database-")).collect()
 }
 
-/// After everything was deleted its room stayed taken, on disk and in memory, until a restart.
+/// Deleted rows must not keep their space, on disk or in memory, until a restart.
 #[test]
-fn the_room_of_deleted_rows_is_given_back_without_a_restart() {
+fn space_of_deleted_rows_is_reclaimed() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -29,7 +29,7 @@ fn the_room_of_deleted_rows_is_given_back_without_a_restart() {
     let before = databases(dir.path());
     let deletes: Vec<Write> = (1..=599).map(|n| write(1, 600 + n, &format!("k{n}"), None)).collect();
     store.append(&deletes).unwrap();
-    // Other tests' copies may have their turn first.
+    // Other tests' copies may be compacted first.
     while store.tend(Idle::Yes).unwrap() {}
     let after = databases(dir.path());
     assert!(after.len() == 1 && after != before, "{before:?} {after:?}");
@@ -41,7 +41,7 @@ fn the_room_of_deleted_rows_is_given_back_without_a_restart() {
 }
 
 #[test]
-fn what_changes_while_the_copy_moves_is_as_it_was_changed() {
+fn write_during_compaction_is_kept() {
     for then in ["crash", "go on"] {
         let (dir, gate) = (tempfile::tempdir().unwrap(), Gate::default());
         let store = open_with(dir.path(), &gate);
@@ -75,7 +75,7 @@ fn what_changes_while_the_copy_moves_is_as_it_was_changed() {
 }
 
 #[test]
-fn a_search_that_began_before_the_copy_moved_finds_what_it_would_have_found() {
+fn search_is_unaffected_by_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -99,7 +99,7 @@ fn a_search_that_began_before_the_copy_moved_finds_what_it_would_have_found() {
 }
 
 #[test]
-fn a_crash_in_the_middle_of_a_move_leaves_the_old_database_in_use_and_nothing_else() {
+fn crash_during_compaction_keeps_only_old_database() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -114,7 +114,7 @@ fn a_crash_in_the_middle_of_a_move_leaves_the_old_database_in_use_and_nothing_el
 }
 
 #[test]
-fn a_copy_that_is_to_be_closed_or_deleted_is_not_held_up_by_a_move() {
+fn close_or_delete_aborts_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();
@@ -130,9 +130,9 @@ fn a_copy_that_is_to_be_closed_or_deleted_is_not_held_up_by_a_move() {
     assert_ne!(databases(dir.path()), used);
 }
 
-/// SQLite keeps commits in a file beside its own until a checkpoint: it was removed at the next opening.
+/// SQLite keeps commits in a separate file until a checkpoint. Opening the copy must not remove that file.
 #[test]
-fn files_that_a_database_keeps_beside_its_own_are_left_alone() {
+fn database_sidecar_files_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     open(dir.path()).create().unwrap();
     let used = databases(dir.path()).remove(0);
@@ -146,9 +146,9 @@ fn files_that_a_database_keeps_beside_its_own_are_left_alone() {
     assert_eq!(left, [used.clone(), format!("{used}-wal")]);
 }
 
-/// A write that came while the journal was replaced was appended to the old one, which had no name any more.
+/// A write that arrives after a failed journal replacement must not be appended to the old, unlinked journal.
 #[test]
-fn a_write_behind_a_journal_that_could_not_be_replaced_goes_to_a_new_one() {
+fn write_after_failed_replacement_uses_new_journal() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     store.create().unwrap();

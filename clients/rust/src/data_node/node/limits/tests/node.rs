@@ -1,4 +1,4 @@
-//! A whole data node whose database searches for as long as the test wants.
+//! Tests of a whole data node whose searches block until the test releases them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,12 +10,12 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
 use crate::ids::{Epoch, Incarnation, NodeId, Position};
-use crate::node::gateway::MAX_VALUE_BYTES;
+use crate::node::gateway::{HOLD_MS, MAX_VALUE_BYTES};
 use crate::node::{DataNode, GatewayError, NodeConfig, NodeError, Row, ShardStore, Stamp, StoreFault, View};
 use crate::replica::{Key, Value};
 use crate::testing::{Coordinator, CoordinatorOptions};
 
-/// Lets searches end, and counts those that have begun.
+/// Blocks searches until it is opened, and counts those that have started.
 #[derive(Clone, Default)]
 struct Gate(Arc<(Mutex<Passing>, Condvar)>);
 
@@ -87,7 +87,12 @@ struct Running {
 
 impl Running {
     async fn start() -> Self {
-        let options = CoordinatorOptions { replication_factor: 1, ..CoordinatorOptions::default() };
+        Self::with_shards(CoordinatorOptions::default().num_shards).await
+    }
+
+    async fn with_shards(num_shards: u32) -> Self {
+        let options =
+            CoordinatorOptions { num_shards, replication_factor: 1, ..CoordinatorOptions::default() };
         let (coordinator, dir) = (Coordinator::new(options), tempfile::tempdir().unwrap());
         let (id, gate) = (NodeId::new("d1").unwrap(), Gate::default());
         let mut config = NodeConfig::new(id.clone(), "127.0.0.1:1", ["coordinator.test:7000"], dir.path());
@@ -102,7 +107,7 @@ impl Running {
         Self { node, gate, coordinator, _task: task, _dir: dir }
     }
 
-    /// Its session, and the epochs of what it leads.
+    /// Returns the node's incarnation and the epochs of its shards.
     fn standing(&self) -> (Incarnation, Vec<Epoch>) {
         let node = self.coordinator.node(&NodeId::new("d1").unwrap()).unwrap();
         let epochs = node.shards.iter().map(|shard| self.coordinator.shard(*shard).unwrap().epoch);
@@ -116,13 +121,13 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // The threads of a process that ends are waited for.
+        // Release the search threads, since shutdown waits for them.
         self.gate.open();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn searches_beyond_the_places_are_refused_and_hold_up_nothing_else() {
+async fn excess_searches_are_rejected_and_block_nothing() {
     let running = Running::start().await;
     let (cores, before) = (cores(), running.standing());
     let searches = (0..HELD_SEARCHES_PER_CORE * cores + 8).map(|_| {
@@ -131,7 +136,7 @@ async fn searches_beyond_the_places_are_refused_and_hold_up_nothing_else() {
     });
     let mut searches: Vec<_> = searches.collect();
     let (mut refused, mut rest) = (0, Vec::new());
-    // As many as have a turn go on waiting for the database; all others are refused by and by.
+    // Searches that hold a permit keep waiting for the database. All others are eventually rejected.
     while searches.len() + rest.len() > SEARCHES_PER_CORE * cores {
         for search in std::mem::take(&mut searches) {
             if search.is_finished() {
@@ -155,7 +160,7 @@ async fn searches_beyond_the_places_are_refused_and_hold_up_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_that_is_too_large_is_refused_with_its_limit_and_harms_no_copy() {
+async fn oversized_value_is_rejected_without_effect() {
     let running = Running::start().await;
     for bytes in [MAX_VALUE_BYTES, 50 * MIB] {
         let refused = running.write("file", bytes).await.unwrap_err();
@@ -173,4 +178,27 @@ async fn a_value_that_is_too_large_is_refused_with_its_limit_and_harms_no_copy()
     running.write("late", 1).await.unwrap();
     let read = running.node.read(&"file".into(), None).await.unwrap().1.unwrap();
     assert_eq!(read.len(), MAX_VALUE_BYTES - "file".len());
+}
+
+/// The wait must not grow with the number of shards. The clock is paused once the node is running.
+#[tokio::test]
+async fn requests_without_lease_share_one_deadline() {
+    // More shards than a request works on concurrently.
+    let running = Running::with_shards(70).await;
+    running.coordinator.until("a map", |_| running.node.router().cache().get().is_some()).await;
+    running.coordinator.fault(|faults| faults.unavailable = true);
+    running.coordinator.until("the end of the lease", |_| !running.node.inner.lease.runs()).await;
+    tokio::time::pause();
+    let (node, begun) = (&running.node, tokio::time::Instant::now());
+    let keys: Vec<Key> = (0..1_000).map(|n| n.to_string().into()).collect();
+    let (search, read) = tokio::join!(node.try_search(()), node.try_read(&keys[0], None));
+    assert_eq!(search.unwrap_err().status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(read.unwrap_err().status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(begun.elapsed().as_secs(), HOLD_MS / 1_000);
+
+    let begun = tokio::time::Instant::now();
+    let failed =
+        node.try_write_batch(keys.iter().map(|key| (key.clone(), None)).collect(), None).await.unwrap_err();
+    assert_eq!(failed.not_written.len() + failed.unknown.len(), keys.len());
+    assert!((HOLD_MS / 1_000..=12).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
 }

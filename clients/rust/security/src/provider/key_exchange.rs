@@ -1,0 +1,51 @@
+//! Ephemeral Diffie-Hellman (RFC 8446, section 4.2.8.2). ring validates the peer's point.
+
+use ring::agreement::{self, EphemeralPrivateKey, PublicKey, UnparsedPublicKey};
+use ring::rand::SystemRandom;
+use rustls::crypto::{ActiveKeyExchange, SharedSecret, SupportedKxGroup};
+use rustls::{Error, NamedGroup, PeerMisbehaved};
+
+/// In order of preference.
+pub(super) static ALL: [&dyn SupportedKxGroup; 3] = [
+    &Group(NamedGroup::X25519, &agreement::X25519),
+    &Group(NamedGroup::secp256r1, &agreement::ECDH_P256),
+    &Group(NamedGroup::secp384r1, &agreement::ECDH_P384),
+];
+
+#[derive(Debug)]
+struct Group(NamedGroup, &'static agreement::Algorithm);
+
+impl SupportedKxGroup for Group {
+    fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
+        let private = EphemeralPrivateKey::generate(self.1, &SystemRandom::new())
+            .map_err(|_| Error::FailedToGetRandomBytes)?;
+        let public = private.compute_public_key().map_err(|_| Error::FailedToGetRandomBytes)?;
+        Ok(Box::new(Exchange { group: self.0, private, public }))
+    }
+
+    fn name(&self) -> NamedGroup {
+        self.0
+    }
+}
+
+struct Exchange {
+    group: NamedGroup,
+    private: EphemeralPrivateKey,
+    public: PublicKey,
+}
+
+impl ActiveKeyExchange for Exchange {
+    fn complete(self: Box<Self>, peer: &[u8]) -> Result<SharedSecret, Error> {
+        let peer = UnparsedPublicKey::new(self.private.algorithm(), peer);
+        agreement::agree_ephemeral(self.private, &peer, |secret| SharedSecret::from(secret))
+            .map_err(|_| PeerMisbehaved::InvalidKeyShare.into())
+    }
+
+    fn pub_key(&self) -> &[u8] {
+        self.public.as_ref()
+    }
+
+    fn group(&self) -> NamedGroup {
+        self.group
+    }
+}

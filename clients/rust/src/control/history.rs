@@ -1,0 +1,52 @@
+//! Client support for what a data node persists about its cluster: the member list and the node's history.
+
+use http::{HeaderName, Method};
+
+use super::{Call, ControlClient, ControlError};
+use crate::ids::NodeId;
+use crate::wire::{CurrentGeneration, NodeHistory};
+
+/// A header of heartbeat responses: the base URLs of all control nodes, separated by commas.
+pub const CONTROL_NODES: HeaderName = HeaderName::from_static("x-control-nodes");
+
+impl ControlClient {
+    /// Returns the base URLs of the configured control nodes.
+    pub fn seeds(&self) -> Vec<String> {
+        self.inner.endpoints.seeds_and_members().0
+    }
+
+    /// Returns the base URLs of the other control nodes that the client has discovered. Persist them, and pass them to
+    /// [`ControlClient::set_members`] after a restart, since the seeds may be gone by then.
+    pub fn members(&self) -> Vec<String> {
+        self.inner.endpoints.seeds_and_members().1
+    }
+
+    /// Sets the control nodes to try in addition to the seeds, until the cluster reports its members.
+    pub fn set_members(&self, urls: &[String]) {
+        self.inner.endpoints.set_member_urls(urls.iter().map(String::as_str));
+    }
+
+    /// Sends `POST /v1/nodes/{id}/history`. Returns the cluster's generation, or `None` if the control nodes run an older version
+    /// or reject the content.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub async fn send_history(
+        &self,
+        node: &NodeId,
+        history: &NodeHistory,
+    ) -> Result<Option<u64>, ControlError> {
+        let call =
+            Call::write(Method::POST, format!("/v1/nodes/{node}/history"), history)?.unkeyed().urgent();
+        match self.send::<CurrentGeneration>(&call).await {
+            Ok(answered) => Ok(Some(answered.body.generation)),
+            Err(error) if matches!(error.status(), Some(404 | 405)) => Ok(None),
+            // A retry would be rejected too, and it is better for the node to serve its copies than to stay out.
+            Err(error) if matches!(error.status(), Some(400 | 413 | 422)) => {
+                tracing::warn!(%node, %error, "the control nodes refuse this node's history");
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}

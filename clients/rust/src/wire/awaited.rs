@@ -1,0 +1,66 @@
+//! Shards and migrations with the reports that they wait for. These types may gain fields.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Migration, Shard};
+use crate::ids::NodeId;
+
+/// A message that a data node must send before a shard or a migration can make progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct AwaitedReport {
+    /// The data node that must send the message.
+    pub node: NodeId,
+    /// The expected field of a report (`done`, `in_sync_set` or `retired`), or `heartbeat`.
+    pub report: String,
+    /// A human-readable description that names the node, the message and when it is due.
+    pub detail: String,
+}
+
+impl AwaitedReport {
+    /// Creates an entry for a `report` that is expected from `node`.
+    pub fn new(node: NodeId, report: &str, detail: String) -> Self {
+        Self { node, report: report.to_owned(), detail }
+    }
+}
+
+/// A shard with all fields of `GET /v1/shards`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct ShardDetails {
+    /// The fields that watch events also include.
+    #[serde(flatten)]
+    pub shard: Shard,
+    /// The reports that the shard is waiting for, including those of its migration.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting_for: Vec<AwaitedReport>,
+}
+
+impl ShardDetails {
+    /// Combines a shard with the reports that it is waiting for.
+    pub fn new(shard: Shard, waiting_for: Vec<AwaitedReport>) -> Self {
+        Self { shard, waiting_for }
+    }
+}
+
+/// A migration with all fields of `GET /v1/migrations`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct MigrationDetails {
+    /// The fields that watch events also include.
+    #[serde(flatten)]
+    pub migration: Migration,
+    /// The reports that will complete the current phase.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting_for: Vec<AwaitedReport>,
+}
+
+impl MigrationDetails {
+    /// Combines a migration with the reports that it is waiting for.
+    pub fn new(migration: Migration, waiting_for: Vec<AwaitedReport>) -> Self {
+        Self { migration, waiting_for }
+    }
+}

@@ -1,0 +1,28 @@
+#!/usr/bin/env bash
+# Upgrades from each release: its stored data opens, and a rolling upgrade under load fails and stalls no request.
+#   scripts/test-upgrade.sh RELEASES [TEST...]
+# RELEASES has a folder for each release, with ruvector-cluster.xz, vector-node.xz and stored.tar.xz (CONTRIBUTING.md, "Release").
+# The test bounds the time of requests, so run nothing beside it.
+set -euo pipefail
+releases=${1:+$(realpath -m -- "$1")}
+cd "$(dirname "$0")/.."
+. scripts/toolchain.sh
+. scripts/local-nodes.sh
+[ -d "$releases" ] || fail "usage: scripts/test-upgrade.sh RELEASES [TEST...]"
+need_toolchain
+command -v xz >/dev/null || apt_install xz-utils
+
+begin_work upgrade
+for release in "$releases"/*/; do
+    unpacked=$work/$(basename "$release")
+    mkdir -p "$unpacked/stored"
+    for name in ruvector-cluster vector-node; do
+        xz -dc "$release/$name.xz" >"$unpacked/$name"
+        chmod +x "$unpacked/$name"
+    done
+    tar -xJf "$release/stored.tar.xz" -C "$unpacked/stored"
+done
+
+cargo build --quiet --locked --workspace --bin vector-node --test upgrade
+RUVECTOR_CLUSTER_TEST_RELEASES=$work run_program cargo test --locked --workspace --test upgrade -- --test-threads 1 --nocapture "${@:2}"
+status=0

@@ -1,0 +1,98 @@
+//! Recognizes a command that has already taken effect, so that repeating it succeeds.
+//!
+//! The API rejects the removal of something that doesn't exist. That is right for a mistyped name, but wrong for a script that
+//! runs a second time. The event log distinguishes the two.
+//!
+//! Caveat: once the event is no longer retained, the repeated command fails like a mistyped name.
+
+use http::Method;
+use ruvector_cluster_client::control::Call;
+use ruvector_cluster_client::ids::NodeId;
+use ruvector_cluster_client::wire::{Event, MigrateRequest, Migration, Phase, Shard};
+use serde_json::{Value, json};
+
+use super::connected::Connected;
+use super::failure::Failure;
+
+/// Something that a command removes. An event records the removal.
+#[derive(Clone, Copy)]
+pub(super) enum Removal<'a> {
+    ControlNode(&'a NodeId),
+    DataNode(&'a NodeId),
+    Key(&'a NodeId),
+    Token(&'a str),
+}
+
+impl Removal<'_> {
+    /// Returns whether `failure` is a `not_found`, and an event shows that the object was removed.
+    pub(super) async fn explains(self, cluster: &Connected, failure: &Failure) -> Result<bool, Failure> {
+        if failure.code.as_deref() != Some("not_found") {
+            return Ok(false);
+        }
+        let kind = match self {
+            Self::ControlNode(_) => "member_removed",
+            Self::DataNode(_) => "node_deleted",
+            Self::Key(_) => "key_cleared",
+            Self::Token(_) => "token_revoked",
+        };
+        let (_, events) =
+            cluster.list::<Event>("events", &Call::get("/v1/events").query("kind", kind)).await?;
+        Ok(events.iter().any(|event| match self {
+            Self::ControlNode(id) | Self::DataNode(id) | Self::Key(id) => event.node.as_ref() == Some(id),
+            // The event has the name only in its detail: "token NAME was revoked".
+            Self::Token(name) => event.detail.split(' ').nth(1) == Some(name),
+        }))
+    }
+
+    /// Sends the removal request. Returns `{"already_done": true}` if the object was removed earlier.
+    pub(super) async fn send(self, cluster: &Connected) -> Result<Value, Failure> {
+        let (method, path) = match self {
+            Self::ControlNode(id) => (Method::DELETE, format!("/v1/members/{id}")),
+            Self::DataNode(id) => (Method::DELETE, format!("/v1/nodes/{id}")),
+            Self::Key(id) => (Method::POST, format!("/v1/nodes/{id}/rekey")),
+            Self::Token(name) => (Method::DELETE, format!("/v1/tokens/{name}")),
+        };
+        match cluster.write(method, &path, &json!({})).await {
+            Err(failure) if self.explains(cluster, &failure).await? => Ok(json!({ "already_done": true })),
+            result => result,
+        }
+    }
+}
+
+/// Starts a migration, or returns an identical active one. Returns `None` if the copy is already where `request` wants it.
+pub(super) async fn start_migration(
+    cluster: &Connected,
+    request: &MigrateRequest,
+) -> Result<Option<Value>, Failure> {
+    let failure = match cluster.write(Method::POST, "/v1/migrations", request).await {
+        Err(failure) if matches!(failure.code.as_deref(), Some("already_migrating" | "invalid")) => failure,
+        result => return result.map(Some),
+    };
+    let MigrateRequest { shard, to, from, .. } = request;
+    // Read the shard last, so that it reflects a migration that ends between the two reads.
+    let call = Call::get("/v1/migrations").query("shard", shard);
+    let (json, migrations) = cluster.list::<Migration>("migrations", &call).await?;
+    let (_, shard) = cluster.get::<Shard>(&format!("/v1/shards/{shard}")).await?;
+    let is_primary = shard.primary.as_ref() == Some(to);
+    let source = from.as_ref().or(shard.primary.as_ref());
+    let is_same = |it: &Migration| {
+        it.to.as_ref() == Some(to) && (it.from.as_ref() == source || (from.is_none() && is_primary))
+    };
+    if let Some(running) = migrations.iter().position(|it| is_same(it) && !it.phase.is_ended()) {
+        return Ok(Some(json["migrations"][running].clone()));
+    }
+    let holds = from.as_ref().map_or(is_primary, |from| {
+        let has_left = !shard.primary.iter().chain(&shard.replicas).any(|node| node == from);
+        (is_primary || (has_left && shard.in_sync.contains(to)))
+            && migrations.iter().any(|it| is_same(it) && it.phase == Phase::Done)
+    });
+    if holds { Ok(None) } else { Err(failure) }
+}
+
+/// Returns whether `node` is the primary of `shard` because of a `force-primary`.
+pub(super) async fn was_forced(cluster: &Connected, shard: &Shard, node: &NodeId) -> Result<bool, Failure> {
+    let call = Call::get("/v1/events").query("kind", "primary_forced").query("shard", shard.id);
+    let (_, events) = cluster.list::<Event>("events", &call).await?;
+    Ok(shard.primary.as_ref() == Some(node)
+        && events.last().is_some_and(|last| last.node.as_ref() == Some(node)))
+}

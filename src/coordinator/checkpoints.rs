@@ -1,0 +1,140 @@
+//! Turns the positions in heartbeats into checkpoints (`src/metadata/checkpoints.rs`), and holds them until they are committed.
+//!
+//! A position is a checkpoint if no in-sync copy can ever be below it:
+//! - A primary stores a write only after all in-sync copies have it. So its position counts if it is of the shard's epoch.
+//! - A position of an earlier epoch may be an unacknowledged write that the next primary cuts. It counts once every in-sync copy
+//!   has reported it under the present assignment.
+//!
+//! Both rules hold under any leader, so pending checkpoints stay valid after a leadership change.
+
+use std::collections::BTreeMap;
+
+use ruvector_cluster_client::ids::{Incarnation, NodeId, Position, ShardId};
+use ruvector_cluster_client::wire::{Checkpoint, Checkpoints};
+
+use crate::leader_view::LeaderView;
+use crate::metadata::{KEEPS_CHECKPOINTS, MAX_BATCH, Metadata, RaiseCheckpoints, ShardRow};
+
+/// Checkpoints that are above the committed ones: at most one for each shard and each node.
+#[derive(Debug, Default)]
+pub(super) struct PendingCheckpoints {
+    shards: BTreeMap<ShardId, Position>,
+    stores: BTreeMap<NodeId, (String, Incarnation)>,
+    /// Where the next batch begins, so that busy shards with low numbers don't starve the others.
+    next: ShardId,
+}
+
+impl PendingCheckpoints {
+    /// Records the positions of `node`, whose heartbeat `leader_view` has just observed. Returns whether a checkpoint rose.
+    pub(super) fn observe_positions(
+        &mut self,
+        state: &Metadata,
+        leader_view: &LeaderView,
+        node: &NodeId,
+    ) -> bool {
+        let Some(last) = leader_view.nodes.get(node).filter(|_| is_active(state)) else { return false };
+        let mut has_risen = false;
+        for held in last.held.values().filter(|held| held.position > 0) {
+            let known = self.checkpoint(state, held.id);
+            if (Position { epoch: held.epoch, n: held.position }) <= known {
+                continue;
+            }
+            let row = state.shard(held.id).filter(|row| row.was_opened() && !row.lost);
+            let position = row.and_then(|row| common_position(state, leader_view, row));
+            if let Some(position) = position.filter(|position| position.n > 0 && *position > known) {
+                self.shards.insert(held.id, position);
+                has_risen = true;
+            }
+        }
+        has_risen
+    }
+
+    /// Records that `node` has persisted `incarnation`. Returns whether that is new.
+    pub(super) fn observe_stored(
+        &mut self,
+        state: &Metadata,
+        node: &NodeId,
+        incarnation: Incarnation,
+    ) -> bool {
+        // Only the current incarnation is known to belong to the current store.
+        let Some(row) = state.node(node).filter(|row| row.incarnation == incarnation) else { return false };
+        let is_new = is_active(state) && incarnation > self.stored_incarnation(state, node);
+        if is_new {
+            self.stores.insert(node.clone(), (row.store_id.clone(), incarnation));
+        }
+        is_new
+    }
+
+    /// Returns the checkpoints that a newly registered node must have on disk.
+    pub(super) fn of_node(&self, state: &Metadata, node: &NodeId) -> Checkpoints {
+        let mut checkpoints = Checkpoints::default();
+        if !is_active(state) {
+            return checkpoints;
+        }
+        checkpoints.stored_incarnation = self.stored_incarnation(state, node);
+        let rows = state.shards_of(node).filter_map(|shard| state.shard(shard));
+        for row in rows.filter(|row| row.was_opened() && row.in_sync.contains(node)) {
+            let position = Some(self.checkpoint(state, row.id)).filter(|position| position.n > 0);
+            checkpoints.shards.push(Checkpoint::new(row.id, position.unwrap_or_default()));
+        }
+        checkpoints
+    }
+
+    /// Returns the next command, or `None` if nothing is pending. Its entries stay pending until [`Self::remove`].
+    pub(super) fn batch(&mut self) -> Option<RaiseCheckpoints> {
+        let in_turn = self.shards.range(self.next..).chain(self.shards.range(..self.next));
+        let shards: Vec<_> = in_turn.take(MAX_BATCH).map(|(shard, at)| (*shard, at.epoch, at.n)).collect();
+        self.next = shards.last().map_or(self.next, |(shard, ..)| ShardId(shard.0.wrapping_add(1)));
+        let stores = self.stores.iter().take(MAX_BATCH);
+        let stores: Vec<_> =
+            stores.map(|(node, (store_id, run))| (node.clone(), store_id.clone(), *run)).collect();
+        (!shards.is_empty() || !stores.is_empty()).then_some(RaiseCheckpoints { shards, stores })
+    }
+
+    /// Drops the entries of a command that was applied, unless they have risen since.
+    pub(super) fn remove(&mut self, applied: &RaiseCheckpoints) {
+        for &(shard, epoch, n) in &applied.shards {
+            if self.shards.get(&shard) == Some(&Position { epoch, n }) {
+                self.shards.remove(&shard);
+            }
+        }
+        for (node, _, incarnation) in &applied.stores {
+            if self.stores.get(node).is_some_and(|(_, pending)| pending == incarnation) {
+                self.stores.remove(node);
+            }
+        }
+    }
+
+    fn checkpoint(&self, state: &Metadata, shard: ShardId) -> Position {
+        state.checkpoint(shard).max(self.shards.get(&shard).copied().unwrap_or_default())
+    }
+
+    fn stored_incarnation(&self, state: &Metadata, node: &NodeId) -> Incarnation {
+        let is_present = |store_id: &String| state.node(node).is_some_and(|row| row.store_id == *store_id);
+        let pending = self.stores.get(node).filter(|(store_id, _)| is_present(store_id));
+        state.stored_incarnation(node).max(pending.map_or(Incarnation(0), |(_, incarnation)| *incarnation))
+    }
+}
+
+fn is_active(state: &Metadata) -> bool {
+    state.command_version() >= KEEPS_CHECKPOINTS && !state.is_suspended()
+}
+
+/// Returns the highest position that every in-sync copy of the shard is known to hold permanently.
+fn common_position(state: &Metadata, leader_view: &LeaderView, row: &ShardRow) -> Option<Position> {
+    let of_primary = leader_view.nodes.get(row.primary.as_ref()?)?.position(row.id)?;
+    if of_primary.epoch == row.epoch {
+        return Some(of_primary);
+    }
+    let current = |node: &NodeId| {
+        let last = leader_view.nodes.get(node)?;
+        let is_current = last.incarnation == state.node(node)?.incarnation
+            && last.installed_revision >= state.assignment_changed_at(node, row.id)?;
+        last.position(row.id).filter(|_| is_current)
+    };
+    // `None` is the minimum.
+    row.in_sync.iter().map(current).min()?
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,117 @@
+//! Handles copies whose disk was rolled back: raises and resets checkpoints, and lets a primary yield to a longer log.
+
+use ruvector_cluster_client::ids::{Epoch, NodeId, Position, ShardId};
+use ruvector_cluster_client::wire::{InSyncProposal, PEER_AHEAD, Report, SET_BACK};
+
+use super::tx::{About, Tx};
+use super::{MAX_BATCH, bounded, reject};
+use crate::metadata::checkpoints::{KEEPS_CHECKPOINTS, RaiseCheckpoints};
+use crate::metadata::events::Edit;
+use crate::metadata::outcome::{Rejection, RejectionCode};
+use crate::metadata::rows::RowKey;
+use crate::metadata::shard::ShardRow;
+
+impl Tx<'_> {
+    fn keeps_checkpoints(&self) -> bool {
+        self.state.command_version() >= KEEPS_CHECKPOINTS
+    }
+
+    pub(super) fn raise_checkpoints(&mut self, raise: &RaiseCheckpoints) -> Result<(), Rejection> {
+        bounded(raise.shards.len().max(raise.stores.len()), MAX_BATCH, "checkpoints")?;
+        for &(shard, epoch, n) in &raise.shards {
+            let position = Position { epoch, n };
+            let is_possible =
+                self.state.shard(shard).is_some_and(|row| row.was_opened() && epoch <= row.epoch);
+            if is_possible && n > 0 && position > self.state.checkpoint(shard) {
+                self.set_checkpoint(shard, position);
+            }
+        }
+        for (node, store_id, incarnation) in &raise.stores {
+            let row = self.state.node(node);
+            let is_possible =
+                row.is_some_and(|row| row.store_id == *store_id && *incarnation <= row.incarnation);
+            if is_possible && *incarnation > self.state.stored_incarnation(node) {
+                self.state.checkpoints.stores.insert(node.clone(), (store_id.clone(), *incarnation));
+                self.checkpointed.insert(RowKey::Node(node.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    fn set_checkpoint(&mut self, shard: ShardId, position: Position) {
+        self.state.checkpoints.shards.insert(shard, position);
+        self.checkpointed.insert(RowKey::Shard(shard));
+    }
+
+    /// Resets the checkpoint, because an operator has accepted the loss of writes from before the shard's current epoch.
+    pub(super) fn give_up_checkpoint(&mut self, shard: &ShardRow) {
+        if self.keeps_checkpoints() {
+            self.set_checkpoint(shard.id, Position { epoch: shard.epoch, n: 0 });
+        }
+    }
+
+    /// Cancels the deletion of retiring copies. The shard has lost its last in-sync copy, so one of them may be the best one
+    /// left.
+    pub(super) fn keep_retiring_copies(&mut self, shard: ShardId) {
+        if self.keeps_checkpoints() {
+            let holders: Vec<NodeId> = self.state.retiring_in(shard).map(|row| row.node.clone()).collect();
+            holders.iter().for_each(|node| self.forget_retiring(shard, node));
+        }
+    }
+
+    /// Adds an event if the copy in a `lost` report still exists but was rolled back.
+    pub(super) fn note_set_back(&mut self, node: &NodeId, report: &Report) {
+        if self.keeps_checkpoints() && report.error.as_deref() == Some(SET_BACK) {
+            let about = About { node: Some(node), shard: Some(report.shard), migration: None };
+            self.event(
+                "copy_set_back",
+                about,
+                format!("the copy on {node} is older than the cluster remembers it"),
+            );
+        }
+    }
+
+    /// Returns whether a report with an in-sync set yields the primary role.
+    pub(super) fn is_yield(&self, report: &Report) -> bool {
+        self.keeps_checkpoints() && report.error.as_deref() == Some(PEER_AHEAD)
+    }
+
+    /// Ends the epoch of a primary that has stopped serving and vouches that the proposed copy has all of its writes. Promotes
+    /// that copy if it is still eligible. Otherwise the primary continues under a new epoch.
+    pub(super) fn yield_primary(
+        &mut self,
+        node: &NodeId,
+        report: &Report,
+        proposal: &InSyncProposal,
+    ) -> Result<(), Rejection> {
+        let mut shard = self.shard_at(report.shard, report.epoch)?;
+        if shard.primary.as_ref() != Some(node) || shard.lost || shard.founding {
+            let detail = format!("{node} does not lead shard {}, or has not opened it", shard.id);
+            return Err(reject(RejectionCode::Conflict, detail));
+        }
+        let [to] = &proposal.members[..] else {
+            return Err(reject(RejectionCode::Invalid, "a primary yields to exactly one copy"));
+        };
+        // Until the first write after a forced primary or a restore, a longer log only adds writes that the operator discarded.
+        let checkpoint = self.state.checkpoint(shard.id);
+        let is_given_up = checkpoint.n == 0 && checkpoint.epoch > Epoch(0);
+        let has_copy = shard.is_in_sync(&to.node) || (shard.replicas.contains(&to.node) && !is_given_up);
+        let is_running = self.node_in_run(&to.node, to.incarnation).is_ok_and(|row| !row.is_down());
+        if to.node == *node || !has_copy || !is_running {
+            return self.restarted(shard.id, node);
+        }
+        if !shard.is_in_sync(&to.node) {
+            shard.set_in_sync(shard.in_sync.iter().chain([&to.node]).cloned().collect());
+        }
+        self.promote(&mut shard, &to.node, "the primary yielded to a longer log");
+        let about = About { node: Some(&to.node), shard: Some(shard.id), migration: None };
+        self.event(
+            "primary_yielded",
+            about,
+            format!("{} has a longer log than {node}, which restarted", to.node),
+        );
+        self.with_changes(Edit::of("primary", Some(node), Some(&to.node)));
+        self.put_shard(shard);
+        Ok(())
+    }
+}

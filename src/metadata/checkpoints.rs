@@ -1,0 +1,57 @@
+//! Records what the data nodes have on disk, so that a node can detect that its disk was rolled back.
+//!
+//! A shard's *checkpoint* is a position that every current and future in-sync copy has on disk. It never decreases. When an
+//! operator accepts the loss of writes, it becomes write 0 of the new epoch, which is above all older positions and requires
+//! nothing of a copy.
+//!
+//! Every vector write can advance a checkpoint. Raising one therefore changes no revision, and wakes neither watches nor the
+//! planner.
+
+use ruvector_cluster_client::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
+use serde::{Deserialize, Serialize};
+
+use super::cow::CowMap;
+use super::state::Metadata;
+
+/// The first command version with checkpoints, and with primaries that yield.
+pub(crate) const KEEPS_CHECKPOINTS: u32 = 5;
+
+/// The command that raises checkpoints. Entries that are outdated or unknown are skipped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RaiseCheckpoints {
+    /// Shards, each with the epoch and the number of a position.
+    pub shards: Vec<(ShardId, Epoch, u64)>,
+    /// Nodes, each with a store id and an incarnation that is on that store's disk.
+    pub stores: Vec<(NodeId, String, Incarnation)>,
+}
+
+/// The replicated checkpoints. Each is stored in the row of its shard or node.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Checkpoints {
+    pub(super) shards: CowMap<ShardId, Position>,
+    pub(super) stores: CowMap<NodeId, (String, Incarnation)>,
+}
+
+impl Metadata {
+    /// Returns the shard's checkpoint. If its `n` is 0, no write is known.
+    pub fn checkpoint(&self, shard: ShardId) -> Position {
+        // A restore discards the writes that the chosen primaries lack.
+        let floor = Position { epoch: self.epoch_floor(), n: 0 };
+        self.checkpoints.shards.get(&shard).map_or(floor, |checkpoint| floor.max(*checkpoint))
+    }
+
+    /// Returns the highest incarnation that the node's current store is known to have persisted, or 0.
+    pub fn stored_incarnation(&self, node: &NodeId) -> Incarnation {
+        let is_present = |store_id: &String| self.node(node).is_some_and(|row| row.store_id == *store_id);
+        let stored = self.checkpoints.stores.get(node).filter(|(store_id, _)| is_present(store_id));
+        stored.map_or(Incarnation(0), |(_, incarnation)| *incarnation)
+    }
+
+    /// Returns the state without its checkpoints, which can differ between states of the same revision.
+    #[must_use]
+    pub fn without_checkpoints(&self) -> Self {
+        Self { checkpoints: Checkpoints::default(), ..self.clone() }
+    }
+}

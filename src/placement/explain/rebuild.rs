@@ -1,0 +1,91 @@
+//! Predicts whether the copies on absent nodes will be rebuilt after their grace period.
+//!
+//! The current plan leaves these copies alone, so the prediction comes from a second plan for the end of the grace period.
+
+use ruvector_cluster_client::ids::NodeId;
+use ruvector_cluster_client::wire::{Infeasible, Reason};
+
+use super::Case;
+use crate::placement::build::is_mass_cut_off;
+use crate::placement::plan::{Drawn, PlanOptions};
+use crate::placement::problem::{Action, NodeIndex, NodeUse};
+use crate::placement::words::{Words, at, held_until_ms};
+
+/// The copies of a shard that no node will be able to take.
+#[derive(Default)]
+pub(super) struct Stranded {
+    nodes: Vec<NodeIndex>,
+    why: Option<Infeasible>,
+}
+
+impl Case<'_> {
+    /// The shard's copies that wait for a grace period, and the log time at which that ends.
+    fn absent(&self) -> impl Iterator<Item = (NodeIndex, u64)> {
+        let nodes = self.layout.copies[self.shard].iter().map(|copy| copy.node);
+        let away = nodes.filter(|node| self.layout.problem.nodes[*node].usage == NodeUse::Away);
+        away.filter_map(|node| Some((node, self.words.replaced_from_ms(self.words.row(node)?)?)))
+    }
+
+    /// Finds the absent copies that can't be rebuilt. Costs one plan if a copy is absent.
+    pub(super) fn forecast(&self, options: &PlanOptions) -> Stranded {
+        let Some(now_ms) = self.absent().map(|(_, from_ms)| from_ms).max() else {
+            return Stranded::default();
+        };
+        let Words { metadata, leader_view, policy, .. } = self.words;
+        // An unreachable node's age does not depend on `now_ms`, so treat it as draining, which also moves its copies.
+        let mut names = self.absent().map(|(node, _)| self.words.name(node));
+        let assume_draining: Option<NodeId> = names.find(|node| metadata.is_alive(node)).cloned();
+        let options = PlanOptions { now_ms: now_ms.max(options.now_ms), assume_draining, ..options.clone() };
+        let Drawn { built, solution, .. } = &Drawn::of(metadata, leader_view, policy, &options);
+        let Some(unplaced) = solution.unplaced.iter().find(|(of, _)| *of == self.shard) else {
+            return Stranded::default();
+        };
+        let is_replaced = |node: NodeIndex| {
+            let mut steps = solution.steps.iter().filter(|step| step.shard == self.shard);
+            steps.any(|step| matches!(step.action, Action::Move { from, .. } if from == node))
+        };
+        let nodes: Vec<NodeIndex> =
+            self.absent().map(|(node, _)| node).filter(|node| !is_replaced(*node)).collect();
+        let why = Words { built, ..self.words }.stuck(solution, std::slice::from_ref(unplaced)).pop();
+        Stranded { why: why.filter(|_| !nodes.is_empty()), nodes }
+    }
+
+    /// What becomes of the copy on `node`, as a clause that follows the node's state. Empty unless the node is absent.
+    pub(super) fn prospect(&self, node: NodeIndex) -> String {
+        let Some((_, from_ms)) = self.absent().find(|(absent, _)| *absent == node) else {
+            return String::new();
+        };
+        let Words { metadata, leader_view, policy, .. } = self.words;
+        let from = at(metadata.day_ms(from_ms));
+        if self.stranded.nodes.contains(&node) {
+            "; no other node can take its copy".to_owned()
+        } else if metadata.paused() {
+            format!("; its copy is not rebuilt while rebalancing is paused, nor before {from}")
+        } else if metadata.is_suspended() || is_mass_cut_off(metadata, leader_view, policy) {
+            "; its copy is not rebuilt for now".to_owned()
+        } else {
+            format!("; its copies are rebuilt from {from} on")
+        }
+    }
+
+    /// Returns what blocks a rebuild, other than the grace period and a pause.
+    pub(super) fn rebuild_waits(&self) -> Vec<Reason> {
+        let Words { metadata, leader_view, policy, now_ms, .. } = self.words;
+        let hold = if self.absent().next().is_none() {
+            None
+        } else if let Some(until_ms) = held_until_ms(metadata, policy, now_ms) {
+            Some(format!(
+                "so many nodes went down at once that it looks like a partition: rebuilding waits until {} (mass_failure_hold_ms)",
+                at(metadata.day_ms(until_ms))
+            ))
+        } else {
+            let detail = "so many nodes became unreachable at once that it looks like a partition: rebuilding waits for \
+                          mass_failure_hold_ms";
+            is_mass_cut_off(metadata, leader_view, policy).then(|| detail.to_owned())
+        };
+        let hold = hold.map(|detail| Reason { code: "mass_failure".to_owned(), detail });
+        let stranded =
+            self.stranded.why.iter().map(|why| Reason { code: why.code.clone(), detail: why.detail.clone() });
+        hold.into_iter().chain(stranded).collect()
+    }
+}

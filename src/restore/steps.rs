@@ -1,0 +1,88 @@
+//! The commands that follow a restore, ready to be pasted.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use crate::backup;
+use crate::text::quoted;
+
+/// Returns the follow-up commands that `snapshot restore` prints after restoring `file`. `args` is its command line.
+pub fn next_steps(args: &[OsString], file: &Path, url: &str, security_dir: Option<&Path>) -> String {
+    let server: String = server_options(args, file).map(|word| format!(" {word}")).collect();
+    // A pipe can't be read a second time.
+    let was_enforced =
+        || file.is_file() && backup::read(file).is_ok_and(|it| it.state.security().is_enforced());
+    match security_dir {
+        Some(dir) => steps(&server, url, Some(&quoted(&dir.to_string_lossy()))),
+        None if was_enforced() => format!(
+            "The backup is of a secure cluster. DIR is the security directory of its control nodes.\n{}",
+            steps(&format!("{server} --security-dir DIR"), url, Some("DIR"))
+        ),
+        None => steps(&server, url, None),
+    }
+}
+
+/// `server` are the options of the restored node, each after a space. `security_dir` is quoted.
+fn steps(server: &str, url: &str, security_dir: Option<&str>) -> String {
+    let address = quoted(url.split_once("://").map_or(url, |(_, address)| address));
+    let secure = security_dir.map(|dir| format!(" --security-dir {dir}")).unwrap_or_default();
+    let security = match security_dir {
+        Some(_) => format!(
+            "The cluster enforces security, also if the backup did not; `security enforce --off` ends that.\n\
+             All admin and operator tokens are void. Make a new admin token:\n  \
+             ruvector-cluster tokens create admin --role admin{secure} --url {address} > restored-admin.json"
+        ),
+        None => "If the cluster became secure after the backup, add --security-dir DIR to every command here. Its admin and\n\
+                 operator tokens are void: `tokens create admin --role admin --security-dir DIR` makes a new one."
+            .to_owned(),
+    };
+    format!(
+        "Start this control node:\n  ruvector-cluster server{server}\n\
+         Then start the others with empty directories, their own --node-id and --listen, and `--seeds {address}{secure}`.\n\
+         Without --seeds, a node starts a cluster of its own.\n\
+         {security}\n\
+         See which data nodes are back:\n  ruvector-cluster cluster resume --dry-run{secure} --url {address}"
+    )
+}
+
+/// Returns the options of a `snapshot restore` without its file, quoted for a shell.
+fn server_options(args: &[OsString], file: &Path) -> impl Iterator<Item = String> {
+    let words = args.iter().skip(3).map(|word| word.to_string_lossy());
+    let mut words: Vec<_> = words.collect();
+    let file = file.to_string_lossy();
+    if let Some(at) = words.iter().position(|word| word == "--from" || word.starts_with("--from=")) {
+        let end = if words[at] == "--from" { at + 2 } else { at + 1 };
+        words.drain(at..end.min(words.len()));
+    } else if words.first() == Some(&file) {
+        words.remove(0);
+    } else if let Some(at) = words.iter().rposition(|word| *word == file) {
+        words.remove(at);
+    }
+    words.into_iter().map(|word| quoted(&word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_other_control_nodes_get_the_restored_one_as_their_seed() {
+        let open = steps(" --node-id n1", "http://a:1", None);
+        assert!(open.contains("`--seeds a:1`") && open.ends_with("--dry-run --url a:1"), "{open}");
+        let secure = steps(" --node-id n1", "http://a:1", Some("sec"));
+        assert!(secure.contains("`--seeds a:1 --security-dir sec`"), "{secure}");
+    }
+
+    #[test]
+    fn server_gets_the_options_of_the_restore_without_the_file() {
+        for line in ["b --node-id b", "--node-id b b", "--from b --node-id b", "--node-id b --from=b"] {
+            let args =
+                ["rc", "snapshot", "restore"].into_iter().chain(line.split(' ')).chain(["--data-dir=a b"]);
+            let args: Vec<OsString> = args.map(Into::into).collect();
+            assert_eq!(
+                Vec::from_iter(server_options(&args, Path::new("b"))),
+                ["--node-id", "b", "'--data-dir=a b'"]
+            );
+        }
+    }
+}

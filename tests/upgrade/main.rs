@@ -1,0 +1,24 @@
+//! Upgrades from each release: what it stored opens whole, and a rolling upgrade under load fails and stalls no request.
+//!
+//! scripts/test-upgrade.sh unpacks the releases and runs this alone, since it bounds the time of writes.
+
+#![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
+
+#[path = "../support/harness.rs"]
+mod support;
+
+mod load;
+mod rolling;
+mod stored;
+
+use std::path::PathBuf;
+
+/// A folder for each release, with `ruvector-cluster`, `vector-node`, and in `stored` what they wrote.
+fn releases() -> Vec<PathBuf> {
+    let folder = std::env::var_os("RUVECTOR_CLUSTER_TEST_RELEASES").expect("run scripts/test-upgrade.sh");
+    let mut releases: Vec<PathBuf> =
+        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    releases.sort();
+    assert!(!releases.is_empty(), "there is no release to upgrade from");
+    releases
+}

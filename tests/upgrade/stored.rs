@@ -1,0 +1,117 @@
+//! The directories and the backup that a release wrote open in this build, whole.
+//!
+//! `stored` has `control` (node c1), `data` (node d1), `backup.snapshot`, and in `expected.json` what the release returned for them.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::support::ports::PortPair;
+use crate::support::process::{Process, program};
+use crate::support::{Api, DEADLINE, wait_for};
+
+/// A copy of what a release stored, and addresses for its two nodes.
+struct Stored {
+    folder: TempDir,
+    control: PortPair,
+    data: PortPair,
+    expected: Value,
+}
+
+impl Stored {
+    fn copy_of(release: &Path) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let copied = Command::new("cp").arg("-R").arg(release.join("stored/.")).arg(folder.path()).status();
+        assert!(copied.unwrap().success());
+        let expected = serde_json::from_slice(&std::fs::read(folder.path().join("expected.json")).unwrap());
+        Self { folder, control: PortPair::reserve(), data: PortPair::reserve(), expected: expected.unwrap() }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    /// Starts a binary of this build with the data directory `dir`.
+    fn spawn(&self, name: &str, arguments: &str, dir: &str) -> Process {
+        let mut arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
+        arguments.extend(["--data-dir".to_owned(), self.path(dir).to_str().unwrap().to_owned()]);
+        Process::spawn(name, &program(name), &arguments, &self.path(&format!("{name}.log")))
+    }
+
+    fn control_flags(&self) -> String {
+        format!("--node-id c1 --listen {}", self.control.addr())
+    }
+
+    fn spawn_data_node(&self) -> Process {
+        let (listen, control) = (self.data.addr(), self.control.addr());
+        let flags = format!("--node-id d1 --listen {listen} --coordinators {control} --dimensions 8");
+        self.spawn("vector-node", &flags, "data")
+    }
+
+    async fn get(&self, node: &PortPair, path: &str) -> Value {
+        wait_for(path, DEADLINE, async || Api::new(&node.addr()).get_as(path).await).await
+    }
+
+    /// Requires each field of `expected[name]` in the response, apart from those in `except`.
+    async fn assert_fields(&self, path: &str, name: &str, except: &[&str]) {
+        let found = self.get(&self.control, path).await;
+        let fields = self.expected[name].as_object().unwrap();
+        for (field, value) in fields.iter().filter(|(field, _)| !except.contains(&field.as_str())) {
+            assert_eq!(&found[field], value, "`{field}` of {path}");
+        }
+    }
+
+    async fn assert_vectors(&self) {
+        let vectors = self.expected["vectors"].as_array().unwrap();
+        assert!(!vectors.is_empty());
+        for vector in vectors {
+            let found =
+                self.get(&self.data, &format!("/v1/vectors/{}", vector["id"].as_str().unwrap())).await;
+            assert_eq!((&found["vector"], &found["metadata"]), (&vector["vector"], &vector["metadata"]));
+        }
+        let api = Api::new(&self.data.addr());
+        let deleted = format!("/v1/vectors/{}", self.expected["deleted"].as_str().unwrap());
+        assert_eq!(api.get(&deleted).await.unwrap().status, 404);
+        let search = json!({"vector": vectors[0]["vector"], "k": 1_000});
+        let hits: Value = api.post_as("/v1/search", &search).await.unwrap();
+        assert_eq!(hits["results"].as_array().unwrap().len(), vectors.len());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_directories_of_each_release_open_whole() {
+    for release in crate::releases() {
+        let stored = Stored::copy_of(&release);
+        let _control =
+            stored.spawn("ruvector-cluster", &format!("server {}", stored.control_flags()), "control");
+        // The new leader may already have declared the absent nodes down.
+        stored.assert_fields("/v1/map", "map", &["revision", "nodes"]).await;
+        stored.assert_fields("/v1/rebalance/policy", "policy", &[]).await;
+        stored.assert_fields("/v1/nodes/ghost", "ghost", &["revision"]).await;
+        let events = stored.get(&stored.control, "/v1/events?limit=1000").await;
+        let count = events["events"].as_array().unwrap().len() as u64;
+        assert!(count >= stored.expected["events"].as_u64().unwrap(), "{count} events");
+        let _data = stored.spawn_data_node();
+        stored.assert_vectors().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_backup_of_each_release_is_restored_whole() {
+    for release in crate::releases() {
+        let stored = Stored::copy_of(&release);
+        let (backup, flags) = (stored.path("backup.snapshot"), stored.control_flags());
+        let restore = format!("snapshot restore {} {flags}", backup.display());
+        assert!(stored.spawn("ruvector-cluster", &restore, "restored").exit_status(DEADLINE).await.success());
+        let _control = stored.spawn("ruvector-cluster", &format!("server {flags}"), "restored");
+        let _data = stored.spawn_data_node();
+        let (api, resume) = (Api::new(&stored.control.addr()), json!({"without": ["ghost"]}));
+        wait_for("the resume", DEADLINE, async || api.post_as::<Value>("/v1/cluster/resume", &resume).await)
+            .await;
+        stored.assert_fields("/v1/rebalance/policy", "policy", &["revision"]).await;
+        stored.assert_fields("/v1/nodes/ghost", "ghost", &["revision"]).await;
+        stored.assert_vectors().await;
+    }
+}

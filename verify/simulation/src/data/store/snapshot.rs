@@ -1,0 +1,52 @@
+//! Snapshots of a data node's disk, and rollbacks to them.
+
+use std::collections::BTreeMap;
+
+use ruvector_cluster_client::copies::DiskAge;
+use ruvector_cluster_client::ids::{Incarnation, Position, ShardId};
+use ruvector_cluster_client::replica::memory::{MemoryCopy, MemoryStore};
+
+use super::{DataDisk, Slot};
+
+/// The durable, readable content of a disk at one moment.
+pub(crate) struct Snapshot {
+    store_id: String,
+    age: DiskAge,
+    copies: BTreeMap<ShardId, MemoryCopy>,
+}
+
+fn slot(copy: &MemoryCopy) -> Slot {
+    Slot { content: MemoryStore::from(Some(copy.clone())), ..Slot::default() }
+}
+
+impl DataDisk {
+    /// Takes a snapshot. The node may be running.
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        Snapshot { store_id: self.store_id(), age: self.age(), copies: self.copies() }
+    }
+
+    /// Rolls back the whole disk if the snapshot predates incarnation `stored`. Otherwise rolls back only the copies whose
+    /// snapshot is below their checkpoint. Returns whether anything was rolled back. The process must already be stopped.
+    pub(crate) fn set_back(
+        &self,
+        snapshot: &Snapshot,
+        stored: Incarnation,
+        checkpoint: impl Fn(ShardId) -> Position,
+    ) -> bool {
+        let mut state = self.state();
+        if state.store_id != snapshot.store_id {
+            return false;
+        }
+        if snapshot.age.incarnation < stored && snapshot.age.set_back_from != stored {
+            state.age = snapshot.age.clone();
+            state.copies = snapshot.copies.iter().map(|(shard, copy)| (*shard, slot(copy))).collect();
+            return true;
+        }
+        let is_below = |(shard, copy): &(&ShardId, &MemoryCopy)| {
+            checkpoint(**shard).n > 0 && copy.state.tail.last() < checkpoint(**shard)
+        };
+        let older: Vec<_> = snapshot.copies.iter().filter(is_below).collect();
+        state.copies.extend(older.iter().map(|(shard, copy)| (**shard, slot(copy))));
+        !older.is_empty()
+    }
+}
