@@ -8,17 +8,26 @@ begin_work() {
     work=$(cd "$work" && pwd -P)
     status=1 keep="" program=""
     trap end_work EXIT
-    trap 'status=130; exit 130' INT TERM HUP
+    trap interrupt INT TERM HUP
+}
+
+interrupt() {
+    status=130
+    exit 130
 }
 
 # run_program COMMAND ARGUMENT..: runs it in a process group of its own, and returns its exit code. A shell that waits for a program in
 # the foreground would not hear a signal before that ends.
 run_program() {
-    local code=0
+    local code=0 interrupted=""
+    # Defer signals until $program is set, or the program would stay behind.
+    trap interrupted=1 INT TERM HUP
     set -m
     "$@" &
     program=$!
     set +m
+    trap interrupt INT TERM HUP
+    [ -z "$interrupted" ] || interrupt
     wait "$program" || code=$?
     # What it has left behind goes with it.
     kill -KILL -- "-$program" 2>/dev/null || true

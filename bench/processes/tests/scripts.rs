@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_p
 const LOOKS: u32 = 3_000;
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// What a script does until its program has started a node; then the program goes on as `$THEN` says.
+/// A script whose program starts a node, and then runs `$THEN`. The node is ready once its command line names the directory.
 const SCRIPT: &str = r#"
     set -euo pipefail
     . scripts/toolchain.sh
@@ -28,6 +28,7 @@ const SCRIPT: &str = r#"
         (exec -a "$work/d1" sleep 1000) &
         echo $! >"$work/pids"
         set +m
+        until grep -qaF "$work" "/proc/$!/cmdline"; do sleep 0.01; done
         touch "$work/started"
         eval "$THEN"
     '
@@ -128,11 +129,32 @@ fn a_signal_to_the_script_alone_ends_program_and_nodes() {
 }
 
 #[test]
+fn a_signal_right_after_the_start_ends_the_program() {
+    // The DEBUG trap runs before each command. It signals the script as soon as the second program exists.
+    let rest = r#"
+        first=$!
+        set -T
+        trap '[ "$!" = "$first" ] || { first=$!; echo $! >"$TMPDIR/second"; kill -TERM $$; }' DEBUG
+        run_program sleep 1000
+    "#;
+    let mut script = Script::start("exit 0", rest);
+    assert_eq!(script.child.wait().unwrap().code(), Some(130));
+    let text = fs::read_to_string(script.folder.path().join("second")).unwrap();
+    let program = Pid::from_raw(text.trim().parse().unwrap()).unwrap();
+    wait_for("the program to end", || !is_running(program));
+}
+
+#[test]
 fn a_second_ctrl_c_does_not_stop_the_cleaning_up() {
-    let slow = r#"trap 'touch "$work/told"' TERM; until [ -e "$work/end" ]; do sleep 0.02; done"#;
+    let slow = r#"
+        trap ': >"$work/told"' TERM
+        : >"$work/trapped"
+        until [ -e "$work/end" ]; do sleep 0.02; done
+    "#;
     let mut script = Script::start(slow, "");
     let work = script.work();
     let node = node_in(&work);
+    wait_for("the program to trap SIGTERM", || work.join("trapped").exists());
     kill_process_group(script.pid(), Signal::INT).unwrap();
     wait_for("the program to be told to end", || work.join("told").exists());
     kill_process_group(script.pid(), Signal::INT).unwrap();
