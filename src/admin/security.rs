@@ -222,7 +222,7 @@ async fn check_rotated(target: &Target) -> Result<(), Failure> {
     let text = format!(
         "nothing was changed, since these nodes don't have the new CA of this directory yet: {}\nCopy the directory to each control \
          node (rotate only one copy), start or remove nodes that are off, and repeat this in some seconds.\n\
-         --anyway goes on without them.",
+         `ruvector-cluster security status` names nodes that can't save their files. --anyway goes on without them.",
         behind.join(", ")
     );
     Err(Failure::new(Exit::Unhealthy, text))

@@ -36,7 +36,11 @@ async fn expired_early_foreign_and_removed_certificates_count_on_no_port() {
     }
     world.wait_for_page("/v1/security", &["data node x has a signed key, and is not registered"]).await;
     let message = json!({"from": "d1", "request": {"type": "adopt", "epoch": 9, "marks": []}});
-    let posed = world.data(0, &valid).post("/peer/v1/shards/0/messages", &message).await.unwrap();
+    let posed = wait_for("the data node to learn of the key", DEADLINE, async || {
+        let posed = world.data(0, &valid).post("/peer/v1/shards/0/messages", &message).await?;
+        if posed.status == 503 { Err(format!("{posed:?}")) } else { Ok(posed) }
+    })
+    .await;
     assert!(posed.status == 403 && posed.body.to_string().contains("names d1 as its sender"), "{posed:?}");
     let mistaken =
         api(&world.nodes[0].addr(), NodeKind::Control, Some(&world.holder("admin"))).get("/livez").await;

@@ -3,6 +3,7 @@
 use ruvector_cluster::client::security::{Credentials, NodeKind, REREAD_EVERY, Stage};
 
 use crate::load::Load;
+use crate::support::{DEADLINE, wait_for};
 use crate::world::{World, api, wait_for_status};
 
 async fn token_known_to_all(world: &World, name: &str) -> Credentials {
@@ -29,7 +30,13 @@ async fn all_secrets_are_replaced_under_load_without_a_failed_request() {
     open_connection.get("/").await.unwrap();
 
     for (command, ca) in [("security rotate", "ca=1+2"), ("security rotate --finish", "ca=2")] {
-        world.run(&format!("{command} --security-dir control")).await.ok();
+        let line = format!("{command} --security-dir control");
+        if command.ends_with("--finish") {
+            // A new leader has no reports yet.
+            world.insist(&line).await;
+        } else {
+            world.run(&line).await.ok();
+        }
         for node in 0..3 {
             if ca == "ca=1+2" {
                 world
@@ -124,4 +131,27 @@ async fn a_data_node_with_a_certificate_of_an_abandoned_ca_returns_with_a_refres
     world.wait_for_log("d1", &["different CAs of one name", "security refresh"]).await;
     world.run("security refresh join.json --security-dir control").await.ok();
     world.wait_until_served().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_does_not_finish_until_each_data_node_has_saved_its_certificate() {
+    let mut world = World::start(1, 1).await;
+    world.run("tokens revoke join").await.ok();
+    // Each write fails while a directory has the name of its temporary file.
+    let obstacle = world.file("d1/security.json.unfinished");
+    let create = async || std::fs::create_dir(&obstacle).map_err(|error| error.to_string());
+    wait_for("the last write to end", DEADLINE, create).await;
+    world.run("security rotate --security-dir control").await.ok();
+    world.wait_for_log("d1", &["a new certificate", "ca=1+2"]).await;
+    world.wait_for_page("/v1/security", &["d1/security.json"]).await;
+    let finish = "security rotate --finish --security-dir control";
+    world.run(finish).await.fails(3, &["d1", "nothing was changed"]);
+
+    std::fs::remove_dir(&obstacle).unwrap();
+    world.insist("security refresh admin.json --security-dir control").await;
+    world.nodes[0].kill();
+    world.run(&format!("{finish} --anyway")).await.ok();
+    world.wait_for_log("n1", &["a new certificate", "ca=2"]).await;
+    world.nodes[0].spawn();
+    world.wait_for_all("the new CA alone", |report| report.stage.finished).await;
 }

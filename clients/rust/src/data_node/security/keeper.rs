@@ -4,7 +4,9 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use http::Method;
-use ruvector_cluster_security::{Access, Credentials, Issued, NodeKey, SecurityError, Token, now_ms};
+use ruvector_cluster_security::{
+    Access, Credentials, Digest, Issued, NodeKey, SecurityError, Stage, Token, now_ms,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -52,6 +54,9 @@ pub(super) struct Keeper {
     control: ControlClient,
     /// `stored` has changes that are not on disk.
     is_unsaved: bool,
+    /// The CA of the certificate on disk. The node reports this one, since a rotation retires the old CA once all nodes report
+    /// the new one, and a restart must not bring the old one back. `None` before the first certificate is saved.
+    saved_ca: Option<(Stage, Digest)>,
     /// What is wrong with the node's files.
     fault: Option<String>,
     /// The last failure's status, so that a new kind of failure is logged immediately, and the rate limit for its repeats.
@@ -75,6 +80,7 @@ impl Keeper {
         Self {
             node,
             config,
+            saved_ca: stored.ca(),
             stored,
             credentials,
             control,
@@ -98,7 +104,7 @@ impl Keeper {
         self.is_in_contact = !matches!(&updated, Err(Failure::Control(error)) if error.status().is_none());
         // A full disk must not keep a revoked token valid, so changes take effect before they are saved.
         let has_changed = self.is_unsaved;
-        let saved = if has_changed { self.stored.write().await } else { Ok(()) };
+        let saved = if has_changed { self.save().await } else { Ok(()) };
         self.is_unsaved = saved.is_err();
         let fault = saved.and(own).and(access).err().map(|error| error.to_string());
         let is_reported = fault == self.fault && !has_changed;
@@ -111,6 +117,12 @@ impl Keeper {
             Ok(()) => Round::Changed,
             Err(_) => Round::Failed,
         }
+    }
+
+    async fn save(&mut self) -> Result<(), SecurityError> {
+        self.stored.write().await?;
+        self.saved_ca = self.stored.ca();
+        Ok(())
     }
 
     fn log(&mut self, error: &Failure) {
@@ -128,14 +140,15 @@ impl Keeper {
         self.follow_access_file(access)?;
         match self.fetch_roster().await {
             Ok(false) => return self.renew_if_due().await,
+            Ok(true) if self.saved_ca != self.stored.ca() => return self.renew_if_rotated().await,
             Err(failure) if !failure.is_unauthorized() => return Err(failure),
             Ok(true) | Err(_) => {}
         }
         self.renew_or_join(access.and_then(|access| access.token.as_ref())).await?;
-        // A rotation retires the old CA once the node reports the new one, so save it first. `update` retries a failed write. A
-        // node that has joined again keeps its stored roster for now, since a restored cluster may have yet to compare it.
+        // Save first, so that the report has the new CA. `update` retries a failed write. A node that has joined again keeps its
+        // stored roster for now, since a restored cluster may have yet to compare it.
         if self.stored.roster.is_some() {
-            drop(self.stored.write().await);
+            drop(self.save().await);
         }
         self.fetch_roster().await.map(drop)
     }
@@ -183,10 +196,21 @@ impl Keeper {
         Ok(())
     }
 
+    /// Renews a certificate that is not saved yet only if it is due or the CA has changed again. The leader asks for a renewal in
+    /// each round until the node reports the new CA, and each new certificate closes all connections.
+    async fn renew_if_rotated(&mut self) -> Result<(), Failure> {
+        let Some((key, _)) = self.stored.current.clone() else { return Ok(()) };
+        let issued = self.request_certificate(&key, None).await?;
+        if self.stored.ca() == Some((issued.stage, issued.ca_sha256)) {
+            return self.renew_if_due().await;
+        }
+        Ok(self.install(key, issued)?)
+    }
+
     /// Sends the node's security report, and installs the roster if it has changed. Returns whether a new certificate is needed.
     async fn fetch_roster(&mut self) -> Result<bool, Failure> {
-        let Some((_, issued)) = &self.stored.current else { return Ok(true) };
-        let report = SecurityReport::new(&self.credentials, issued.stage, issued.ca_sha256, None);
+        let Some((stage, ca_sha256)) = self.saved_ca.or(self.stored.ca()) else { return Ok(true) };
+        let report = SecurityReport::new(&self.credentials, stage, ca_sha256, None);
         let roster_revision = self.stored.roster.as_ref().map_or(0, |roster| roster.revision);
         let report =
             SecurityReport { fault: self.fault.clone(), roster_revision, clock_ms: Some(now_ms()), ..report };
@@ -208,7 +232,7 @@ impl Keeper {
         }
         let key = self.stored.next_key.take().map_or_else(NodeKey::generate, Ok)?;
         self.stored.next_key = Some(key.clone());
-        self.stored.write().await?;
+        self.save().await?;
         self.certify(key, token).await?;
         // The stored roster may be from another cluster and still have the same revision.
         self.stored.roster = None;

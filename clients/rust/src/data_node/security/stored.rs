@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ruvector_cluster_security::{Access, Credentials, Issued, NodeKey, Roster, SecurityError, files};
+use ruvector_cluster_security::{
+    Access, Credentials, Digest, Issued, NodeKey, Roster, SecurityError, Stage, files,
+};
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "security.json";
@@ -39,6 +41,11 @@ impl Stored {
                 Err(SecurityError::of_file(&path, format!("is damaged, or of a newer version: {REMEDY}")))
             }
         }
+    }
+
+    /// Returns the rotation stage and the CA of the current certificate.
+    pub(super) fn ca(&self) -> Option<(Stage, Digest)> {
+        self.current.as_ref().map(|(_, issued)| (issued.stage, issued.ca_sha256))
     }
 
     pub(super) async fn write(&self) -> Result<(), SecurityError> {
