@@ -210,7 +210,10 @@ fn is_of(running: &Running, met: Option<&str>) -> Result<()> {
 /// Waits up to 5 s until the control node's directory is unlocked. Its aborted tasks hold the lock until the runtime has dropped them.
 pub(super) async fn wait_until_unlocked(dir: &Path) {
     for _ in 0..500 {
-        if !File::open(dir).is_ok_and(|dir| matches!(dir.try_lock(), Err(TryLockError::WouldBlock))) {
+        let Ok(dir) = File::open(dir) else { return };
+        if !matches!(dir.try_lock(), Err(TryLockError::WouldBlock)) {
+            // Closing the file is not enough while a child process is being spawned.
+            dir.unlock().ok();
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;

@@ -17,7 +17,17 @@ use super::{Disk, DiskFile, OpenMode, WriteSyncError};
 pub struct RealDisk {
     root: PathBuf,
     /// The directory's own handle holds the lock, so that no lock file is created in a foreign directory.
-    locked: Arc<Mutex<Option<File>>>,
+    locked: Arc<Mutex<Option<Lock>>>,
+}
+
+/// A locked file. It is unlocked explicitly, since a child process that is being spawned keeps a closed file locked.
+#[derive(Debug)]
+struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        self.0.unlock().ok();
+    }
 }
 
 impl RealDisk {
@@ -61,7 +71,7 @@ impl Disk for RealDisk {
             create_private(&root)?;
             let dir = File::open(&root)?;
             rustix::fs::flock(&dir, FlockOperation::NonBlockingLockExclusive)?;
-            *locked.lock().unwrap_or_else(PoisonError::into_inner) = Some(dir);
+            *locked.lock().unwrap_or_else(PoisonError::into_inner) = Some(Lock(dir));
             Ok(())
         })
         .await
@@ -202,4 +212,20 @@ pub(super) fn write_zeros(file: &File, len: u64) -> io::Result<()> {
         file.set_len(had).ok();
     }
     written
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn forked_child_does_not_keep_the_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let [first, second] = [(); 2].map(|()| RealDisk::new(dir.path().to_owned()));
+        first.lock().await.unwrap();
+        let _inherited = first.locked.lock().unwrap().as_ref().unwrap().0.try_clone().unwrap();
+        assert_eq!(second.lock().await.unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        drop(first);
+        second.lock().await.unwrap();
+    }
 }

@@ -92,7 +92,9 @@ impl Folder {
         for _ in 0..CLOSED_TRIES {
             match rustix::fs::flock(&db, FlockOperation::NonBlockingLockExclusive) {
                 Err(rustix::io::Errno::WOULDBLOCK) => std::thread::sleep(CLOSED_PAUSE),
-                other => return other.map_err(Into::into),
+                Err(error) => return Err(error.into()),
+                // Closing the file is not enough while a child process is being spawned.
+                Ok(()) => return db.unlock(),
             }
         }
         Err(io::Error::new(ErrorKind::WouldBlock, "the rows are still open"))

@@ -55,7 +55,17 @@ pub struct DataDir {
     age: Mutex<DiskAge>,
     /// Held while a file is written.
     writing: Mutex<()>,
-    _lock: File,
+    _lock: Lock,
+}
+
+/// A locked file. It is unlocked explicitly, since a child process that is being spawned keeps a closed file locked.
+#[derive(Debug)]
+struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        self.0.unlock().ok();
+    }
 }
 
 /// Why a directory can't be used.
@@ -257,12 +267,12 @@ impl DataDir {
     }
 }
 
-fn lock(path: &Path) -> Result<File, DataDirError> {
+fn lock(path: &Path) -> Result<Lock, DataDirError> {
     let io = |error| DataDirError::Io { path: path.to_owned(), error };
     let file =
         OpenOptions::new().create(true).truncate(false).write(true).open(path.join("lock")).map_err(io)?;
     match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(Lock(file)),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(DataDirError::Locked(path.to_owned())),
         Err(error) => Err(io(error.into())),
     }
@@ -324,6 +334,16 @@ mod tests {
         assert_eq!(identity.generation, 3);
         let mode = std::os::unix::fs::PermissionsExt::mode(&fs::metadata(&path).unwrap().permissions());
         assert_eq!(mode & 0o777, 0o700);
+    }
+
+    #[test]
+    fn forked_child_does_not_keep_the_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let held = lock(dir.path()).unwrap();
+        let _inherited = held.0.try_clone().unwrap();
+        assert!(matches!(lock(dir.path()), Err(DataDirError::Locked(_))));
+        drop(held);
+        lock(dir.path()).unwrap();
     }
 
     #[test]
