@@ -320,7 +320,14 @@ impl ControlClient {
                         responsive = responsive.or(Some(by));
                     }
                     Attempt::Silent { why } => {
-                        last = format!("{}: {why}", self.url_of(by));
+                        // An attempt that the deadline cut short must not hide why the one before it failed.
+                        let is_cut_short = tries > 1 && Instant::now() >= deadline;
+                        let failure = format!("{}: {why}", self.url_of(by));
+                        last = if is_cut_short && failure != last {
+                            format!("{last}; then {failure}")
+                        } else {
+                            failure
+                        };
                         tracing::debug!(last, path = call.path, "trying the next control node");
                         inner.endpoints.note_failure(by);
                     }

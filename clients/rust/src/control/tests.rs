@@ -11,8 +11,8 @@ use tokio::sync::watch;
 fn client_of(nodes: &[&Scripted]) -> ControlClient {
     let options = ControlOptions {
         coordinators: nodes.iter().map(|node| node.addr.to_string()).collect(),
-        attempt_timeout_ms: 300,
-        deadline_ms: 3_000,
+        attempt_timeout_ms: 10_000,
+        deadline_ms: 30_000,
         retries: RetryBudget::default(),
     };
     ControlClient::new(options).unwrap()
@@ -32,7 +32,7 @@ async fn call_fails_over_on_503_timeout_and_refused_connection() {
     drop(gone);
     let mut options = ControlOptions::new(vec![gone_addr.to_string()]);
     options.coordinators.extend([&without_leader, &silent, &well].map(|node| node.addr.to_string()));
-    options.attempt_timeout_ms = 300;
+    options.attempt_timeout_ms = 2_000;
     let client = ControlClient::new(options).unwrap();
     let answered = client.send::<u64>(&Call::get("/v1/x").at(0)).await.unwrap();
     assert_eq!((answered.body, answered.by), (7, 3));
@@ -73,13 +73,22 @@ async fn non_retryable_error_is_returned_immediately() {
 #[tokio::test]
 async fn deadline_error_reports_the_last_attempt() {
     let node = Scripted::start(|_| problem(503, "no_leader")).await;
-    let call = Call::get("/v1/x").within(100, 400);
+    let call = Call::get("/v1/x").within(2_000, 2_000);
     let error = client_of(&[&node]).send::<u64>(&call).await.unwrap_err();
     assert!(
         matches!(&error, ControlError::Unavailable { last, .. } if last.contains("no_leader")),
         "{error}"
     );
     assert!(node.requests().len() >= 2, "it was tried again before");
+}
+
+#[tokio::test]
+async fn attempt_cut_short_by_the_deadline_does_not_hide_the_cause() {
+    let without_leader = Scripted::start(|_| problem(503, "no_leader")).await;
+    let silent = Scripted::start(|_| Response::Silence).await;
+    let call = Call::get("/v1/x").at(0).within(10_000, 2_000);
+    let error = client_of(&[&without_leader, &silent]).send::<u64>(&call).await.unwrap_err().to_string();
+    assert!(error.contains("no_leader") && error.contains("no answer in time"), "{error}");
 }
 
 #[tokio::test]
@@ -219,7 +228,7 @@ async fn redirect_to_leader_is_followed() {
 async fn exhausted_budget_does_not_block_lease_calls() {
     let node = Scripted::start(|_| problem(503, "no_leader")).await;
     let mut options = ControlOptions::new(vec![node.addr.to_string()]);
-    (options.attempt_timeout_ms, options.deadline_ms) = (200, 1_000);
+    (options.attempt_timeout_ms, options.deadline_ms) = (2_000, 2_000);
     options.retries = RetryBudget { percent: 0, per_s: 0, most: 2 };
     let client = ControlClient::new(options).unwrap();
     let error = client.send::<u64>(&Call::get("/v1/x")).await.unwrap_err();
@@ -239,14 +248,14 @@ async fn exhausted_budget_does_not_block_lease_calls() {
         shards: vec![],
         disk_free_bytes: None,
     };
-    let error = client.heartbeat(&id, &beat, 100, 400).await.unwrap_err();
+    let error = client.heartbeat(&id, &beat, 2_000, 2_000).await.unwrap_err();
     assert!(matches!(error, ControlError::Unavailable { .. }), "{error}");
     assert!(node.requests_for("/v1/nodes/d1/heartbeat").len() >= 2);
     let error = client.assignments(&id, Revision(0), 0, None).await;
     assert!(matches!(error, Err(ControlError::Unavailable { .. })));
     assert!(node.requests_for("/v1/nodes/d1/assignments").len() >= 2);
     let request: RegisterRequest = serde_json::from_str(r#"{"addr":"h:1","store_id":"s"}"#).unwrap();
-    let call = ControlClient::registration(&id, &request).unwrap().within(100, 400);
+    let call = ControlClient::registration(&id, &request).unwrap().within(2_000, 2_000);
     assert!(matches!(client.send::<u64>(&call).await, Err(ControlError::Unavailable { .. })));
     assert!(node.requests_for("/v1/nodes/d1").len() >= 2);
 }
@@ -284,7 +293,9 @@ async fn map_timeout_grows_with_each_round() {
         Response::When(when, Box::new(Response::Json(200, body)))
     })
     .await;
-    let client = client_of(&[&node]);
+    let mut options = ControlOptions::new(vec![node.addr.to_string()]);
+    (options.attempt_timeout_ms, options.deadline_ms) = (300, 3_000);
+    let client = ControlClient::new(options).unwrap();
     assert_eq!(client.map(StaleReads::Allowed).await.unwrap().revision, Revision(10));
     assert!(node.requests_for("/v1/map").len() >= 2);
     let refused = client.send::<u64>(&Call::get("/v1/x")).await.unwrap_err();

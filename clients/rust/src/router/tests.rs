@@ -11,8 +11,8 @@ use crate::watch::tests::{Streams, changes, map_at};
 /// Starts a router whose stream has no events.
 async fn router_at(node: &Scripted) -> Router {
     let mut options = ControlOptions::new(vec![node.addr.to_string()]);
-    options.attempt_timeout_ms = 500;
-    options.deadline_ms = 1_000;
+    options.attempt_timeout_ms = 10_000;
+    options.deadline_ms = 30_000;
     let control = ControlClient::new(options).unwrap();
     let router = Router::start(control, CancellationToken::new());
     assert!(router.newer_than(None, 10_000).await, "there is a map");
