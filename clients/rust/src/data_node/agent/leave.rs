@@ -25,6 +25,8 @@ const READ_WAIT: Duration = Duration::from_millis(500);
 /// Timeout for completing the requests in flight, since the host may hang.
 const FINISH_WAIT: Duration = Duration::from_secs(15);
 
+/// The report is retried for at least this long, however short the heartbeat interval is. Unlike a heartbeat, it has no successor.
+const MIN_REPORT_MS: u64 = 1_500;
 /// The interval at which the report is repeated, since a new leader may not have it.
 const REPORT_AGAIN: Duration = Duration::from_millis(500);
 
@@ -74,7 +76,12 @@ impl Session<'_> {
         let request = Heartbeat::new(request, trouble);
         let (attempt_ms, call_ms) = self.timeouts_ms();
         let node = &self.agent.config.node;
-        match self.agent.control.report_heartbeat(node, &request, attempt_ms, call_ms).await {
+        match self
+            .agent
+            .control
+            .report_heartbeat(node, &request, attempt_ms, call_ms.max(MIN_REPORT_MS))
+            .await
+        {
             Ok(answered) => {
                 // Switch the long poll for assignments to the control node that responded.
                 self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by));

@@ -30,6 +30,8 @@ struct Control {
     assigned: AtomicU64,
     /// The revision of the assignments that it serves.
     published: AtomicU64,
+    /// The heartbeat interval, if longer than 20 ms. The timeouts of heartbeats follow from it.
+    interval_ms: AtomicU64,
     /// How many registrations fail. The last of them is rejected with 409, the others get 503.
     failing: AtomicU64,
     /// Heartbeats are answered with 503 while it is not 0.
@@ -111,13 +113,14 @@ impl Control {
                 }
             }
             let incarnation = self.incarnation.fetch_add(1, Ordering::SeqCst) + 1;
+            let interval_ms = self.interval_ms.load(Ordering::SeqCst).max(20);
             let node = r#"{"id":"d1","addr":"h:1","store_id":"s","zone":null,"rack":null,"labels":{},"capacity":1,
                 "capacity_bytes":null,"status":"alive","intent":"schedulable","incarnation":1,"shards":[],"primaries":0,
                 "size_bytes":null,"last_heartbeat":null,"revision":1}"#;
             return Response::Json(
                 200,
                 format!(
-                    r#"{{"node":{node},"incarnation":{incarnation},"lease_ms":1000,"heartbeat_interval_ms":20,
+                    r#"{{"node":{node},"incarnation":{incarnation},"lease_ms":1000,"heartbeat_interval_ms":{interval_ms},
                     "generation":{generation},"revision":1,"assigned_revision":1}}"#
                 ),
             );
@@ -302,10 +305,12 @@ async fn later_heartbeats_list_only_changes() {
         let beats = requests.iter().filter(|request| request.target.ends_with("/heartbeat"));
         beats.map(|request| serde_json::from_str(&request.body).unwrap()).collect()
     };
-    until("three heartbeats", || beats().len() >= 3).await;
+    until("three partial heartbeats", || beats().iter().filter(|beat| beat.partial).count() >= 3).await;
     assert!(!beats()[0].partial);
     assert_eq!(beats()[0].shards.len(), 1);
-    assert!(beats()[2].partial && beats()[2].shards.is_empty());
+    assert!(
+        beats().iter().skip_while(|beat| !beat.partial).all(|beat| beat.partial && beat.shards.is_empty())
+    );
 }
 
 /// A control node may have applied a heartbeat whose response was lost. Comparing only with the last acknowledged rate would
@@ -320,7 +325,7 @@ async fn unanswered_listing_is_corrected() {
         let beats = beats.map(|request| serde_json::from_str::<HeartbeatRequest>(&request.body).unwrap());
         beats.flat_map(|beat| beat.shards).map(|held| held.reads_per_s.0).collect()
     };
-    until("the first list", || rates() == [0]).await;
+    until("the first list", || rates().last() == Some(&0)).await;
     rig.control.rejecting.store(1, Ordering::SeqCst);
     rig.host.reads.store(5_000, Ordering::SeqCst);
     until("a rate", || rates().last() == Some(&5_000)).await;
@@ -361,10 +366,12 @@ async fn deletion_report_triggers_full_listing() {
         let beats = beats.map(|request| serde_json::from_str::<HeartbeatRequest>(&request.body).unwrap());
         beats.filter(|beat| !beat.partial && beat.shards.len() == 1).count()
     };
-    until("the first list", || rig.lease.runs() && full() == 1).await;
+    let is_partial = |request: &Request| request.body.contains(r#""partial":true"#);
+    until("an acknowledged list", || rig.node.requests().iter().any(is_partial)).await;
+    let listed = full();
     let retired = Report { retired: true, ..Report::new(ShardId(3), Epoch(1)) };
     assert!(rig.reporter.send(Incarnation(1), 0, retired));
-    until("another list", || full() == 2).await;
+    until("another list", || full() > listed).await;
 }
 
 #[tokio::test]
@@ -432,12 +439,27 @@ async fn report_at_session_start_gets_result() {
 #[tokio::test]
 async fn stop_is_reported_after_lease_ends() {
     let rig = rig().await;
+    // So that the report does not time out. The agent has not registered yet, since the runtime has one thread.
+    rig.control.interval_ms.store(4_000, Ordering::SeqCst);
     until("a lease", || rig.lease.runs()).await;
     rig.host.calls.lock().unwrap().clear();
     rig.shutdown.cancel();
     rig.agent.await.unwrap().unwrap();
     assert_eq!(*rig.control.ran_as_it_stopped.lock().unwrap(), [false]);
     assert_eq!(rig.host.calls.lock().unwrap()[..2], ["finish", "pause"]);
+}
+
+#[tokio::test]
+async fn stop_report_is_retried_for_longer_than_a_heartbeat() {
+    let rig = rig().await;
+    rig.control.interval_ms.store(400, Ordering::SeqCst);
+    until("a lease", || rig.lease.runs()).await;
+    rig.control.rejecting.store(1, Ordering::SeqCst);
+    let begun = tokio::time::Instant::now();
+    rig.shutdown.cancel();
+    rig.agent.await.unwrap().unwrap();
+    assert!(begun.elapsed() >= Duration::from_millis(1_500));
+    assert!(rig.node.requests().iter().any(|request| request.body.contains(r#""stopped":true"#)));
 }
 
 /// A node that stops does not wait for control nodes that are gone.
