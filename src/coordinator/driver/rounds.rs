@@ -38,7 +38,7 @@ const ROUND_AT_LEAST_EVERY: Duration = Duration::from_millis(100);
 /// The interval of background decisions when nothing changes.
 const WHOLE_EVERY: Duration = Duration::from_secs(1);
 
-/// The minimum interval of background decisions after a change. They also never take more than a tenth of the time.
+/// The minimum interval of background decisions after a change. They also take at most about a tenth of the time.
 const WHOLE_AFTER: Duration = Duration::from_millis(50);
 
 /// The actor that is recorded for the coordinator's proposals.
@@ -95,6 +95,8 @@ struct Patience {
     not_before: Instant,
     /// The time of the next snapshot if nothing changes.
     by: Instant,
+    /// How long the last decision took.
+    took: Duration,
 }
 
 impl Patience {
@@ -107,6 +109,7 @@ impl Patience {
             is_dirty: true,
             not_before: now,
             by: now,
+            took: Duration::ZERO,
         }
     }
 
@@ -124,8 +127,10 @@ impl Patience {
         self.planning = None;
         match decided {
             Ok((decision, took)) => {
-                self.not_before = began + WHOLE_AFTER.max(took * 10);
-                self.by = began + WHOLE_EVERY.max(took * 10);
+                // The faster of the last two counts, or one stall of the thread would delay planning by ten times its length.
+                let pause = took.min(std::mem::replace(&mut self.took, took)) * 10;
+                self.not_before = began + WHOLE_AFTER.max(pause);
+                self.by = began + WHOLE_EVERY.max(pause);
                 (self.base, self.waiting) = (base, decision.commands.into());
                 Learnt { levelling: decision.levelling, load_watch: decision.load_watch }
             }
@@ -367,11 +372,26 @@ mod tests {
     #[tokio::test]
     async fn next_plan_is_delayed_only_by_planning_time() {
         let began = Instant::now().checked_sub(Duration::from_secs(8)).unwrap();
-        let mut patience = Patience::new(began);
+        let mut patience = Patience { took: Duration::from_secs(8), ..Patience::new(began) };
         let decided = Ok((Decision::default(), Duration::from_millis(20)));
         let decision = Box::pin(std::future::ready(decided));
         patience.planning = Some(Planning { began, base: Revision(0), decision });
         patience.decided().await;
         assert_eq!(patience.due(), Some(began + Duration::from_millis(200)));
+    }
+
+    #[tokio::test]
+    async fn only_consecutive_slow_decisions_delay_the_next_one() {
+        let began = Instant::now();
+        let mut patience = Patience::new(began);
+        for (took_ms, pause_ms) in
+            [(1, 50), (400, 50), (1, 50), (400, 50), (300, 3_000), (400, 3_000), (1, 50)]
+        {
+            let decided = Ok((Decision::default(), Duration::from_millis(took_ms)));
+            let decision = Box::pin(std::future::ready(decided));
+            patience.planning = Some(Planning { began, base: Revision(0), decision });
+            patience.decided().await;
+            assert_eq!(patience.due(), Some(began + Duration::from_millis(pause_ms)), "{took_ms}");
+        }
     }
 }
