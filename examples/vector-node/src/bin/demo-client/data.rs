@@ -65,6 +65,8 @@ pub(crate) struct DataClient {
     http: reqwest::Client,
     tls: Option<Https>,
     alive: Arc<Mutex<Vec<String>>>,
+    /// Held during a refresh, so that an older list never replaces a newer one.
+    refreshing: Arc<tokio::sync::Mutex<()>>,
     tally: Tally,
     asked: Arc<ShardRequests>,
     num_shards: u32,
@@ -83,6 +85,7 @@ impl DataClient {
             http,
             tls: credentials.map(|credentials| Https::new(credentials, NodeKind::Data)),
             alive: Arc::default(),
+            refreshing: Arc::default(),
             tally,
             asked: Arc::new(ShardRequests::new(num_shards)),
             num_shards,
@@ -104,7 +107,8 @@ impl DataClient {
 
     /// Refreshes the list once. A failure leaves it unchanged.
     pub(crate) async fn refresh(&self, control: &ControlClient) {
-        let call = Call::get("/v1/nodes").query("consistency", "stale").query("limit", 1_000);
+        let _refreshing = self.refreshing.lock().await;
+        let call = Call::get("/v1/nodes").query("limit", 1_000);
         if let Ok(answer) = control.send::<Nodes>(&call).await {
             let is_up = |node: &Node| node.status != NodeStatus::Down;
             let addrs = answer.body.nodes.into_iter().filter(is_up).map(|node| node.addr).collect();
