@@ -84,12 +84,19 @@ async fn any_control_node_answers_with_what_the_leader_heard_and_with_every_writ
 /// They waited until it was given up, though another one led long before.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_move_on_from_a_leader_that_hangs_to_the_next_one() {
-    let mut cluster = ControlCluster::start_with(Options::default().shards(4)).await;
+    // With an election timeout below `GIVEN_UP`, a busy machine may delay the election or cause a second one.
+    wait_for("reads that outlast a hanging leader", DEADLINE * 2, read_while_the_leader_hangs).await;
+}
+
+async fn read_while_the_leader_hangs() -> Result<(), String> {
+    let options = Options::default().shards(4).flags(&["--election-timeout", "200ms"]);
+    let mut cluster = ControlCluster::start_with(options).await;
     let leader = cluster.wait_for_leader().await;
     let follower = (0..cluster.len()).find(|node| *node != leader).unwrap();
     let here = cluster.api(follower);
-    call(&here, "GET", "/v1/shards/3", None, 200).await;
-    let hanging = cluster.view(follower).await.unwrap().leader.unwrap().id;
+    here.get_as::<Value>("/v1/shards/3").await?;
+    let term = cluster.view(follower).await?.term;
+    let hanging = format!("n{}", leader + 1);
     cluster.process(leader).pause();
     let begun = Instant::now();
     let mut reads = JoinSet::new();
@@ -100,7 +107,7 @@ async fn reads_move_on_from_a_leader_that_hangs_to_the_next_one() {
     }
     wait_for("another leader", DEADLINE, async || {
         let leader = cluster.view(follower).await?.leader.map(|leader| leader.id);
-        if leader.as_ref().is_some_and(|leader| *leader != hanging) {
+        if leader.as_ref().is_some_and(|leader| leader.as_str() != hanging) {
             Ok(())
         } else {
             Err(format!("{leader:?}"))
@@ -108,9 +115,12 @@ async fn reads_move_on_from_a_leader_that_hangs_to_the_next_one() {
     })
     .await;
     let elected = begun.elapsed();
-    while let Some(answer) = reads.join_next().await {
-        let answer = answer.unwrap();
-        assert!(answer.status == 200 || elected > GIVEN_UP, "{elected:?}: {}", answer.body);
-    }
+    let failed = reads.join_all().await.into_iter().find(|answer| answer.status != 200);
+    let elections = cluster.view(follower).await?.term - term;
     cluster.process(leader).resume();
+    if elected > GIVEN_UP * 3 / 4 || elections != 1 {
+        return Err(format!("{elections} elections took {elected:?}, which proves nothing"));
+    }
+    assert!(failed.is_none(), "{elected:?}: {failed:?}");
+    Ok(())
 }

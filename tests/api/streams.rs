@@ -203,12 +203,12 @@ async fn a_long_poll_without_news_waits(served: &Served) {
         let started = Instant::now();
         let path = format!("/v1/nodes/d3/assignments?since={since}&wait_ms={}", wait.as_millis());
         let answer = call(api, "GET", &path, None, 200).await;
-        if started.elapsed() >= wait {
-            assert_eq!(answer.body["assignments"], now.body["assignments"]);
+        if answer.body["assignments"] == now.body["assignments"] {
+            assert!(started.elapsed() >= wait, "answered early without news");
             assert_eq!(answer.body["full"], true);
             return;
         }
-        assert_ne!(answer.body["assignments"], now.body["assignments"], "answered early without news");
+        assert!(answer.body["revision"].as_u64().unwrap() > since, "changed without a new revision");
     }
     panic!("the assignments never came to rest");
 }

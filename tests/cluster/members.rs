@@ -192,6 +192,9 @@ async fn keys_of_additions_hold(api: &Api, removed: &Value) {
     let (status, revision, first) = keyed("POST", "/v1/members", "in", Some(removed)).await;
     assert_eq!((status, &first["id"]), (200, &json!("n4")), "{first}");
     wait_for_roles(api, &["n1", "n2", "n3", "n5"], &["n4"], (4, 4)).await;
+    // n4 checks its membership once a second. Until then it may still report the first removal.
+    let n4 = Api::new(removed["client_url"].as_str().unwrap().trim_start_matches("http://"));
+    wait_for("n4 to be ready again", DEADLINE, async || n4.get_as::<Value>("/readyz").await).await;
     wait_for("it to be removed again", DEADLINE, async || {
         api.send("DELETE", "/v1/members/n4", &[], None).await?.ok::<Value>()
     })
@@ -275,7 +278,7 @@ async fn an_empty_node_joins_by_itself_and_a_removed_one_says_so() {
         (&health["status"], &health["reasons"][0]["code"]),
         (&json!("unavailable"), &json!("removed"))
     );
-    assert!(cluster.process(fourth).log().contains("was removed from the cluster"));
+    cluster.process(fourth).wait_for_log("was removed from the cluster").await;
     assert_undisturbed(&cluster, fourth, leader).await;
 
     stays_out_until_it_is_empty(&mut cluster, fourth, &api).await;

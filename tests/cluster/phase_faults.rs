@@ -287,8 +287,16 @@ impl World {
         let api = self.cluster.any();
         let row: Shard = api.get_as(&format!("/v1/shards/{shard}")).await.unwrap();
         assert!(row.learners.is_empty(), "{row:?}");
-        let active: Value = api.get_as("/v1/migrations?active=true").await.unwrap();
-        assert_eq!(active["migrations"], json!([]));
+        // A primary that has just restarted may still hand over by itself.
+        wait_for("no active migration", DEADLINE, async || {
+            let active: Value = api.get_as("/v1/migrations?active=true").await?;
+            assert!(
+                active["migrations"].as_array().unwrap().iter().all(|it| it["kind"] == "promote"),
+                "{active}"
+            );
+            if active["migrations"] == json!([]) { Ok(()) } else { Err(active.to_string()) }
+        })
+        .await;
         let map = self.cluster.map().await;
         for node in &self.nodes {
             let is_on = |shard: &usize| {

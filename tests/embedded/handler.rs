@@ -127,6 +127,9 @@ async fn a_handler_is_told_its_shards_and_copies_what_moves_to_it() {
     let config = |node: usize| ClusterConfig {
         shard_handler: handlers[node].clone(),
         replication_factor: 2,
+        // The first assignment waits two heartbeat intervals for more nodes, and must include all three.
+        heartbeat_interval: std::time::Duration::from_secs(1),
+        failure_timeout: std::time::Duration::from_secs(5),
         ..places.config(node)
     };
     let clusters = settled((0..3).map(config)).await;

@@ -53,7 +53,8 @@ async fn dropping_a_cluster_stops_it() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+// On a single thread, the spawned task can't finish during the first poll.
+#[tokio::test]
 async fn a_start_that_is_given_up_half_way_leaves_nothing_running() {
     let places = Places::new(1);
     let cluster = Cluster::new(alone(&places)).await.unwrap();
@@ -69,7 +70,8 @@ async fn a_start_that_is_given_up_half_way_leaves_nothing_running() {
 }
 
 /// What was started died in the channel that told of it, and went on for ever.
-#[tokio::test(flavor = "multi_thread")]
+// On a single thread, the spawned task can't finish during the first poll.
+#[tokio::test]
 async fn a_start_that_is_given_up_at_its_end_leaves_nothing_running() {
     let places = Places::new(1);
     let cluster = Cluster::new(alone(&places)).await.unwrap();
@@ -85,7 +87,8 @@ async fn a_start_that_is_given_up_at_its_end_leaves_nothing_running() {
     wait_for("the address to be free", DEADLINE, async || TcpListener::bind(places.addr(0)).map(drop)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+// On a single thread, the spawned task can't finish during the first poll.
+#[tokio::test]
 async fn a_start_during_a_stop_that_was_given_up_waits_for_its_end() {
     let places = Places::new(1);
     let cluster = settled([alone(&places)]).await.remove(0);

@@ -1,7 +1,8 @@
 //! Ports for test clusters: pairs (p, p + 1000) below the ephemeral range, each held by a lock file.
 
 use std::fs::{self, File};
-use std::net::TcpListener;
+
+use tokio::net::TcpSocket;
 
 /// The first port of the first block; blocks of 1,000 clients' ports alternate with blocks of peers' ports.
 const FIRST: u16 = 10_000;
@@ -27,7 +28,6 @@ impl PortPair {
         for n in (0..pairs).map(|n| (start + n) % pairs) {
             let port = FIRST + (n / 1_000) * 2_000 + n % 1_000;
             let lock = File::create(folder.join(port.to_string())).unwrap();
-            let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
             if lock.try_lock().is_ok() && is_free(port) && is_free(port + 1_000) {
                 return Self { port, _lock: lock };
             }
@@ -39,6 +39,13 @@ impl PortPair {
     pub fn addr(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
+}
+
+/// Binds without listening. A child that another test is spawning inherits the socket, and a listener would keep the port busy.
+fn is_free(port: u16) -> bool {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], port).into()).is_ok()
 }
 
 #[test]

@@ -121,6 +121,12 @@ impl Process {
     pub fn log(&self) -> String {
         self.inner.log()
     }
+
+    /// Waits until the log contains `text`. A separate thread writes the log, so a line may come after its effect is visible.
+    pub async fn wait_for_log(&self, text: &str) {
+        let read = async || Some(self.log()).filter(|log| log.contains(text)).ok_or("not logged yet");
+        super::wait_for(text, super::DEADLINE, read).await;
+    }
 }
 
 impl Drop for Process {

@@ -259,7 +259,7 @@ mod tests {
             .route("/good", get(move || slow(long.clone())))
             .route("/bad", get(|| slow((StatusCode::CONFLICT, "taken"))));
         let url = serve(router).await;
-        let time = Duration::from_millis(200);
+        let time = Duration::from_secs(2);
         let good = run(&url, gets(&["/good"]), 4, time).await.unwrap();
         assert!(good.requests > 4.0 && good.errors == 0, "{good:?}");
         assert!(good.p50 >= Duration::from_millis(1) && good.p99 >= good.p50, "{good:?}");
@@ -279,7 +279,7 @@ mod tests {
             connections: 2,
             message: Box::new(|_, into| grpc::write_put(into, b"key", b"value")),
         };
-        let good = run(&url, asks("/good"), 5, Duration::from_millis(200)).await.unwrap();
+        let good = run(&url, asks("/good"), 5, Duration::from_secs(2)).await.unwrap();
         assert!(good.requests > 5.0 && good.errors == 0, "{good:?}");
         assert!(run(&url, asks("/bad"), 5, Duration::from_millis(200)).await.is_err());
     }

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from ruvector_cluster import Conflict
+from support.clock import VirtualClock
 from support.scripted import HANG_UP, Asked, Reply, problem
 from test_map import STREAM, change, events, map_at, shard
 from test_retry import Scripted
@@ -21,7 +22,8 @@ class CatchingUp(Scripted):
     def setUp(self) -> None:
         self.replies: dict[str, Any] = {"map": Reply(200, map_at(7)), "pause": Reply(200, {"revision": 9}, AT_9), "watch": POLL}
         self.control = self.node(self.answer)
-        self.user = self.client(self.control.addr, max_map_age=600.0, timeout=1.0)
+        VirtualClock(self)
+        self.user = self.client(self.control.addr, max_map_age=600.0)
         self.user.route("k")
         self.replies["map"] = Reply(200, map_at(9, primary="d2"), AT_9)
 

@@ -6,10 +6,12 @@ import json
 import threading
 import time
 from typing import Any, Optional, Union
+from unittest import mock
 
 from ruvector_cluster import BadAnswer, Bookmark, Changes, Compacted, Snapshot, Unavailable, UnknownHash
+from ruvector_cluster.caller import Caller
 from support.clock import VirtualClock
-from support.scripted import HANG_UP, Asked, Reply, problem
+from support.scripted import HANG_UP, SILENCE, Asked, Reply, problem
 from support.waiting import DEADLINE_S, wait_for
 from test_retry import Scripted
 
@@ -223,7 +225,9 @@ class Following(Scripted):
 
 class Long(Scripted):
     def test_a_map_that_takes_long_is_waited_for_longer_each_time(self) -> None:
-        def slowly(_: Asked) -> Reply:
+        def slowly(asked: Asked) -> Any:
+            if len(node.asked) == 1 or "/map" not in asked.target:
+                return SILENCE
             time.sleep(0.5)
             return Reply(200, map_at(7))
 
@@ -231,5 +235,7 @@ class Long(Scripted):
         client = self.client(node.addr, timeout=0.3)
         self.assertEqual(client.map().revision, 7)
         self.assertGreaterEqual(len(node.asked), 2)
-        with self.assertRaises(Unavailable):
-            self.client(node.addr, timeout=0.3, deadline=2.0).node("d1")
+        with mock.patch.object(Caller, "_attempt", autospec=True, side_effect=Caller._attempt) as attempts:
+            with self.assertRaises(Unavailable):
+                self.client(node.addr, timeout=0.3, deadline=2.0).node("d1")
+        self.assertEqual({call.args[-1] for call in attempts.call_args_list}, {0.3}, "only a map gets more time")

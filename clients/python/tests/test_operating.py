@@ -69,6 +69,9 @@ class Operating(unittest.TestCase):
 
     def test_the_progress_of_a_drain_is_reported(self) -> None:
         self.assertIsNone(self.client.node("d3").drain)
+        # Pause, so that the drain cannot finish before its progress is read.
+        self.client.pause()
+        self.addCleanup(self.client.resume)
         self.addCleanup(self.client.undrain, "d3")
         drain = self.client.drain("d3").drain or self.client.node("d3").drain
         self.assertGreater(drain.copies_total, 0)

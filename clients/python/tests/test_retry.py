@@ -77,6 +77,7 @@ class Repeating(Scripted):
         with self.assertRaises(OutcomeUnknown) as caught:
             self.client(silent.addr, absent, timeout=0.5, deadline=0.1).pause()
         error = caught.exception
+        wait_for("the request", lambda: silent.asked)
         self.assertEqual(error.idempotency_key, silent.asked[0].headers["idempotency-key"])
         self.assertIn(error.idempotency_key, str(error))
         self.assertEqual(set(error.attempts), {silent.url, f"http://{absent}"})

@@ -5,6 +5,9 @@
 #[path = "../../vector-node/tests/three_nodes/coordinator.rs"]
 #[allow(dead_code, reason = "the other tests need more of it")]
 mod coordinator;
+#[path = "../../../tests/support/ports.rs"]
+#[allow(unreachable_pub, reason = "shared with the cluster's tests")]
+mod ports;
 
 use std::io::{Read, Write};
 use std::process::{Child, Command};
@@ -19,6 +22,7 @@ struct Node {
     process: Child,
     addr: String,
     http: reqwest::Client,
+    _ports: ports::PortPair,
     _dir: TempDir,
     _coordinator: Coordinator,
 }
@@ -27,7 +31,8 @@ impl Node {
     async fn start() -> Self {
         let options = CoordinatorOptions { replication_factor: 1, ..CoordinatorOptions::default() };
         let (coordinator, dir) = (Coordinator::start(options).await, tempfile::tempdir().unwrap());
-        let addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let ports = ports::PortPair::reserve();
+        let addr = ports.addr();
         let args = ["d1", &addr, dir.path().to_str().unwrap(), &coordinator.addr];
         let process = Command::new(env!("CARGO_BIN_EXE_data-node")).args(args).spawn().unwrap();
         let id = NodeId::new("d1").unwrap();
@@ -35,7 +40,7 @@ impl Node {
         coordinator.found();
         coordinator.until_opened().await;
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
-        Self { process, addr, http, _dir: dir, _coordinator: coordinator }
+        Self { process, addr, http, _ports: ports, _dir: dir, _coordinator: coordinator }
     }
 
     async fn put(&self, id: &str, vector: String) -> (u16, String) {

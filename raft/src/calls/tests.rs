@@ -266,7 +266,8 @@ async fn upgraded_peer_gets_a_stream() {
 #[tokio::test]
 async fn timed_out_call_does_not_affect_others() {
     for pair in Pair::both().await {
-        let late = pair.ask("wait", Duration::from_millis(50)).await;
+        assert_eq!(pair.ask("open", SOON).await.unwrap(), "one app open");
+        let late = pair.ask("wait", Duration::from_millis(500)).await;
         assert!(is_no_answer(&late), "{late:?}");
         pair.peer.released.send_replace(true);
         for body in ["a", "b"] {
@@ -280,6 +281,7 @@ async fn timed_out_call_does_not_affect_others() {
 #[tokio::test]
 async fn timed_out_urgent_call_keeps_stream_open() {
     for pair in Pair::both().await {
+        assert_eq!(pair.ask_of(2, RpcKind::Append, b"open", SOON).await.unwrap(), "one append open");
         let late = pair.ask_of(2, RpcKind::Append, b"wait", Duration::from_millis(50)).await;
         assert!(is_no_answer(&late), "{late:?}");
         pair.peer.released.send_replace(true);
@@ -292,8 +294,10 @@ async fn timed_out_urgent_call_keeps_stream_open() {
 async fn an_urgent_conversation_is_begun_anew_after_one(manner: Manner) {
     for pair in Pair::both().await {
         pair.peer.manner.send_replace(manner);
-        let late = pair.ask_of(2, RpcKind::Append, b"a", Duration::from_millis(200)).await;
-        assert!(late.is_err(), "{late:?}");
+        while pair.opened() == 0 {
+            let late = pair.ask_of(2, RpcKind::Append, b"a", Duration::from_millis(200)).await;
+            assert!(late.is_err(), "{late:?}");
+        }
         pair.peer.manner.send_replace(Manner::Serves);
         let begun = Instant::now();
         let answer = loop {

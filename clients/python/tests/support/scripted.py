@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import json
 import socket
 import sys
@@ -146,7 +147,8 @@ def _hang_up(sock: socket.socket) -> None:
 
 
 def nobody() -> str:
-    """An address where nobody listens."""
-    with socket.socket() as sock:
-        sock.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{sock.getsockname()[1]}"
+    """An address where nobody listens. It stays bound, so that no other test can listen on it."""
+    sock = socket.socket()
+    atexit.register(sock.close)
+    sock.bind(("127.0.0.1", 0))
+    return f"127.0.0.1:{sock.getsockname()[1]}"

@@ -216,12 +216,14 @@ struct Limited {
     process: std::process::Child,
     log: std::path::PathBuf,
     addr: String,
+    _ports: crate::PortPair,
 }
 
 impl Limited {
     /// `limits` are arguments for `ulimit`.
     fn start(limits: &str, coordinator: &Coordinator, dir: &Path) -> Self {
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let ports = crate::PortPair::reserve();
+        let free = ports.addr();
         let (log, data) = (dir.join("log"), dir.join("data"));
         let process = std::process::Command::new("sh")
             .args([
@@ -243,7 +245,7 @@ impl Limited {
             .stderr(std::fs::File::create(&log).unwrap())
             .spawn()
             .unwrap();
-        Self { process, log, addr: free }
+        Self { process, log, addr: free, _ports: ports }
     }
 
     fn log(&self) -> String {

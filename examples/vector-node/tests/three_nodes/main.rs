@@ -5,6 +5,9 @@ mod coordinator;
 mod deletes;
 mod input;
 mod limits;
+#[path = "../../../../tests/support/ports.rs"]
+#[allow(unreachable_pub, reason = "shared with the cluster's tests")]
+mod ports;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,6 +17,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use coordinator::Coordinator;
+use ports::PortPair;
 use ruvector_cluster_client::hashing::shard_of_key;
 use ruvector_cluster_client::ids::{NodeId, ShardId};
 use ruvector_cluster_client::testing::CoordinatorOptions;
@@ -102,6 +106,8 @@ impl Drop for Process {
 struct Cluster {
     coordinator: Coordinator,
     nodes: BTreeMap<&'static str, Process>,
+    /// Reserved, so that a node can restart on its port.
+    ports: BTreeMap<&'static str, PortPair>,
     http: reqwest::Client,
     dir: TempDir,
 }
@@ -117,10 +123,11 @@ impl Cluster {
         tracing_subscriber::fmt().with_env_filter(filter).try_init().unwrap_or_default();
         let options = CoordinatorOptions { num_shards: SHARDS as u32, ..options };
         let (coordinator, dir) = (Coordinator::start(options).await, tempfile::tempdir().unwrap());
-        let start = |name| (name, Process::start(name, &coordinator.addr, dir.path(), 0));
+        let ports = BTreeMap::from(NODES.map(|name| (name, PortPair::reserve())));
+        let start = |name| (name, Process::start(name, &coordinator.addr, dir.path(), ports[name].port));
         let nodes: BTreeMap<_, _> = ["d1", "d2", "d3"].map(start).into();
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
-        let cluster = Self { coordinator, nodes, http, dir };
+        let cluster = Self { coordinator, nodes, ports, http, dir };
         let all = |c: &Self| NODES.iter().all(|node| c.coordinator.node(&id(node)).is_some());
         cluster.until("three registrations", all).await;
         cluster.coordinator.found();
@@ -180,7 +187,7 @@ impl Cluster {
 
     /// Declares a crashed node down once its lease has run out.
     async fn fail_over(&mut self, node: &'static str) {
-        self.nodes.get_mut(node).unwrap().runtime.take().unwrap().shutdown_background();
+        self.nodes.get_mut(node).unwrap().kill();
         self.coordinator.expire(&id(node)).await;
     }
 
@@ -200,7 +207,7 @@ impl Cluster {
     }
 
     fn restart(&mut self, node: &'static str) {
-        let port = self.nodes[node].addr.rsplit(':').next().unwrap().parse().unwrap();
+        let port = self.ports[node].port;
         let process = Process::start(node, &self.coordinator.addr, self.dir.path(), port);
         self.nodes.insert(node, process);
     }

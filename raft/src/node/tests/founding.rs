@@ -250,6 +250,7 @@ async fn beyond_max_voters_a_node_stays_a_learner() {
     cluster.put("a", "1").await;
     cluster.start(3).await;
     cluster.converge("a", "1").await;
+    eventually("node 0 knows the fourth", async || cluster.node(0).members().len() == 4).await;
     let fourth = cluster.node(3).raft_id();
     let role =
         |member: &crate::member::Member| member.info.raft_id == fourth && member.role == MemberRole::Learner;

@@ -15,7 +15,8 @@ pub(super) fn is_joint(node: &Node) -> bool {
     metrics.borrow_watched().membership_config.membership().get_joint_config().len() > 1
 }
 
-/// Starts removing a voter, and stops at the joint configuration.
+/// Starts removing a voter, and stops at the joint configuration. Needs a runtime with one thread: on others, Raft may commit
+/// the first step during the poll that proposes it.
 async fn begin_unseating(node: &Node, voter: u64, stays: bool) {
     let raft = &node.core.raft;
     let mut metrics = raft.server_metrics();
@@ -73,12 +74,12 @@ async fn ended_by_the_next_leader(stays: bool) -> Vec<(String, MemberRole)> {
     seats(cluster.node(stay)).into_iter().filter(|(name, _)| *name == gone).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn next_leader_completes_joint_removal() {
     assert_eq!(ended_by_the_next_leader(false).await, []);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn next_leader_completes_joint_demotion() {
     let left = ended_by_the_next_leader(true).await;
     assert!(matches!(&left[..], [(_, MemberRole::Learner)]), "{left:?}");

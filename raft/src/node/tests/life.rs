@@ -298,6 +298,10 @@ async fn duplicate_address_and_invalid_transfer_target_are_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_call_each_other() {
     let cluster = founded(Cluster::over_http(3)).await;
+    eventually("all know the members", async || {
+        cluster.running().all(|(_, node)| node.leadership().borrow().leader.is_some())
+    })
+    .await;
     let (from, to) = (cluster.node(0).raft_id(), cluster.node(1).raft_id());
     let answer = cluster.node(0).call(to, Bytes::from_static(b"hi"), Duration::from_secs(5)).await.unwrap();
     assert_eq!(answer, format!("n1 heard hi from {from}"));

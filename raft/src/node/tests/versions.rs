@@ -23,6 +23,7 @@ async fn command_version_rises_once_all_members_are_upgraded() {
     cluster.adjust = last_is_older;
     cluster.start_all(&[0, 1, 2]).await;
     cluster.put("a", "1").await;
+    eventually("node 0 knows the members", async || cluster.node(0).members().len() == 3).await;
     assert_eq!(cluster.node(0).command_version().await, Ok(1));
     cluster.stop(2).await;
     let silent = cluster.node(0).command_version().await.unwrap_err();

@@ -3,7 +3,8 @@ use super::*;
 /// Sets up two ends in this process, on free ports. The second one echoes.
 async fn echoing() -> (Links, TcpStream) {
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let free = || std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    // The ports stay reserved until the process ends.
+    let free = || Box::leak(Box::new(crate::ports::PortPair::reserve())).port;
     let end = |peer_port, pid| End { peer_port, proxy_port: free(), pid: AtomicU32::new(pid) };
     let echo = end(target.local_addr().unwrap().port(), 0);
     let proxy_port = echo.proxy_port;
