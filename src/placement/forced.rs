@@ -175,7 +175,18 @@ impl Force<'_, '_> {
                 let load = std::cmp::Reverse(load(self.layout, copy.node));
                 let is_needed_apart = self.layout.narrows(self.shard, copy.node, None);
                 let is_there = !matches!(usage, NodeUse::Dead | NodeUse::CutOff);
-                (is_there, is_needed_apart, usage.keeps(), copy.in_sync, usage.is_up(), apart, load)
+                // An absent copy can't move, so only its removal lets the shard spread.
+                let is_stuck = !usage.is_up() && self.layout.crowding(self.shard, copy.node) > 0;
+                (
+                    is_there,
+                    !is_stuck,
+                    is_needed_apart,
+                    usage.keeps(),
+                    copy.in_sync,
+                    usage.is_up(),
+                    apart,
+                    load,
+                )
             };
             let heir = self.heir();
             let may_go = |copy: &&Copy| !self.layout.leads(self.shard, copy.node) || heir.is_some();

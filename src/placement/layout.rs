@@ -244,14 +244,12 @@ impl<'a> Layout<'a> {
     }
 
     /// Whether the plan may undo its removal of the shard's copy from `node`. The copy's space must still be free, but the node
-    /// need not accept new copies.
+    /// need not accept new copies. It must be up, or the plan would remove a live copy in favor of an absent one.
     pub(crate) fn may_keep(&self, shard: usize, node: NodeIndex) -> bool {
         let spec = &self.problem.shards[shard];
         let has_room = self.free_bytes[node].is_none_or(|free| free >= spec.bytes);
-        self.problem.nodes[node].usage.keeps()
-            && self.had(shard, node)
-            && !self.stands_on(shard, node)
-            && has_room
+        let usage = self.problem.nodes[node].usage;
+        usage.keeps() && usage.is_up() && self.had(shard, node) && !self.stands_on(shard, node) && has_room
     }
 
     /// Whether the shard gets its first copies here, which cost nothing.

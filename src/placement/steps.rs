@@ -190,7 +190,8 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
     for (from, to) in change.pairs.iter().copied() {
         moves.push((why_moved(problem, &layout.caps, &spec.copies, from), from, to));
     }
-    moves.sort_unstable();
+    // Replace absent copies first. The solver may have counted on their replacements to keep the shard spread.
+    moves.sort_unstable_by_key(|&(why, from, to)| (problem.nodes[from].usage.is_up(), why, from, to));
     let is_heir = |node: &NodeIndex| spec.copies.iter().any(|copy| copy.node == *node && copy.in_sync);
     let heir = leads_to.filter(is_heir);
     let is_removed = |node: Option<NodeIndex>| node.is_some_and(|node| change.removed.contains(&node));

@@ -57,6 +57,7 @@ fn fresh(shards: usize, nodes: Vec<NodeSpec>) -> Problem {
 
 /// Applies a solution, and checks the rules after each step.
 fn carry_out(problem: &mut Problem, solution: &Solution) {
+    assert_absent_copies_go_first(problem, solution);
     for (shard, copies) in &solution.assigned {
         let shard = &mut problem.shards[*shard];
         shard.copies = copies.iter().map(|node| Copy { node: *node, in_sync: true }).collect();
@@ -105,6 +106,24 @@ fn carry_out(problem: &mut Problem, solution: &Solution) {
         }
         assert!(answering(problem, step.shard) >= answered.min(1), "the last in-sync copy stays: {step:?}");
         assert_apart(problem, step, before);
+    }
+}
+
+/// Checks that no shard loses a live copy without a replacement while it keeps one on an absent node.
+fn assert_absent_copies_go_first(problem: &Problem, solution: &Solution) {
+    for (id, shard) in problem.shards.iter().enumerate() {
+        let actions = || solution.steps.iter().filter(|step| step.shard == id).map(|step| step.action);
+        let is_removed = |copy: &Copy| actions().any(|action| action == Action::Remove { from: copy.node });
+        let usage = |copy: &Copy| problem.nodes[copy.node].usage;
+        if shard.copies.iter().any(|copy| usage(copy) == NodeUse::Away && !is_removed(copy))
+            && !actions().any(|action| matches!(action, Action::Move { .. } | Action::Add { .. }))
+        {
+            let is_live = |copy: &Copy| copy.in_sync && usage(copy).is_up() && usage(copy).keeps();
+            assert!(
+                !shard.copies.iter().any(|copy| is_live(copy) && is_removed(copy)),
+                "shard {id} keeps an absent copy"
+            );
+        }
     }
 }
 
