@@ -48,7 +48,11 @@ impl CellReport {
         let has_yielded =
             matches!(self.cell.fault, Fault::PrimaryRestarts | Fault::BothRestart | Fault::ReportOfOldRun)
                 && self.error.as_deref() == Some("the primary yielded to a longer log");
-        self.violations.is_empty() && self.end.is_some_and(|end| expected.contains(&end) || has_yielded)
+        // An in-sync target without space for a write leaves the in-sync set. During a hand-over, that ends the migration.
+        let was_dropped = self.cell.fault == Fault::TargetDiskFull
+            && self.error.as_deref() == Some("the primary dropped the target");
+        self.violations.is_empty()
+            && self.end.is_some_and(|end| expected.contains(&end) || has_yielded || was_dropped)
     }
 
     /// Returns the text of the cell in the table.
