@@ -39,9 +39,9 @@ done
 need_toolchain
 wants() { [ "$part" = all ] || [ "$part" = "$1" ]; }
 packages=(-p ruvector-cluster)
-if [ "$part" != migration ]; then packages+=(-p ruvector-cluster-bench); fi
+if [ "$part" != migration ]; then packages+=(-p ruvector-cluster-bench-control); fi
 if wants writes || wants reads || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
-if wants migration; then packages+=(-p vector-node); fi
+if wants migration; then packages+=(-p vector-node -p ruvector-cluster-bench-migration); fi
 say "building in release (minutes the first time)"
 cargo build --release --locked "${packages[@]}"
 bin="${CARGO_TARGET_DIR:-target}/release"

@@ -9,7 +9,7 @@
 #   scripts/chaos.sh --vector-nodes ..       data nodes are processes, too, with vectors; they are killed and paused as well
 #   scripts/chaos.sh --beside REVISION ..    a mixed cluster: every second node is of that git revision's build (or of the binaries
 #                                            in a folder of that name)
-#   scripts/chaos.sh --mutant NAME ..        with one rule of the code left out (verify/mutants/): a violation is what should come
+#   scripts/chaos.sh --mutant NAME ..        with one rule of the code left out (crates/mutants/): a violation is what should come
 # Everything else (--secure, --seed S, --clients N, -- FLAG.. for each control node) goes to the program as it is.
 set -euo pipefail
 cd "$(dirname "$0")/.."

@@ -12,7 +12,7 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 
 if [ -z "$bin" ]; then
     # Without the flags of .cargo/config.toml.
-    RUSTFLAGS=${RUSTFLAGS-} cargo build --release --locked -p ruvector-cluster -p vector-node --bin ruvector-cluster --bin vector-node
+    RUSTFLAGS=${RUSTFLAGS-} cargo build --release --locked -p ruvector-cluster -p vector-node
     bin=$target/release
 fi
 [ -x "$bin/ruvector-cluster" ] && [ -x "$bin/vector-node" ] || fail "$bin lacks ruvector-cluster or vector-node"

@@ -23,7 +23,7 @@ done
 if [ -z "$bin" ]; then
     need_toolchain
     say "building in release (minutes the first time)"
-    cargo build --release --locked -p ruvector-cluster -p vector-node
+    cargo build --release --locked -p ruvector-cluster -p vector-node -p ruvector-cluster-demo
     bin="${CARGO_TARGET_DIR:-target}/release"
 fi
 for name in ruvector-cluster vector-node demo-client; do
@@ -33,7 +33,7 @@ done
 begin_work demo
 keep=$asked_to_keep
 
-gzip -dc examples/vector-node/data/digits.csv.gz >"$work/digits.csv"
+gzip -dc verify/demo/data/digits.csv.gz >"$work/digits.csv"
 ended=0
 run_program "$bin/demo-client" --bin-dir "$bin" --digits "$work/digits.csv" --work-dir "$work" $keep $secure || ended=$?
 status=$ended

@@ -16,7 +16,7 @@ need_toolchain
 
 begin_work package
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-crates=(ruvector-cluster ruvector-cluster-{client,mutants,process,raft,security,storage})
+crates=(ruvector-cluster ruvector-cluster-{client,data-node,mutants,process,protocol,raft,security,storage})
 # Quiet: it would warn of each test that a package leaves out.
 cargo package --quiet --locked --no-verify --allow-dirty "${crates[@]/#/--package=}" --target-dir "$work/target"
 if [ -z "$builds" ]; then status=0; exit 0; fi

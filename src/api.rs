@@ -65,7 +65,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
-use ruvector_cluster_client::origin::AllowedOrigins;
+use ruvector_cluster_protocol::origin::AllowedOrigins;
 
 pub use app::App;
 pub(crate) use app::Setup;

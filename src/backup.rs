@@ -10,8 +10,8 @@ use std::hash::Hasher;
 use std::path::Path;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use ruvector_cluster_client::ids::Revision;
-use ruvector_cluster_client::wire::Time;
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::wire::Time;
 use ruvector_cluster_storage::{Damage, SnapshotDecoder, SnapshotEncoder, SnapshotError};
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash64;
@@ -134,7 +134,7 @@ pub enum BackupError {
     },
 }
 
-ruvector_cluster_client::debug_with_causes!(BackupError);
+ruvector_cluster_protocol::debug_with_causes!(BackupError);
 
 /// Encodes a backup of `state` as chunks. Returns `None` before the cluster is bootstrapped.
 pub fn pieces(state: &Metadata, made_at: Time) -> Option<impl Iterator<Item = Bytes> + Send + use<>> {

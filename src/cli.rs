@@ -255,7 +255,7 @@ fn sources(
 
 #[cfg(test)]
 mod tests {
-    use ruvector_cluster_client::origin::AllowedOrigins;
+    use ruvector_cluster_protocol::origin::AllowedOrigins;
 
     use super::*;
 

@@ -35,10 +35,10 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use http::Method;
-use ruvector_cluster_client::control::{Call, ControlClient};
-use ruvector_cluster_client::hashing::shard_of_key;
-use ruvector_cluster_client::ids::{MigrationId, ShardId};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::control::{Call, ControlClient};
+use ruvector_cluster_protocol::hashing::shard_of_key;
+use ruvector_cluster_protocol::ids::{MigrationId, ShardId};
+use ruvector_cluster_protocol::wire::{
     Health, MigrateRequest, Migration, Phase, Plan, RebalanceRequest, Shard as ShardView,
 };
 use serde::Deserialize;
@@ -87,7 +87,7 @@ impl Stage {
 
 #[derive(Deserialize)]
 struct NodePage {
-    nodes: Vec<ruvector_cluster_client::wire::Node>,
+    nodes: Vec<ruvector_cluster_protocol::wire::Node>,
     next_cursor: Option<String>,
 }
 
@@ -172,7 +172,7 @@ impl Cluster {
         *stage = Stage::Idle(None);
     }
 
-    /// Stops the node. Sends no more tasks to the [`ShardHandler`](ruvector_cluster_client::handler::ShardHandler), transfers
+    /// Stops the node. Sends no more tasks to the [`ShardHandler`](ruvector_cluster_data_node::handler::ShardHandler), transfers
     /// leadership, finishes requests and closes the files. The address and the directory are free once it returns. Stopping a
     /// Cluster that is not running is not an error. A dropped Cluster stops in the background.
     ///
@@ -246,7 +246,7 @@ impl Cluster {
     pub async fn get_shard_nodes(&self, shard: ShardId) -> Result<Vec<Node>> {
         let live = self.live()?;
         let row: ShardView = live.ask(Call::get(format!("/v1/shards/{shard}"))).await?;
-        let node = async |id: ruvector_cluster_client::ids::NodeId| {
+        let node = async |id: ruvector_cluster_protocol::ids::NodeId| {
             let row = live.ask(Call::get(format!("/v1/nodes/{id}"))).await?;
             let known = live.state.borrow().clone();
             Ok::<_, ClusterError>(places::node(row, known).await)
@@ -280,7 +280,7 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::Refused`] with the reason if the move is not possible.
     pub async fn begin_migration(&self, shard: ShardId, target: &NodeId) -> Result<MigrationId> {
-        let to = ruvector_cluster_client::ids::NodeId::new(target)
+        let to = ruvector_cluster_protocol::ids::NodeId::new(target)
             .map_err(|error| ClusterError::Config { field: "target", why: error.to_string() })?;
         let request = MigrateRequest { shard, to, from: None, if_epoch: None };
         let call = Call::write(Method::POST, "/v1/migrations", &request)?;

@@ -14,9 +14,9 @@ mod values;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use ruvector_cluster_client::ids::{NodeId, check_host_port};
 use ruvector_cluster_process::arguments::{host_port, is_https};
 use ruvector_cluster_process::filter;
+use ruvector_cluster_protocol::ids::{NodeId, check_host_port};
 use ruvector_cluster_raft::Timing;
 
 use crate::metadata::Settings;

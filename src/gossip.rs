@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use ruvector_cluster_client::gossip::{Gossip, GossipConfig, Me, Reach, host_port_of};
-use ruvector_cluster_client::security::Credentials;
+use ruvector_cluster_protocol::gossip::{Gossip, GossipConfig, Me, Reach, host_port_of};
 use ruvector_cluster_raft::Node;
+use ruvector_cluster_security::Credentials;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;

@@ -8,8 +8,8 @@ mod fitness;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{Incarnation, MigrationId, NodeId, Position, Revision, ShardId};
-use ruvector_cluster_client::wire::{HeartbeatRequest, HeldShard, Phase, Report};
+use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, HeldShard, Phase, Report};
 use serde::{Deserialize, Serialize};
 
 use crate::liveness::Liveness;

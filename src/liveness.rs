@@ -25,8 +25,8 @@ mod trouble;
 use std::collections::BTreeMap;
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_client::ids::{Incarnation, NodeId, Revision};
-use ruvector_cluster_client::wire::Trouble;
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
+use ruvector_cluster_protocol::wire::Trouble;
 use serde::{Deserialize, Serialize};
 
 use crate::metadata::Metadata;

@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
-use ruvector_cluster_client::ids::{ShardId, Thousandths};
+use ruvector_cluster_protocol::ids::{ShardId, Thousandths};
 use serde::{Deserialize, Serialize};
 
 /// The short window, which determines how fast a fall registers.

@@ -16,7 +16,7 @@ use ruvector_cluster::config::{self, Config, Extras, LogFormat};
 use ruvector_cluster::restore::{self, Restored};
 use ruvector_cluster::security::Security;
 use ruvector_cluster::server::{self, Parts};
-use ruvector_cluster_client::node::raise_open_files;
+use ruvector_cluster_data_node::node::raise_open_files;
 use ruvector_cluster_process::{Format, Log, filter, signals, supervisor};
 use tokio::net::TcpSocket;
 use tokio::runtime::{Handle, Runtime};

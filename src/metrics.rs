@@ -16,9 +16,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
-use ruvector_cluster_client::metrics::latencies;
-use ruvector_cluster_client::wire::ShardCounts;
 use ruvector_cluster_process::log;
+use ruvector_cluster_protocol::metrics::latencies;
+use ruvector_cluster_protocol::wire::ShardCounts;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Request {

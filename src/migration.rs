@@ -15,8 +15,8 @@ mod budget;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_client::ids::{NodeId, ShardId};
-use ruvector_cluster_client::wire::{Intent, MigrationKind, Phase};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase};
 
 use budget::Budget;
 

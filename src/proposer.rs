@@ -5,7 +5,7 @@
 //! a secure cluster raise the version.
 
 use bytes::Bytes;
-use ruvector_cluster_client::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_raft::{Committed, Leadership, MemberRole, Node, ProposeError};
 
 use crate::metadata::members::{MemberChange, RECORDS_MEMBERS, RecordMembers, SeenMember, SeenMembers};

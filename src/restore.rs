@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ruvector_cluster_client::clock::{Clock, SystemClock};
-use ruvector_cluster_client::ids::Revision;
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_raft::{Beginning, RestoreDirectoryError, restore_directory};
 use ruvector_cluster_storage::{Disk, OpenOptions, RealDisk, Rows, SledRows};
 
@@ -51,7 +51,7 @@ pub enum RestoreError {
     Directory(#[from] RestoreDirectoryError),
 }
 
-ruvector_cluster_client::debug_with_causes!(RestoreError);
+ruvector_cluster_protocol::debug_with_causes!(RestoreError);
 
 /// Restores a backup for the control node that `config` describes. Its data directory must be empty or missing.
 ///

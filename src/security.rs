@@ -12,12 +12,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ruvector_cluster_client::clock::{Clock, SystemClock};
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::security::{
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::security::SecurityReport;
+use ruvector_cluster_security::{
     Credentials, Digest, NodeKey, NodeKind, REREAD_EVERY, Roster, SecurityDir, SecurityError,
 };
-use ruvector_cluster_client::wire::security::SecurityReport;
 use tokio::time::Instant;
 
 pub use crate::config::SecurityOptions;
@@ -260,7 +260,7 @@ pub(crate) fn roster_of(state: &Metadata) -> Roster {
 mod tests {
     use std::sync::atomic::AtomicU64;
 
-    use ruvector_cluster_client::security::Authority;
+    use ruvector_cluster_security::Authority;
 
     use super::*;
 

@@ -23,9 +23,9 @@ use async_trait::async_trait;
 use axum::Router;
 use futures::FutureExt;
 use futures::future::OptionFuture;
-use ruvector_cluster_client::clock::Clock;
-use ruvector_cluster_client::gossip::Gossip;
 use ruvector_cluster_process::serving::{self, Tls};
+use ruvector_cluster_protocol::clock::Clock;
+use ruvector_cluster_protocol::gossip::Gossip;
 use ruvector_cluster_raft::{
     FatalError, Leadership, LeadershipState, Node, NodeConfig, ProposeError, ReadError,
 };

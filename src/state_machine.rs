@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ruvector_cluster_client::fail_point;
+use ruvector_cluster_protocol::fail_point;
 use ruvector_cluster_raft::{Applied, RestoreError, StateMachine, StoredState};
 use tokio::sync::watch;
 

@@ -15,54 +15,33 @@ const MAX_FILE_LINES: usize = 500;
 const MAX_FUNCTION_LINES: usize = 70;
 
 /// Which packages each package may name in its Cargo.toml, of those that the rules are about.
+/// The workspace's packages stand without their prefix `ruvector-cluster-`.
 const PACKAGES: &[(&str, &[&str])] = &[
+    (".", &["check", "client", "data-node", "protocol", "raft", "storage", "axum"]),
+    ("raft", &["openraft", "storage", "axum"]),
     ("storage", &["sled"]),
-    ("raft", &["openraft", "ruvector-cluster-storage", "axum"]),
-    ("raft/histogram", &[]),
-    ("clients/rust", &[]),
-    ("examples/data-node", &["ruvector-cluster-client", "axum"]),
-    ("examples/vector-node", &["ruvector-cluster-check", "ruvector-cluster-client", "axum", "ruvector-core"]),
-    ("verify/mutants", &[]),
-    ("clients/rust/process", &["axum"]),
-    ("clients/rust/security", &[]),
-    ("bench/processes", &[]),
+    ("crates/base2histogram", &[]),
+    ("crates/data-node", &["protocol"]),
+    ("crates/mutants", &[]),
+    ("crates/process", &["axum"]),
+    ("crates/protocol", &[]),
+    ("crates/security", &[]),
+    ("crates/vector-node", &["data-node", "protocol", "axum", "ruvector-core"]),
+    ("clients/rust", &["data-node", "protocol"]),
+    ("examples/data-node", &["client", "data-node", "protocol", "axum"]),
     ("bench/control", &["axum"]),
-    ("verify/checkers", &["ruvector-cluster-client"]),
-    (
-        "verify/released",
-        &[
-            "ruvector-cluster",
-            "ruvector-cluster-client",
-            "ruvector-cluster-raft",
-            "ruvector-cluster-storage",
-            "axum",
-        ],
-    ),
-    ("verify/recorder", &["ruvector-cluster-check", "ruvector-cluster-client"]),
+    ("bench/migration", &["check", "protocol"]),
+    ("verify/chaos", &["check", "data-node", "protocol", "witness"]),
+    ("verify/check", &["protocol"]),
+    ("verify/demo", &["check", "protocol"]),
+    ("verify/local", &[]),
+    ("verify/model", &["ruvector-cluster", "data-node", "protocol"]),
+    ("verify/released", &["ruvector-cluster", "client", "raft", "storage", "axum"]),
     (
         "verify/simulation",
-        &[
-            "ruvector-cluster",
-            "ruvector-cluster-check",
-            "ruvector-cluster-client",
-            "ruvector-cluster-raft",
-            "ruvector-cluster-storage",
-            "ruvector-cluster-witness",
-            "axum",
-        ],
+        &["ruvector-cluster", "check", "data-node", "protocol", "raft", "storage", "witness", "axum"],
     ),
-    ("verify/model", &["ruvector-cluster", "ruvector-cluster-client"]),
-    ("verify/chaos", &["ruvector-cluster-check", "ruvector-cluster-client", "ruvector-cluster-witness"]),
-    (
-        ".",
-        &[
-            "ruvector-cluster-check",
-            "ruvector-cluster-client",
-            "ruvector-cluster-raft",
-            "ruvector-cluster-storage",
-            "axum",
-        ],
-    ),
+    ("verify/witness", &["check", "protocol"]),
 ];
 
 /// The packages that [`PACKAGES`] speaks of; all others are free to use.
@@ -72,11 +51,13 @@ const GUARDED: &[&str] = &[
     "axum",
     "ruvector-core",
     "ruvector-cluster",
-    "ruvector-cluster-check",
-    "ruvector-cluster-client",
-    "ruvector-cluster-raft",
-    "ruvector-cluster-storage",
-    "ruvector-cluster-witness",
+    "check",
+    "client",
+    "data-node",
+    "protocol",
+    "raft",
+    "storage",
+    "witness",
 ];
 
 /// The arrows between the modules of src: each may name those listed, and itself. No circle: see the test below.
@@ -146,6 +127,8 @@ const PURE: &[&str] = &[
     "health",
     "text",
 ];
+/// The modules of crates/protocol that pure modules may use.
+const PURE_PROTOCOL: &[&str] = &["ids", "wire", "hashing"];
 /// Shells inside the pure modules: the coordinator's driver.
 const SHELLS: &[&str] = &["src/coordinator/driver.rs", "src/coordinator/driver/"];
 
@@ -162,12 +145,12 @@ const IMPURE: &[(&str, &[&str])] = &[
 
 /// The shell that data nodes and the simulation share names these only in the file of their seam, if it has one.
 const SEAMS: &[(&str, &str)] = &[
-    ("tokio::spawn", "clients/rust/src/data_node/copies/outside.rs"),
+    ("tokio::spawn", "crates/data-node/src/copies/outside.rs"),
     ("task::spawn", ""),
     ("JoinSet", ""),
     ("std::thread", ""),
     ("std::fs", ""),
-    ("spawn_blocking", "clients/rust/src/data_node/copies/blocking.rs"),
+    ("spawn_blocking", "crates/data-node/src/copies/blocking.rs"),
     ("Instant", ""),
     ("SystemTime", ""),
     ("rand", ""),
@@ -176,7 +159,7 @@ const SEAMS: &[(&str, &str)] = &[
     ("HashSet", ""),
 ];
 
-/// Decisions and replicated state use integers. (Jump hash, in clients/rust/, is defined over doubles.)
+/// Decisions and replicated state use integers. (Jump hash, in crates/protocol/, is defined over doubles.)
 const FLOATS: &[&str] = &["f32", "f64"];
 
 /// The data node that authors of others begin with, and its longest length, in lines (docs/operating/data-nodes.md).
@@ -184,6 +167,10 @@ const SHORT_EXAMPLE: (&str, usize) = ("examples/data-node/src/main.rs", 100);
 
 /// What data nodes must not get with the client library.
 const NOT_FOR_DATA_NODES: &[&str] = &["openraft", "sled", "axum"];
+
+/// The packages that must not name axum.
+const WITHOUT_AXUM: &[&str] =
+    &["clients/rust/", "crates/data-node/", "crates/protocol/", "crates/security/", "storage/"];
 
 /// A file of the repository: its path from the root with `/`, and its text.
 #[derive(Clone)]
@@ -208,15 +195,14 @@ impl Source {
 
 // ---- the rules ----
 
-/// Only storage names sled, only raft openraft, only the client's gossip chitchat, client none of the others nor axum.
+/// Only storage names sled, only raft openraft, only gossip chitchat, and the libraries for users no axum.
 fn check_crate_words(source: &Source) -> Vec<String> {
     let code = code_of(&source.text);
     let allowed = |word: &str| match word {
         "sled" => source.path.starts_with("storage/"),
         "openraft" => source.path.starts_with("raft/"),
-        "chitchat" => source.path.starts_with("clients/rust/src/gossip"),
-        _ if source.path.starts_with("clients/rust/process/") => true,
-        _ => !source.path.starts_with("clients/rust/") && !source.path.starts_with("storage/"),
+        "chitchat" => source.path.starts_with("crates/protocol/src/gossip"),
+        _ => !WITHOUT_AXUM.iter().any(|folder| source.path.starts_with(folder)),
     };
     let mut wrong = Vec::new();
     for word in ["sled", "openraft", "chitchat", "axum"] {
@@ -243,6 +229,7 @@ fn check_manifest(source: &Source) -> Vec<String> {
             continue;
         }
         let name = text.split(['.', '=', ' ']).next().unwrap_or_default();
+        let name = name.strip_prefix("ruvector-cluster-").unwrap_or(name);
         if in_dependencies && GUARDED.contains(&name) && !allowed.contains(&name) {
             wrong.push(format!("{}:{line} depends on {name}", source.path));
         }
@@ -250,7 +237,7 @@ fn check_manifest(source: &Source) -> Vec<String> {
     wrong
 }
 
-/// The pure modules name nothing of [`IMPURE`], and of the workspace only the client's ids, wire types and hashing.
+/// The pure modules name nothing of [`IMPURE`], and of the workspace only the protocol's ids, wire types and hashing.
 fn check_pure(source: &Source) -> Vec<String> {
     if source.is_test() || !is_pure(&source.path) {
         return Vec::new();
@@ -269,19 +256,25 @@ fn check_pure(source: &Source) -> Vec<String> {
         let lines = lines_with(&code, name).into_iter();
         wrong.extend(lines.map(|line| format!("{}:{line} decides with {name}", source.path)));
     }
-    for package in ["ruvector_cluster", "ruvector_cluster_raft", "ruvector_cluster_storage"] {
+    for package in [
+        "ruvector_cluster",
+        "ruvector_cluster_data_node",
+        "ruvector_cluster_raft",
+        "ruvector_cluster_storage",
+    ] {
         for line in lines_with(&code, package) {
             wrong.push(format!("{}:{line} is pure, and names {package}", source.path));
         }
     }
-    let (root, allowed): (_, &[&str]) = if source.path.starts_with("clients/rust/") {
-        ("crate", &["ids", "wire", "hashing", "replica"])
-    } else {
-        ("ruvector_cluster_client", &["ids", "wire", "hashing"])
-    };
-    for (module, line) in paths_from(&code, root, module_depth(&source.path)) {
-        if !allowed.contains(&module.as_str()) {
-            wrong.push(format!("{}:{line} is pure, and names {root}::{module}", source.path));
+    let mut roots = vec![("ruvector_cluster_protocol", PURE_PROTOCOL)];
+    if !source.path.starts_with("src/") {
+        roots.push(("crate", &["ids", "wire", "hashing", "replica"]));
+    }
+    for (root, allowed) in roots {
+        for (module, line) in paths_from(&code, root, module_depth(&source.path)) {
+            if !allowed.contains(&module.as_str()) {
+                wrong.push(format!("{}:{line} is pure, and names {root}::{module}", source.path));
+            }
         }
     }
     wrong
@@ -294,14 +287,14 @@ fn is_pure(path: &str) -> bool {
     let module = top_module(path);
     let in_src = path.starts_with("src/") && PURE.contains(&module.as_str());
     in_src
-        || ["clients/rust/src/data_node/replica", "clients/rust/src/hashing"]
+        || ["crates/data-node/src/replica", "crates/protocol/src/hashing"]
             .iter()
             .any(|pure| path.starts_with(pure))
 }
 
 /// A simulation can replace whatever the shell around the replicas reaches.
 fn check_seams(source: &Source) -> Vec<String> {
-    if source.is_test() || !source.path.starts_with("clients/rust/src/data_node/copies") {
+    if source.is_test() || !source.path.starts_with("crates/data-node/src/copies") {
         return Vec::new();
     }
     let code = without_tests(&code_of(&source.text));
@@ -383,7 +376,7 @@ fn check_habits(source: &Source) -> Vec<String> {
         wrong.push(format!("{}: a module is named for what it does", source.path));
     }
     for word in ["SystemTime::now", "Instant::now"] {
-        let is_clock = source.path == "clients/rust/src/clock.rs" || source.is_test();
+        let is_clock = source.path == "crates/protocol/src/clock.rs" || source.is_test();
         let std_time = lines_with(&code, word).into_iter().filter(|_| !is_clock && !uses_tokio_time(&code));
         wrong.extend(std_time.map(|line| format!("{}:{line} reads the time past the clock", source.path)));
     }
@@ -395,6 +388,21 @@ fn uses_tokio_time(code: &str) -> bool {
     code.contains("tokio::time") && !code.contains("std::time::Instant") && !code.contains("SystemTime")
 }
 
+/// The project imports from the crate that defines an item. Only programs that stand for users' code import the re-exports.
+fn check_real_paths(source: &Source) -> Vec<String> {
+    let as_users = ["clients/rust/", "examples/", "verify/released/", "tests/embedded/", "src/lib.rs"];
+    if as_users.iter().any(|path| source.path.starts_with(path)) {
+        return Vec::new();
+    }
+    let code = code_of(&source.text);
+    let lines =
+        ["ruvector_cluster_client", "ruvector_cluster::client"].map(|path| lines_with(&code, path)).concat();
+    lines
+        .iter()
+        .map(|line| format!("{}:{line} imports through the client's re-exports", source.path))
+        .collect()
+}
+
 const RULES: &[fn(&Source) -> Vec<String>] = &[
     check_crate_words,
     check_pure,
@@ -403,6 +411,7 @@ const RULES: &[fn(&Source) -> Vec<String>] = &[
     check_file_length,
     check_function_length,
     check_habits,
+    check_real_paths,
 ];
 
 // ---- reading Rust as text ----
@@ -703,9 +712,9 @@ fn a_crate_named_outside_its_layer_is_refused() {
     assert_refused(check_crate_words, "src/api.rs", "use sled::Tree;");
     assert_refused(check_crate_words, "raft/src/node.rs", "let db = sled::open(path);");
     assert_refused(check_crate_words, "storage/src/wal.rs", "use openraft::LogId;");
-    assert_refused(check_crate_words, "clients/rust/src/data_node/agent.rs", "use axum::Router;");
+    assert_refused(check_crate_words, "crates/data-node/src/agent.rs", "use axum::Router;");
     assert_refused(check_crate_words, "src/gossip.rs", "use chitchat::ChitchatId;");
-    assert_accepted(check_crate_words, "clients/rust/src/gossip/running.rs", "use chitchat::ChitchatId;");
+    assert_accepted(check_crate_words, "crates/protocol/src/gossip/running.rs", "use chitchat::ChitchatId;");
     assert_accepted(check_crate_words, "storage/src/rows.rs", "use sled::Tree;");
     assert_accepted(check_crate_words, "raft/src/node.rs", "use openraft::Raft;");
     assert_accepted(
@@ -744,17 +753,17 @@ fn impure_words_in_pure_modules_are_refused() {
         "use std::fs;",
         "let share = 0.5_f64; let x: f64 = share;",
         "use ruvector_cluster_raft::Node;",
-        "use ruvector_cluster_client::clock::Clock;",
-        "use ruvector_cluster_client::{ids::NodeId, agent::Agent};",
+        "use ruvector_cluster_protocol::clock::Clock;",
+        "use ruvector_cluster_protocol::{ids::NodeId, control::Call};",
     ] {
         assert_refused(check_pure, "src/metadata/apply.rs", bad);
         assert_refused(check_pure, "src/coordinator/decide.rs", bad);
     }
-    assert_refused(check_pure, "clients/rust/src/data_node/replica/write.rs", "use crate::agent::Agent;");
-    assert_refused(check_pure, "clients/rust/src/data_node/replica.rs", "use super::super::clock::Clock;");
+    assert_refused(check_pure, "crates/data-node/src/replica/write.rs", "use crate::agent::Agent;");
+    assert_refused(check_pure, "crates/data-node/src/replica.rs", "use super::super::clock::Clock;");
     assert_accepted(
         check_pure,
-        "clients/rust/src/data_node/replica/write.rs",
+        "crates/data-node/src/replica/write.rs",
         "use crate::{ids::NodeId, wire};\nuse super::super::ids;",
     );
     assert_accepted(check_pure, "src/coordinator/driver.rs", "async fn run() { tokio::spawn(f()); }");
@@ -762,7 +771,7 @@ fn impure_words_in_pure_modules_are_refused() {
     assert_accepted(
         check_pure,
         "src/metadata/apply.rs",
-        "// no HashMap\nuse ruvector_cluster_client::wire::Node;",
+        "// no HashMap\nuse ruvector_cluster_protocol::wire::Node;",
     );
     assert_accepted(
         check_pure,
@@ -773,25 +782,21 @@ fn impure_words_in_pure_modules_are_refused() {
 
 #[test]
 fn what_the_shell_reaches_past_a_seam_is_refused() {
-    assert_refused(check_seams, "clients/rust/src/data_node/copies/task.rs", "tokio::spawn(sending);");
+    assert_refused(check_seams, "crates/data-node/src/copies/task.rs", "tokio::spawn(sending);");
     assert_refused(
         check_seams,
-        "clients/rust/src/data_node/copies/outside.rs",
+        "crates/data-node/src/copies/outside.rs",
         "tokio::task::spawn_blocking(call);",
     );
-    assert_refused(check_seams, "clients/rust/src/data_node/copies.rs", "use std::collections::HashMap;");
+    assert_refused(check_seams, "crates/data-node/src/copies.rs", "use std::collections::HashMap;");
     assert_refused(
         check_seams,
-        "clients/rust/src/data_node/copies/host.rs",
+        "crates/data-node/src/copies/host.rs",
         "let now = tokio::time::Instant::now();",
     );
-    assert_accepted(check_seams, "clients/rust/src/data_node/copies/outside.rs", "tokio::spawn(future);");
-    assert_accepted(
-        check_seams,
-        "clients/rust/src/data_node/copies/tests/world.rs",
-        "use tokio::time::Instant;",
-    );
-    assert_accepted(check_seams, "clients/rust/src/router.rs", "tokio::spawn(follow());");
+    assert_accepted(check_seams, "crates/data-node/src/copies/outside.rs", "tokio::spawn(future);");
+    assert_accepted(check_seams, "crates/data-node/src/copies/tests/world.rs", "use tokio::time::Instant;");
+    assert_accepted(check_seams, "crates/protocol/src/router.rs", "tokio::spawn(follow());");
 }
 
 #[test]
@@ -840,7 +845,7 @@ fn unfinished_work_and_skipped_tests_are_refused() {
     assert_refused(check_habits, "src/utils.rs", "");
     assert_refused(check_habits, "src/api.rs", "let t = std::time::Instant::now();");
     assert_refused(check_habits, "src/api.rs", "use std::time::SystemTime;\nlet t = SystemTime::now();");
-    assert_accepted(check_habits, "clients/rust/src/clock.rs", "let t = SystemTime::now();");
+    assert_accepted(check_habits, "crates/protocol/src/clock.rs", "let t = SystemTime::now();");
     assert_accepted(check_habits, "src/api.rs", "use tokio::time::Instant;\nlet t = Instant::now();");
     assert_accepted(check_habits, "src/api.rs", "//! todo! nothing\nlet t = \"#[ignore]\";");
 }
@@ -853,4 +858,11 @@ fn comments_strings_and_characters_are_no_code() {
     let left: Vec<&str> = words(&code).map(|(_, word)| word).collect();
     assert_eq!(left, ["a", "b", "fn", "k", "l", "m", "l", "u8", "o"]);
     assert_eq!(code.lines().count(), 2);
+}
+
+#[test]
+fn import_through_a_re_export_is_refused() {
+    assert_refused(check_real_paths, "src/api.rs", "use ruvector_cluster_client::ids::NodeId;");
+    assert_refused(check_real_paths, "tests/api/map.rs", "use ruvector_cluster::client::ids::NodeId;");
+    assert_accepted(check_real_paths, "examples/embedded.rs", "use ruvector_cluster::client::ids::NodeId;");
 }

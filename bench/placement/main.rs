@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 
 use cluster::{Cluster, Condition, NOW_MS, Node};
 use criterion::Criterion;
-use ruvector_cluster::client::ids::Thousandths;
-use ruvector_cluster::client::wire::{MigrationKind, RebalancePolicy};
 use ruvector_cluster::metadata::Metadata;
 use ruvector_cluster::placement::{PlanOptions, Planned, planned};
 use ruvector_cluster::soft::Soft;
+use ruvector_cluster_protocol::ids::Thousandths;
+use ruvector_cluster_protocol::wire::{MigrationKind, RebalancePolicy};
 
 /// Above so many shards only the main cases are measured.
 const LARGE: usize = 100_000;

@@ -9,10 +9,10 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster::client::hashing::Ring;
-use ruvector_cluster::client::ids::NodeId;
-use ruvector_cluster::client::wire::{MigrationKind, RebalancePolicy, Strategy};
 use ruvector_cluster::placement::{PlanOptions, planned};
+use ruvector_cluster_protocol::hashing::Ring;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{MigrationKind, RebalancePolicy, Strategy};
 
 use super::cluster::{Cluster, Condition, NOW_MS, Node};
 

@@ -1,9 +1,9 @@
 //! `cluster resume` and `cluster adopt`.
 
 use http::Method;
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::operator::Finding;
-use ruvector_cluster_client::wire::{Lineage, ResumeResponse};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_protocol::wire::{Lineage, ResumeResponse};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 
 use http::Method;
-use ruvector_cluster_client::control::{Call, ControlClient};
-use ruvector_cluster_client::security::Credentials;
+use ruvector_cluster_protocol::control::{Call, ControlClient};
+use ruvector_cluster_security::Credentials;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

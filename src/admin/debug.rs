@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use ruvector_cluster_client::causes::with_causes;
-use ruvector_cluster_client::security::{Https, NodeKind, send};
-use ruvector_cluster_client::wire::Node;
-use ruvector_cluster_client::wire::operator::ClusterStatus;
+use ruvector_cluster_protocol::causes::with_causes;
+use ruvector_cluster_protocol::wire::Node;
+use ruvector_cluster_protocol::wire::operator::ClusterStatus;
+use ruvector_cluster_security::{Https, NodeKind, send};
 use serde_json::{Value, json};
 
 use super::connected::{Connected, filtered, typed};

@@ -1,9 +1,9 @@
 //! `nodes drain`. With `--wait`, it returns once it is safe to stop the nodes.
 
 use http::Method;
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::operator::NodeDetails;
-use ruvector_cluster_client::wire::{DrainRequest, Intent, NodeStatus};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::operator::NodeDetails;
+use ruvector_cluster_protocol::wire::{DrainRequest, Intent, NodeStatus};
 
 use super::connected::Connected;
 use super::failure::Failure;

@@ -1,11 +1,11 @@
 //! `events`.
 
 use chrono::SecondsFormat;
-use ruvector_cluster_client::control::Call;
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::security::now_ms;
-use ruvector_cluster_client::wire::Time;
-use ruvector_cluster_client::wire::operator::EventDetails;
+use ruvector_cluster_protocol::control::Call;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::Time;
+use ruvector_cluster_protocol::wire::operator::EventDetails;
+use ruvector_cluster_security::now_ms;
 use serde_json::{Value, json};
 
 use super::connected::{Connected, filtered, typed};

@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-use ruvector_cluster_client::control::ControlError;
-use ruvector_cluster_client::security::SecurityError;
+use ruvector_cluster_protocol::control::ControlError;
+use ruvector_cluster_security::SecurityError;
 
 pub(super) const EXIT_CODES: &str = "\
 Exit codes: 0 done; 1 refused, or failed; 2 usage; 3 unhealthy, or not finished; 4 nobody reachable, or no

@@ -1,7 +1,7 @@
 //! `health`.
 
-use ruvector_cluster_client::wire::HealthStatus;
-use ruvector_cluster_client::wire::operator::HealthReport;
+use ruvector_cluster_protocol::wire::HealthStatus;
+use ruvector_cluster_protocol::wire::operator::HealthReport;
 
 use super::failure::{Exit, Failure};
 use super::output::{View, list, word};

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use http::Method;
-use ruvector_cluster_client::control::Call;
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::operator::NodeDetails;
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::control::Call;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::operator::NodeDetails;
+use ruvector_cluster_protocol::wire::{
     ClusterView, Explanation, Intent, MaintenanceRequest, Node, NodeStatus, Shard,
 };
 use serde_json::{Value, json};

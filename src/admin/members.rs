@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use http::Method;
-use ruvector_cluster_client::control::Call;
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::operator::{ClusterStatus, ControlNode};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::control::Call;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::operator::{ClusterStatus, ControlNode};
+use ruvector_cluster_protocol::wire::{
     AddMemberRequest, ClusterView, LeaderInfo, Member, MemberRole, TransferRequest,
 };
 use serde_json::json;

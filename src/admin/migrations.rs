@@ -1,9 +1,9 @@
 //! `migrations`.
 
 use http::Method;
-use ruvector_cluster_client::control::Call;
-use ruvector_cluster_client::ids::{MigrationId, NodeId, ShardId};
-use ruvector_cluster_client::wire::{MigrateRequest, Migration, MigrationDetails, Phase};
+use ruvector_cluster_protocol::control::Call;
+use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{MigrateRequest, Migration, MigrationDetails, Phase};
 use serde_json::{Value, json};
 
 use super::connected::{Connected, filtered, typed};

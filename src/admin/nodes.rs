@@ -1,10 +1,10 @@
 //! `nodes`: data nodes.
 
 use http::Method;
-use ruvector_cluster_client::control::Call;
-use ruvector_cluster_client::ids::{NodeId, Thousandths};
-use ruvector_cluster_client::wire::operator::NodeDetails;
-use ruvector_cluster_client::wire::{Node, PatchNodeRequest};
+use ruvector_cluster_protocol::control::Call;
+use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
+use ruvector_cluster_protocol::wire::operator::NodeDetails;
+use ruvector_cluster_protocol::wire::{Node, PatchNodeRequest};
 use serde_json::json;
 
 use super::connected::{Connected, filtered, typed};

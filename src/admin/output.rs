@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
-use ruvector_cluster_client::wire::Time;
+use ruvector_cluster_protocol::wire::Time;
 use serde::Serialize;
 use serde_json::{Value, json};
 

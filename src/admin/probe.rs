@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::StatusCode;
-use ruvector_cluster_client::causes::with_causes;
-use ruvector_cluster_client::security::{Https, SendError, send};
+use ruvector_cluster_protocol::causes::with_causes;
+use ruvector_cluster_security::{Https, SendError, send};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 

@@ -3,8 +3,8 @@
 mod setting;
 
 use http::Method;
-use ruvector_cluster_client::control::Call;
-use ruvector_cluster_client::wire::{Hotspots, Move, Plan, RebalancePolicy, RebalanceRequest};
+use ruvector_cluster_protocol::control::Call;
+use ruvector_cluster_protocol::wire::{Hotspots, Move, Plan, RebalancePolicy, RebalanceRequest};
 use serde_json::{Value, json};
 
 use super::connected::{Connected, typed};

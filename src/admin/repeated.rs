@@ -6,9 +6,9 @@
 //! Caveat: once the event is no longer retained, the repeated command fails like a mistyped name.
 
 use http::Method;
-use ruvector_cluster_client::control::Call;
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::{Event, MigrateRequest, Migration, Phase, Shard};
+use ruvector_cluster_protocol::control::Call;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{Event, MigrateRequest, Migration, Phase, Shard};
 use serde_json::{Value, json};
 
 use super::connected::Connected;

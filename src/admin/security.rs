@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use http::Method;
-use ruvector_cluster_client::security::{Access, Authority, SecurityDir, files, now_ms};
-use ruvector_cluster_client::wire::security::{
+use ruvector_cluster_protocol::wire::security::{
     EnforceRequest, MAX_SKEW_MS, NodeSecurityStatus, SecurityStatus,
 };
+use ruvector_cluster_security::{Access, Authority, SecurityDir, files, now_ms};
 use serde_json::json;
 
 use super::failure::{Exit, Failure};

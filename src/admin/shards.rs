@@ -1,8 +1,8 @@
 //! `shards`, and `route`.
 
 use http::Method;
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{
     AwaitedReport, CopyExplained, Explanation, ForcePrimaryRequest, NodeExplained, Route, RouteRequest,
     RouteResponse, Shard, ShardDetails,
 };

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use ruvector_cluster_client::causes::with_causes;
-use ruvector_cluster_client::control::Call;
+use ruvector_cluster_protocol::causes::with_causes;
+use ruvector_cluster_protocol::control::Call;
 use serde_json::json;
 
 use super::failure::Failure;

@@ -1,9 +1,9 @@
 //! `status`: an overview of the cluster on one screen.
 
 use futures::future::OptionFuture;
-use ruvector_cluster_client::control::Call;
-use ruvector_cluster_client::wire::operator::{ClusterStatus, NodeDetails};
-use ruvector_cluster_client::wire::{Intent, NodeStatus};
+use ruvector_cluster_protocol::control::Call;
+use ruvector_cluster_protocol::wire::operator::{ClusterStatus, NodeDetails};
+use ruvector_cluster_protocol::wire::{Intent, NodeStatus};
 
 use super::failure::{Exit, Failure};
 use super::output::{Mode, View, maybe, time, time_left};

@@ -3,12 +3,12 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use ruvector_cluster_client::control::{ControlClient, ControlOptions};
-use ruvector_cluster_client::ids::check_host_port;
-use ruvector_cluster_client::security::{
+use ruvector_cluster_process::arguments::host_port;
+use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
+use ruvector_cluster_protocol::ids::check_host_port;
+use ruvector_cluster_security::{
     Access, Credentials, Https, NodeKey, NodeKind, SecurityDir, TOKEN_VARIABLE, now_ms,
 };
-use ruvector_cluster_process::arguments::host_port;
 
 use super::connected::Connected;
 use super::failure::{Exit, Failure};

@@ -4,9 +4,9 @@ use std::io::{self, Write};
 
 use http::Method;
 use rustix::fs::{FileType, Mode, fchmod, fstat};
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::security::{Access, Role, Token, now_ms};
-use ruvector_cluster_client::wire::security::{CreateTokenRequest, SecurityStatus, TokenInfo};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::security::{CreateTokenRequest, SecurityStatus, TokenInfo};
+use ruvector_cluster_security::{Access, Role, Token, now_ms};
 
 use super::failure::{Exit, Failure};
 use super::output::{View, time};

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::Stream;
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use ruvector_cluster_client::ids::Revision;
+use ruvector_cluster_protocol::ids::Revision;
 use serde::Serialize;
 
 use super::error::{ApiError, Code};

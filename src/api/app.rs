@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use ruvector_cluster_client::clock::Clock;
-use ruvector_cluster_client::gossip::Sighting;
-use ruvector_cluster_client::ids::{NodeId, Revision};
-use ruvector_cluster_client::security::{Identity, Proof};
-use ruvector_cluster_client::wire::operator::BlockedShard;
+use ruvector_cluster_protocol::clock::Clock;
+use ruvector_cluster_protocol::gossip::Sighting;
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::operator::BlockedShard;
 use ruvector_cluster_raft::{Leadership, Node, ReadError};
+use ruvector_cluster_security::{Identity, Proof};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -8,8 +8,8 @@ use axum::response::Response;
 use axum::response::sse::Event;
 use futures::Stream;
 use http::{HeaderMap, header};
-use ruvector_cluster_client::ids::{NodeId, Revision};
-use ruvector_cluster_client::wire::AssignmentsResponse;
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::AssignmentsResponse;
 use tokio::sync::watch;
 
 use super::answer;

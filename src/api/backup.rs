@@ -110,7 +110,7 @@ mod tests {
     use axum::response::IntoResponse;
     use futures::StreamExt;
     use http::StatusCode;
-    use ruvector_cluster_client::ids::ShardId;
+    use ruvector_cluster_protocol::ids::ShardId;
 
     use super::super::limits::Limits;
     use super::*;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use http::HeaderValue;
-use ruvector_cluster_client::ids::Revision;
-use ruvector_cluster_client::security::{Identity, NodeKind};
-use ruvector_cluster_client::wire::security::{
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::wire::security::{
     CertificateRequest, RosterResponse, SECURITY_VERSION, SecurityReport,
 };
+use ruvector_cluster_security::{Identity, NodeKind};
 use serde_json::json;
 
 use super::answer::{self, Answer};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::Response;
 use http::StatusCode;
-use ruvector_cluster_client::hashing;
-use ruvector_cluster_client::wire::ClusterView;
+use ruvector_cluster_protocol::hashing;
+use ruvector_cluster_protocol::wire::ClusterView;
 
 use super::answer::{self, Answer};
 use super::app::App;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-use ruvector_cluster_client::ids::{NodeId, ShardId};
-use ruvector_cluster_client::wire::{Intent, Plan};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{Intent, Plan};
 
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, NodeRow, Rejection, RejectionCode, ShardRow};

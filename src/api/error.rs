@@ -6,10 +6,10 @@
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
-use ruvector_cluster_client::security::Denied;
-use ruvector_cluster_client::wire::Problem;
-use ruvector_cluster_client::wire::security::CHALLENGE;
+use ruvector_cluster_protocol::wire::Problem;
+use ruvector_cluster_protocol::wire::security::CHALLENGE;
 use ruvector_cluster_raft::{MembershipError, ProposeError, ReadError};
+use ruvector_cluster_security::Denied;
 
 use crate::coordinator::HeartbeatError;
 use crate::metadata::{Founded, Metadata, Rejection, RejectionCode};

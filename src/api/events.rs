@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use ruvector_cluster_client::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::Time;
+use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::Time;
 
 use super::answer::{Answer, Page};
 use super::app::App;

@@ -10,8 +10,8 @@ use axum::extract::FromRequest;
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, Request, header};
 use http_body_util::BodyExt;
-use ruvector_cluster_client::ids::Revision;
-use ruvector_cluster_client::{BodyError, decode_json_body, hashing};
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::{BodyError, decode_json_body, hashing};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

@@ -11,9 +11,9 @@ use axum::extract::ConnectInfo;
 use axum::response::{IntoResponse, Response};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
-use ruvector_cluster_client::security::Proof;
-use ruvector_cluster_client::wire::Problem;
+use ruvector_cluster_protocol::wire::Problem;
 use ruvector_cluster_raft::{CallError, LeadershipState, MemberInfo};
+use ruvector_cluster_security::Proof;
 use serde::{Deserialize, Serialize};
 use tower::ServiceExt;
 

@@ -19,7 +19,7 @@ use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use http::request::Parts;
 use http::{Request, header};
-use ruvector_cluster_client::security::{Denied, Identity, Need, Peer, Proof};
+use ruvector_cluster_security::{Denied, Identity, Need, Peer, Proof};
 
 use super::app::{App, CALLER};
 use super::error::{ApiError, Code, LaterError};

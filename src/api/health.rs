@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use ruvector_cluster_client::ids::{NodeId, Revision};
-use ruvector_cluster_client::wire::operator::{Finding, HealthReport, Moving};
-use ruvector_cluster_client::wire::{HealthStatus, Member};
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport, Moving};
+use ruvector_cluster_protocol::wire::{HealthStatus, Member};
 use ruvector_cluster_raft::{Phase, REMOVED};
 use tokio::time::Instant;
 

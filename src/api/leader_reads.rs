@@ -17,8 +17,8 @@ use std::time::Duration;
 use axum::extract::State;
 use bytes::Bytes;
 use http::StatusCode;
-use ruvector_cluster_client::ids::Revision;
-use ruvector_cluster_client::wire::Problem;
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::wire::Problem;
 use ruvector_cluster_raft::ReadError;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -166,7 +166,7 @@ fn refusal(problem: &[u8]) -> Option<ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use ruvector_cluster_client::ids::{NodeId, ShardId};
+    use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 
     use super::*;
     use crate::api::read_queue::KnownNode;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use ruvector_cluster_client::ids::Revision;
+use ruvector_cluster_protocol::ids::Revision;
 
 use super::answer;
 use super::app::App;

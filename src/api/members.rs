@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use axum::extract::{Path, State};
 use http::Uri;
-use ruvector_cluster_client::hashing;
-use ruvector_cluster_client::ids::{NodeId, Revision, check_host_port};
-use ruvector_cluster_client::wire::{AddMemberRequest, LeaderInfo, Member, MemberRole, TransferRequest};
+use ruvector_cluster_protocol::hashing;
+use ruvector_cluster_protocol::ids::{NodeId, Revision, check_host_port};
+use ruvector_cluster_protocol::wire::{AddMemberRequest, LeaderInfo, Member, MemberRole, TransferRequest};
 use ruvector_cluster_raft as raft;
 use serde_json::json;
 use tokio::time::Instant;

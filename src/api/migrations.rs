@@ -6,8 +6,8 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::response::IntoResponse;
 use http::{HeaderMap, StatusCode};
-use ruvector_cluster_client::ids::{MigrationId, Revision};
-use ruvector_cluster_client::wire::{MigrateRequest, Phase};
+use ruvector_cluster_protocol::ids::{MigrationId, Revision};
+use ruvector_cluster_protocol::wire::{MigrateRequest, Phase};
 
 use super::answer::{self, Page};
 use super::app::App;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::{Path, State};
-use ruvector_cluster_client::ids::{NodeId, Revision, check_host_port};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::ids::{NodeId, Revision, check_host_port};
+use ruvector_cluster_protocol::wire::{
     Checkpoints, DrainRequest, Intent, MaintenanceRequest, PatchNodeRequest, RegisterRequest,
     RegisterResponse,
 };

@@ -11,8 +11,8 @@ use axum::extract::{ConnectInfo, MatchedPath, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
-use ruvector_cluster_client::control::CONTROL_NODES;
-use ruvector_cluster_client::security::Peer;
+use ruvector_cluster_protocol::control::CONTROL_NODES;
+use ruvector_cluster_security::Peer;
 
 use super::answer::CLUSTER_REVISION;
 use super::app::{ADDRESS, App};

@@ -1,8 +1,8 @@
 //! Generates the OpenAPI document from the route table and the wire types.
 
-use ruvector_cluster_client::ids::{MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_client::security::Need;
-use ruvector_cluster_client::wire::{Problem, ShardStatus, Time};
+use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{Problem, ShardStatus, Time};
+use ruvector_cluster_security::Need;
 use schemars::generate::SchemaSettings;
 use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};

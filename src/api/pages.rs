@@ -1,4 +1,4 @@
-//! Rejects writes from web pages of other origins (see [`ruvector_cluster_client::origin`]).
+//! Rejects writes from web pages of other origins (see [`ruvector_cluster_protocol::origin`]).
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::middleware::Next;
 use axum::response::Response;
 use http::Request;
-use ruvector_cluster_client::origin::{self, AllowedOrigins, ForeignPage};
+use ruvector_cluster_protocol::origin::{self, AllowedOrigins, ForeignPage};
 
 use super::app::App;
 use super::error::LaterError;

@@ -8,7 +8,7 @@ use axum::extract::{FromRequestParts, Query};
 use http::Uri;
 use http::request::Parts;
 use percent_encoding::percent_decode_str;
-use ruvector_cluster_client::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 
 use super::error::ApiError;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use http::StatusCode;
-use ruvector_cluster_client::ids::Revision;
-use ruvector_cluster_client::wire::{Plan, RebalancePolicy, RebalanceRequest};
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::wire::{Plan, RebalancePolicy, RebalanceRequest};
 use serde_json::json;
 
 use super::answer;

@@ -7,8 +7,8 @@ mod effect;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
-use ruvector_cluster_client::ids::{Incarnation, NodeId, Revision};
-use ruvector_cluster_client::wire::{Report, ReportResult};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
+use ruvector_cluster_protocol::wire::{Report, ReportResult};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::State;
-use ruvector_cluster_client::ids::{NodeId, Revision};
-use ruvector_cluster_client::wire::operator::Finding;
-use ruvector_cluster_client::wire::security::TokenInfo;
-use ruvector_cluster_client::wire::{HeldShard, ResumeResponse};
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_protocol::wire::security::TokenInfo;
+use ruvector_cluster_protocol::wire::{HeldShard, ResumeResponse};
 use ruvector_cluster_raft::Leadership;
 
 use super::answer::{self, Answer};

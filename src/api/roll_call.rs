@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use axum::extract::State;
 use futures::future::join_all;
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::Member;
-use ruvector_cluster_client::wire::operator::Finding;
-use ruvector_cluster_client::wire::security::CertificateEnd;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::Member;
+use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_protocol::wire::security::CertificateEnd;
 use serde::{Deserialize, Serialize};
 
 use super::answer::{self, Answer};

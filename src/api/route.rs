@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::routing::MethodRouter;
-use ruvector_cluster_client::security::Need;
+use ruvector_cluster_security::Need;
 use schemars::{Schema, SchemaGenerator};
 
 use super::app::App;

@@ -14,21 +14,21 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, patch, post, put};
 use axum::{Json, Router};
 use http::Request;
-use ruvector_cluster_client::security::{Issued, Need};
-use ruvector_cluster_client::wire::operator::{
+use ruvector_cluster_protocol::wire::operator::{
     ClusterStatus, DebugReport, EventDetails, HealthReport, NodeDetails,
 };
-use ruvector_cluster_client::wire::security::{
+use ruvector_cluster_protocol::wire::security::{
     CertificateRequest, CreateTokenRequest, EnforceRequest, RosterResponse, SecurityReport, SecurityStatus,
     TokenInfo,
 };
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::wire::{
     AddMemberRequest, AssignmentsResponse, ClusterView, CurrentGeneration, DrainRequest, Explanation,
     ForcePrimaryRequest, FullHeartbeat, Hotspots, MaintenanceRequest, Member, MigrateRequest,
     MigrationDetails, NodeHistory, PatchNodeRequest, Plan, RebalancePolicy, RebalanceRequest,
     RegisterRequest, Route as KeyRoute, RouteRequest, RouteResponse, ShardDetails, ShardMap, TransferRequest,
     WatchResponse,
 };
+use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
 use serde_json::Value;
 

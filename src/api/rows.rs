@@ -1,7 +1,7 @@
 //! Builds API objects from replicated rows and the leader's soft fields.
 
-use ruvector_cluster_client::wire::operator::{NodeDetails, Usage};
-use ruvector_cluster_client::wire::{HeldShard, MigrationDetails, ShardDetails};
+use ruvector_cluster_protocol::wire::operator::{NodeDetails, Usage};
+use ruvector_cluster_protocol::wire::{HeldShard, MigrationDetails, ShardDetails};
 
 use super::app::App;
 use super::parameters::Params;

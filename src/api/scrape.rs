@@ -5,9 +5,9 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::State;
 use http::HeaderMap;
-use ruvector_cluster_client::metrics::{DiskSpace, Scrape, response};
-use ruvector_cluster_client::wire::HealthStatus;
-use ruvector_cluster_client::wire::operator::Finding;
+use ruvector_cluster_protocol::metrics::{DiskSpace, Scrape, response};
+use ruvector_cluster_protocol::wire::HealthStatus;
+use ruvector_cluster_protocol::wire::operator::Finding;
 use ruvector_cluster_raft::ReadError;
 
 use super::answer::Answer;

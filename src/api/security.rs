@@ -7,13 +7,13 @@ use std::time::Duration;
 use axum::extract::State;
 use futures::future::join_all;
 use http::StatusCode;
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::security::time_text;
-use ruvector_cluster_client::wire::operator::Finding;
-use ruvector_cluster_client::wire::security::{
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_protocol::wire::security::{
     EnforceRequest, NodeSecurityStatus, SecurityReport, SecurityStatus,
 };
-use ruvector_cluster_client::wire::{HealthStatus, Member};
+use ruvector_cluster_protocol::wire::{HealthStatus, Member};
+use ruvector_cluster_security::time_text;
 use serde_json::json;
 
 use super::answer::{self, Answer};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::operator::DrainProgress;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::operator::DrainProgress;
 use tokio::time::Instant;
 
 use super::app::App;

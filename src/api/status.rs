@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use ruvector_cluster_client::wire::operator::{ClusterStatus, ControlNode, DebugReport};
 use ruvector_cluster_process::log;
+use ruvector_cluster_protocol::wire::operator::{ClusterStatus, ControlNode, DebugReport};
 
 use super::answer::{self, Answer};
 use super::app::App;

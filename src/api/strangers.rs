@@ -8,10 +8,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
-use ruvector_cluster_client::control::{CLUSTER_ID, NODE_ID, RESTORED_FROM};
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::operator::Finding;
-use ruvector_cluster_client::wire::{HealthStatus, Lineage};
+use ruvector_cluster_protocol::control::{CLUSTER_ID, NODE_ID, RESTORED_FROM};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_protocol::wire::{HealthStatus, Lineage};
 use tokio::time::Instant;
 
 use super::error::LaterError;

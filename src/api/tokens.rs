@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use http::StatusCode;
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::Time;
-use ruvector_cluster_client::wire::security::{CreateTokenRequest, TokenInfo};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::Time;
+use ruvector_cluster_protocol::wire::security::{CreateTokenRequest, TokenInfo};
 use serde_json::json;
 
 use super::answer::{self, Answer, Page};

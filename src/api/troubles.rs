@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use http::StatusCode;
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::operator::{Finding, Moving};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::operator::{Finding, Moving};
 use serde::{Deserialize, Serialize};
 
 use super::answer::{self, Answer};

@@ -13,8 +13,8 @@ use axum::response::sse::Event;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::{HeaderMap, StatusCode, header};
-use ruvector_cluster_client::ids::Revision;
-use ruvector_cluster_client::wire::WatchBookmark;
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::wire::WatchBookmark;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -118,7 +118,7 @@ async fn poll(app: Arc<App>, params: Params) -> Result<Response, ApiError> {
     Ok(answer::json_bytes(StatusCode::OK, revision, body.into()))
 }
 
-/// Encodes a [`WatchResponse`](ruvector_cluster_client::wire::WatchResponse) with the changes after `from`, up to `published` or
+/// Encodes a [`WatchResponse`](ruvector_cluster_protocol::wire::WatchResponse) with the changes after `from`, up to `published` or
 /// the size limit. Also returns its revision. Each event is encoded once and shared by all watchers.
 fn changes_after(
     changes: &ChangeLog,

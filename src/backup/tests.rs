@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::NodeId;
+use ruvector_cluster_protocol::ids::NodeId;
 
 use super::*;
 use crate::metadata::{COMMAND_VERSION, Command, Envelope, Register, Settings, apply, view};

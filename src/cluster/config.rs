@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_client::handler::ShardHandler;
-use ruvector_cluster_client::ids::{NodeId, Thousandths, check_host_port};
-use ruvector_cluster_client::wire::RegisterRequest;
+use ruvector_cluster_data_node::handler::ShardHandler;
 use ruvector_cluster_process::arguments::host_port;
+use ruvector_cluster_protocol::ids::{NodeId, Thousandths, check_host_port};
+use ruvector_cluster_protocol::wire::RegisterRequest;
 use ruvector_cluster_raft::{StartError, Timing};
 use tokio::net::{TcpListener, lookup_host};
 use tokio::time::timeout;

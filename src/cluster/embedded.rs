@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::OptionFuture;
-use ruvector_cluster_client::agent::{
+use ruvector_cluster_data_node::agent::{
     Agent, AgentConfig, AgentError, AssignmentUpdate, HostError, LeaseWatch, Outbox, ShardHost,
 };
-use ruvector_cluster_client::clock::SystemClock;
-use ruvector_cluster_client::control::{Call, ControlClient};
-use ruvector_cluster_client::copies::TokioSpawn;
-use ruvector_cluster_client::gossip::{Gossip, GossipConfig, Me, Reach};
-use ruvector_cluster_client::handler::{HandlerHost, HandlerOptions, ShardHandler};
-use ruvector_cluster_client::ids::{Incarnation, NodeId};
-use ruvector_cluster_client::node::{DataDir, keep_cluster_id, keep_generation};
-use ruvector_cluster_client::security::{Credentials, REREAD_EVERY};
-use ruvector_cluster_client::wire::security::CertificateRequest;
-use ruvector_cluster_client::wire::{HeldShard, RegisterRequest, Report, ReportResult, Trouble};
+use ruvector_cluster_data_node::copies::TokioSpawn;
+use ruvector_cluster_data_node::handler::{HandlerHost, HandlerOptions, ShardHandler};
+use ruvector_cluster_data_node::node::{DataDir, keep_cluster_id, keep_generation};
+use ruvector_cluster_protocol::clock::SystemClock;
+use ruvector_cluster_protocol::control::{Call, ControlClient};
+use ruvector_cluster_protocol::gossip::{Gossip, GossipConfig, Me, Reach};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
+use ruvector_cluster_protocol::wire::security::CertificateRequest;
+use ruvector_cluster_protocol::wire::{HeldShard, RegisterRequest, Report, ReportResult, Trouble};
+use ruvector_cluster_security::{Credentials, REREAD_EVERY};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ruvector_cluster_client::causes::with_causes;
-use ruvector_cluster_client::control::ControlError;
-use ruvector_cluster_client::ids::MigrationId;
-use ruvector_cluster_client::node::DataDirError;
-use ruvector_cluster_client::wire::Problem;
+use ruvector_cluster_data_node::node::DataDirError;
+use ruvector_cluster_protocol::causes::with_causes;
+use ruvector_cluster_protocol::control::ControlError;
+use ruvector_cluster_protocol::ids::MigrationId;
+use ruvector_cluster_protocol::wire::Problem;
 
 use crate::server::ServerError;
 

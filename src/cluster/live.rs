@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_client::control::{Call, ControlClient, ControlOptions, Http};
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::security::Proof;
+use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions, Http};
+use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_raft::{LeadershipState, Phase};
+use ruvector_cluster_security::Proof;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -21,7 +21,7 @@ use super::{ClusterError, Result};
 use crate::config::Extras;
 use crate::metadata::{Metadata, Settings};
 use crate::server::{self, Parts, Running, ServerError};
-use ruvector_cluster_client::causes::with_causes;
+use ruvector_cluster_protocol::causes::with_causes;
 
 /// The handles that the methods of a running `Cluster` use.
 pub(super) struct Live {

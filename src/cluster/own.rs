@@ -6,8 +6,8 @@ use async_trait::async_trait;
 use axum::Router;
 use bytes::Bytes;
 use futures::StreamExt;
-use ruvector_cluster_client::control::{Body, Exchange, ExchangeError, Http};
-use ruvector_cluster_client::security::Proof;
+use ruvector_cluster_protocol::control::{Body, Exchange, ExchangeError, Http};
+use ruvector_cluster_security::Proof;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 

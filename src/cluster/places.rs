@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{DateTime, Utc};
-use ruvector_cluster_client::ids::{Epoch, ShardId};
-use ruvector_cluster_client::resolve::Resolver;
-use ruvector_cluster_client::wire::{self, Intent, NodeStatus, ShardStatus};
+use ruvector_cluster_protocol::ids::{Epoch, ShardId};
+use ruvector_cluster_protocol::resolve::Resolver;
+use ruvector_cluster_protocol::wire::{self, Intent, NodeStatus, ShardStatus};
 
 use tokio::time::timeout;
 
@@ -77,7 +77,8 @@ pub(super) async fn node(row: wire::Node, known: Arc<Metadata>) -> Node {
 }
 
 pub(super) fn shard(row: wire::Shard) -> Shard {
-    let names = |ids: Vec<ruvector_cluster_client::ids::NodeId>| ids.into_iter().map(String::from).collect();
+    let names =
+        |ids: Vec<ruvector_cluster_protocol::ids::NodeId>| ids.into_iter().map(String::from).collect();
     Shard {
         id: row.id,
         primary: row.primary.map(String::from).unwrap_or_default(),

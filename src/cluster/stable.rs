@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use ruvector_cluster_client::control::Call;
-use ruvector_cluster_client::ids::{NodeId, Revision};
-use ruvector_cluster_client::wire::{ClusterView, MemberRole};
+use ruvector_cluster_protocol::control::Call;
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::{ClusterView, MemberRole};
 use ruvector_cluster_raft::Phase;
 use tokio::time::Instant;
 

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_client::control::ControlError;
-use ruvector_cluster_client::ids::Revision;
-use ruvector_cluster_client::wire::WatchEvent;
+use ruvector_cluster_protocol::control::ControlError;
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::wire::WatchEvent;
 
 use super::live::Live;
 use super::{ClusterError, Result};

@@ -10,4 +10,4 @@ pub struct ConfigError {
     pub why: String,
 }
 
-ruvector_cluster_client::debug_with_causes!(ConfigError);
+ruvector_cluster_protocol::debug_with_causes!(ConfigError);

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use ruvector_cluster_client::origin::AllowedOrigins;
-use ruvector_cluster_client::security::OwnCertificate;
+use ruvector_cluster_protocol::origin::AllowedOrigins;
+use ruvector_cluster_security::OwnCertificate;
 
 use super::{ConfigError, Sources, Values};
 

@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::{Incarnation, NodeId, Position, ShardId};
-use ruvector_cluster_client::wire::{Checkpoint, Checkpoints};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, ShardId};
+use ruvector_cluster_protocol::wire::{Checkpoint, Checkpoints};
 
 use crate::leader_view::LeaderView;
 use crate::metadata::{KEEPS_CHECKPOINTS, MAX_BATCH, Metadata, RaiseCheckpoints, ShardRow};

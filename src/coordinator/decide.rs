@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster_client::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::{Intent, MigrationKind, Move};
+use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Move};
 
 use super::relief::Relief;
 use super::verdicts::Verdicts;

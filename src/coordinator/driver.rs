@@ -19,9 +19,9 @@ mod rounds;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
-use ruvector_cluster_client::clock::Clock;
-use ruvector_cluster_client::ids::{Incarnation, NodeId};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::clock::Clock;
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
+use ruvector_cluster_protocol::wire::{
     HeartbeatRequest, HeartbeatResponse, Phase, Report, ReportResult, Trouble,
 };
 use ruvector_cluster_raft::{Leadership, LeadershipState, MemberInfo, ProposeError, ReadError};

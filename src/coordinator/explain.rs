@@ -2,8 +2,8 @@
 //!
 //! Whether a move starts is determined by [`decide`](super::decide) itself. This module only names the obstacles.
 
-use ruvector_cluster_client::ids::{NodeId, ShardId};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{
     CopyExplained, Explanation, MigrationKind, Move, PendingMigration, Phase, Reason, ShardStatus,
 };
 

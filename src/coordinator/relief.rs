@@ -9,8 +9,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_client::ids::{MigrationId, NodeId, ShardId};
-use ruvector_cluster_client::wire::{Intent, MigrationKind, Phase};
+use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase};
 
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::{Change, Metadata, MigrationRow, NewMigration, ShardRow, Step};

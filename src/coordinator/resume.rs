@@ -11,8 +11,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_client::ids::{NodeId, Position, ShardId};
-use ruvector_cluster_client::wire::HeldShard;
+use ruvector_cluster_protocol::ids::{NodeId, Position, ShardId};
+use ruvector_cluster_protocol::wire::HeldShard;
 
 use super::decide::MAX_BATCH_BYTES;
 use crate::leader_view::LeaderView;

@@ -11,8 +11,8 @@ mod throttle;
 mod unfit;
 mod world;
 
-use ruvector_cluster_client::ids::{ShardId, Thousandths};
-use ruvector_cluster_client::wire::{Intent, MigrationKind, Phase, ShardStatus};
+use ruvector_cluster_protocol::ids::{ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase, ShardStatus};
 
 use crate::metadata::{Change, Command, Wish};
 use world::{TICK_MS, World, id};

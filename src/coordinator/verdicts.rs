@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_client::ids::NodeId;
+use ruvector_cluster_protocol::ids::NodeId;
 
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::{Change, Metadata, ShardRow};

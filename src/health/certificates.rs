@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::HealthStatus::{Degraded, Healthy};
-use ruvector_cluster_client::wire::operator::Finding;
-use ruvector_cluster_client::wire::security::{Digest, MAX_SKEW_MS};
-use ruvector_cluster_client::wire::{Member, MemberRole};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy};
+use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_protocol::wire::security::{Digest, MAX_SKEW_MS};
+use ruvector_cluster_protocol::wire::{Member, MemberRole};
 use serde::{Deserialize, Serialize};
 
 use super::Remedy;

@@ -1,9 +1,9 @@
 //! Findings about control nodes.
 
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::HealthStatus::{Degraded, Healthy, Unavailable};
-use ruvector_cluster_client::wire::operator::Finding;
-use ruvector_cluster_client::wire::{Member, MemberRole};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
+use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_protocol::wire::{Member, MemberRole};
 
 use super::Remedy;
 use crate::text::some;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::{NodeId, ShardId};
-use ruvector_cluster_client::wire::HealthStatus::{Degraded, Healthy, Unavailable};
-use ruvector_cluster_client::wire::operator::Finding;
-use ruvector_cluster_client::wire::{CopyFault, Intent};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
+use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_protocol::wire::{CopyFault, Intent};
 
 use super::Remedy;
 use super::remedy::{Blocker, RAISE_WATERMARK};

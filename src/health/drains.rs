@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_client::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::operator::{BlockedShard, DrainProgress, Finding, Moving};
-use ruvector_cluster_client::wire::{HealthStatus, Intent, MigrationKind, Phase};
+use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::operator::{BlockedShard, DrainProgress, Finding, Moving};
+use ruvector_cluster_protocol::wire::{HealthStatus, Intent, MigrationKind, Phase};
 
 use super::Remedy;
 use crate::coordinator::explain;

@@ -1,7 +1,7 @@
 //! Adds the affected nodes and a remedy command to a finding.
 
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::operator::Finding;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::operator::Finding;
 
 use crate::metadata::Metadata;
 use crate::text::MAX_NAMED;

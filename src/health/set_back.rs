@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::{NodeId, Position, Revision, ShardId};
-use ruvector_cluster_client::wire::HealthStatus::Unavailable;
-use ruvector_cluster_client::wire::ShardStatus;
-use ruvector_cluster_client::wire::operator::Finding;
+use ruvector_cluster_protocol::ids::{NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;
+use ruvector_cluster_protocol::wire::ShardStatus;
+use ruvector_cluster_protocol::wire::operator::Finding;
 
 use super::Remedy;
 use crate::leader_view::LeaderView;

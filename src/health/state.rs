@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::{NodeId, Revision};
-use ruvector_cluster_client::wire::HealthStatus::{Degraded, Healthy, Unavailable};
-use ruvector_cluster_client::wire::operator::{Finding, HealthReport};
-use ruvector_cluster_client::wire::{Intent, Member, ShardStatus};
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
+use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
+use ruvector_cluster_protocol::wire::{Intent, Member, ShardStatus};
 
 use super::remedy::{Blocker, RAISE_WATERMARK};
 use super::{Remedy, control_nodes};

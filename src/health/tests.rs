@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::{Incarnation, NodeId, ShardId, Thousandths};
-use ruvector_cluster_client::wire::operator::{Finding, HealthReport};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
+use ruvector_cluster_protocol::wire::{
     CopyFault, FailingCopy, HealthStatus, HeartbeatRequest, HeldShard, Member, MemberRole,
     Trouble as ReportedTrouble, UnreachableNode,
 };

@@ -10,8 +10,8 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster_client::ids::{NodeId, ShardId};
-use ruvector_cluster_client::wire::CopyFault;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::CopyFault;
 
 use super::LeaderView;
 use crate::liveness::{Complaint, Failing, Unreached};

@@ -23,7 +23,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_client::ids::{Incarnation, NodeId};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// Heartbeat intervals between the first report and the heartbeat that confirms it.

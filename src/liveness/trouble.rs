@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{Incarnation, NodeId, ShardId};
-use ruvector_cluster_client::wire::{CopyFault, FailingCopy, Trouble, UnreachableNode};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy, Trouble, UnreachableNode};
 use serde::{Deserialize, Serialize};
 
 use super::reach::{Complaint, FORGOTTEN_INTERVALS, LastHeard, Reach};

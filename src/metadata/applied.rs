@@ -1,6 +1,6 @@
 //! The result of applying a log entry.
 
-use ruvector_cluster_client::ids::{MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
 
 use super::outcome::Outcome;
 use super::rows::RowKey;

@@ -23,7 +23,7 @@ mod security;
 mod shards;
 mod tx;
 
-use ruvector_cluster_client::ids::Revision;
+use ruvector_cluster_protocol::ids::Revision;
 
 use super::applied::{Applied, Changed};
 use super::check::check_applied;

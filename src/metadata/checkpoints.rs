@@ -7,7 +7,7 @@
 //! Every vector write can advance a checkpoint. Raising one therefore changes no revision, and wakes neither watches nor the
 //! planner.
 
-use ruvector_cluster_client::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::cow::CowMap;

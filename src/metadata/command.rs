@@ -6,8 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths};
-use ruvector_cluster_client::wire::{MigrationKind, PatchNodeRequest, Phase, Plan, RebalancePolicy, Report};
+use ruvector_cluster_protocol::ids::{
+    Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths,
+};
+use ruvector_cluster_protocol::wire::{
+    MigrationKind, PatchNodeRequest, Phase, Plan, RebalancePolicy, Report,
+};
 use serde::{Deserialize, Serialize};
 
 use super::daytime::DayOffset;

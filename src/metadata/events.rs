@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::{Intent, RebalancePolicy};
+use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{Intent, RebalancePolicy};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

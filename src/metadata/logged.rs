@@ -10,9 +10,11 @@
 
 use std::marker::PhantomData;
 
-use ruvector_cluster_client::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths};
-use ruvector_cluster_client::wire;
-use ruvector_cluster_client::wire::{MigrationKind, Phase, Strategy};
+use ruvector_cluster_protocol::ids::{
+    Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths,
+};
+use ruvector_cluster_protocol::wire;
+use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Strategy};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::migration::Step;

@@ -8,7 +8,7 @@
 //!
 //! Caveat: a change that is reverted between two records produces no event.
 
-use ruvector_cluster_client::ids::NodeId;
+use ruvector_cluster_protocol::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::events::Edit;
@@ -227,7 +227,7 @@ impl MembersRow {
 
 #[cfg(test)]
 mod tests {
-    use ruvector_cluster_client::ids::Revision;
+    use ruvector_cluster_protocol::ids::Revision;
 
     use super::MemberChange::{Demote, Election, Promote, Remove};
     use super::*;

@@ -1,7 +1,7 @@
 //! A migration's replicated row (docs/concepts/migration.md, "The phases").
 
-use ruvector_cluster_client::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::{MigrationKind, Phase};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 use serde::{Deserialize, Serialize};
 
 use super::shard::ShardRow;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::{Incarnation, NodeId, Revision, Thousandths};
-use ruvector_cluster_client::wire::Intent;
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, Thousandths};
+use ruvector_cluster_protocol::wire::Intent;
 use serde::{Deserialize, Serialize};
 
 /// A node's committed liveness. Suspicion is soft state, and is not stored here.

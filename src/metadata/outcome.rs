@@ -1,8 +1,8 @@
 //! The outcome of a command: an answer or a deterministic rejection. A rejection is a regular response of the state machine, not
 //! a failure.
 
-use ruvector_cluster_client::ids::{MigrationId, Revision};
-use ruvector_cluster_client::wire::{Plan, ReportResult};
+use ruvector_cluster_protocol::ids::{MigrationId, Revision};
+use ruvector_cluster_protocol::wire::{Plan, ReportResult};
 use serde::{Deserialize, Serialize};
 
 use super::logged::{self, List, Maybe};

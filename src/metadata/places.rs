@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_client::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
 
 use super::events::{EventRow, StoredEvent};
 use super::node::NodeRow;

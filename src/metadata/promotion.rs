@@ -10,7 +10,7 @@
 //! - A restarted primary may yield to a replica with a longer log (`apply/checkpoints.rs`).
 //! - An operator may force a primary, and accept the loss of writes that only other copies have.
 
-use ruvector_cluster_client::ids::NodeId;
+use ruvector_cluster_protocol::ids::NodeId;
 
 use super::ShardRow;
 
@@ -31,7 +31,7 @@ impl ShardRow {
 
 #[cfg(test)]
 mod tests {
-    use ruvector_cluster_client::ids::ShardId;
+    use ruvector_cluster_protocol::ids::ShardId;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Read-only queries of the state. None scans all shards unless its name says so.
 
-use ruvector_cluster_client::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::{Phase, RebalancePolicy, Role, ShardCounts, ShardStatus};
+use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{Phase, RebalancePolicy, Role, ShardCounts, ShardStatus};
 
 use super::command::FIRST_VERSION;
 use super::daytime::DayOffset;

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_client::ids::{Epoch, NodeId, Position, Revision, ShardId};
-use ruvector_cluster_client::wire::security::Digest;
-use ruvector_cluster_client::wire::{HeldShard, Lineage, NodeHistory};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::wire::security::Digest;
+use ruvector_cluster_protocol::wire::{HeldShard, Lineage, NodeHistory};
 use serde::{Deserialize, Serialize};
 
 use super::security::FirstTokens;

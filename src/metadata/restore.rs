@@ -11,8 +11,8 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{Epoch, Incarnation, MigrationId, Revision};
-use ruvector_cluster_client::wire::{Lineage, Phase, ShardStatus};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, Revision};
+use ruvector_cluster_protocol::wire::{Lineage, Phase, ShardStatus};
 
 use super::bounds::KEPT_ENDED;
 use super::events::{EventRow, StoredEvent};

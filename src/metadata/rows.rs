@@ -23,7 +23,7 @@
 mod key;
 mod load;
 
-use ruvector_cluster_client::ids::Revision;
+use ruvector_cluster_protocol::ids::Revision;
 use serde::Serialize;
 
 pub use key::{RowKey, superseded};

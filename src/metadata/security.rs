@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{NodeId, Revision};
-use ruvector_cluster_client::wire::security::{Digest, Role, TokenRecord, Trust};
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::security::{Digest, Role, TokenRecord, Trust};
 use serde::{Deserialize, Serialize};
 
 use super::cow::CowMap;

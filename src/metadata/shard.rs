@@ -1,7 +1,7 @@
 //! The replicated rows of shards and of retiring copies.
 
-use ruvector_cluster_client::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::Role;
+use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::Role;
 use serde::{Deserialize, Serialize};
 
 /// A shard. Its copies are the primary, the replicas and the learner copies. No node appears twice among them.

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::{RebalancePolicy, Role, ShardCounts, ShardStatus};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{RebalancePolicy, Role, ShardCounts, ShardStatus};
 use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Checkpoints;

@@ -6,10 +6,10 @@ mod map;
 mod noted;
 
 use chrono::DateTime;
-use ruvector_cluster_client::hashing::shard_of_key;
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::operator::{EventDetails, FieldChange};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::hashing::shard_of_key;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::operator::{EventDetails, FieldChange};
+use ruvector_cluster_protocol::wire::{
     Event, Migration, Node, NodeStatus, Route, RouteNode, Shard, ShardStatus, Time,
 };
 use serde::{Deserialize, Serialize};

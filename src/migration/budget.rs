@@ -10,7 +10,7 @@
 //! Caveats: the computation uses current sizes. An aborted transfer occupies the budget only until its abort. Transfers that
 //! ended before the last policy change don't count, so that a lower rate does not apply retroactively.
 
-use ruvector_cluster_client::wire::Phase;
+use ruvector_cluster_protocol::wire::Phase;
 
 use super::{Lacking, Turn};
 use crate::leader_view::{LeaderView, Now};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_client::ids::{NodeId, ShardId};
-use ruvector_cluster_client::wire::{HeldShard, Intent, MigrationKind, RebalancePolicy, Role, ShardStatus};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{HeldShard, Intent, MigrationKind, RebalancePolicy, Role, ShardStatus};
 
 use super::problem::{Copies, Copy, NodeIndex, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse};
 use super::room::Room;

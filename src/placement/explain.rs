@@ -10,8 +10,8 @@ mod copies;
 mod on_load;
 mod rebuild;
 
-use ruvector_cluster_client::ids::{NodeId, ShardId};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{
     CopyExplained, Infeasible, Move, NodeExplained, Reason, RebalancePolicy, Strategy,
 };
 

@@ -12,9 +12,9 @@
 
 use std::iter;
 
-use ruvector_cluster_client::hashing::{Ring, hash_of_key, jump_hash};
-use ruvector_cluster_client::ids::{NodeId, ShardId};
-use ruvector_cluster_client::wire::Strategy;
+use ruvector_cluster_protocol::hashing::{Ring, hash_of_key, jump_hash};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::Strategy;
 
 use super::caps::is_usable;
 use super::layout::{Counting, Layout};

@@ -2,8 +2,8 @@
 //!
 //! The advice comes from the plan that load balancing would make now, so the two can't contradict each other.
 
-use ruvector_cluster_client::ids::{NodeId, Thousandths};
-use ruvector_cluster_client::wire::{HotNode, HotShard, Hotspots, MigrationKind};
+use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
+use ruvector_cluster_protocol::wire::{HotNode, HotShard, Hotspots, MigrationKind};
 
 use super::build::{Built, Source};
 use super::layout::Layout;

@@ -9,8 +9,8 @@
 //!
 //! Shares are fixed-point numbers with 32 fractional bits, so products of two loads and a weight stay far below 2^127.
 
-use ruvector_cluster_client::ids::{NodeId, ShardId};
-use ruvector_cluster_client::wire::Phase;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::Phase;
 
 use super::build::place_of;
 use super::layout::Layout;

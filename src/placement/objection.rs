@@ -2,8 +2,8 @@
 //!
 //! The state has no sizes. And if apply enforced the rack rule, it would also bind decisions made before a node's rack was known.
 
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::RebalancePolicy;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::RebalancePolicy;
 
 use super::build::{Built, Source};
 use super::layout::{Counting, Crowd, Layout};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster_client::ids::{NodeId, ShardId, Thousandths};
-use ruvector_cluster_client::wire::{Balance, MigrationKind, Move, Plan, RebalancePolicy, Strategy};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::{Balance, MigrationKind, Move, Plan, RebalancePolicy, Strategy};
 
 use super::build::{Built, Source};
 use super::hashed::Orders;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::{MigrationKind, RebalancePolicy};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{MigrationKind, RebalancePolicy};
 
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, MigrationRow, NodeRow};

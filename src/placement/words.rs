@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::{Infeasible, Intent, RebalancePolicy};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{Infeasible, Intent, RebalancePolicy};
 
 use super::build::{Built, is_mass_failure};
 use super::caps::is_usable;

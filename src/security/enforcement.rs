@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ruvector_cluster_client::clock::{Clock, SystemClock};
-use ruvector_cluster_client::recurring::Recurring;
-use ruvector_cluster_client::security::SecurityError;
-use ruvector_cluster_client::wire::Lineage;
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::recurring::Recurring;
+use ruvector_cluster_protocol::wire::Lineage;
 use ruvector_cluster_raft::Node;
+use ruvector_cluster_security::SecurityError;
 use ruvector_cluster_storage::disk::OpenMode;
 use ruvector_cluster_storage::{Disk, OpenError, Storage};
 use tokio::sync::watch;

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::{Method, StatusCode};
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::resolve;
-use ruvector_cluster_client::security::{Credentials, Https, NodeKind, SendError};
-use ruvector_cluster_client::wire::Problem;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::resolve;
+use ruvector_cluster_protocol::wire::Problem;
 use ruvector_cluster_raft::{MemberInfo, Node};
+use ruvector_cluster_security::{Credentials, Https, NodeKind, SendError};
 
 use super::Security;
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_client::ids::NodeId;
+use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_raft::Node;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

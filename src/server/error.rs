@@ -23,7 +23,7 @@ pub enum ServerError {
     Serve(#[source] std::io::Error),
 }
 
-ruvector_cluster_client::debug_with_causes!(ServerError);
+ruvector_cluster_protocol::debug_with_causes!(ServerError);
 
 fn remedy(stopped: &FatalError) -> &'static str {
     match stopped {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_client::clock::{Clock, SystemClock};
-use ruvector_cluster_client::gossip::Reach;
-use ruvector_cluster_client::resolve;
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::gossip::Reach;
+use ruvector_cluster_protocol::resolve;
 use ruvector_cluster_raft::Compaction;
 use ruvector_cluster_raft::http::HttpTransport;
 use ruvector_cluster_raft::transport::Transport;

@@ -2,7 +2,7 @@
 
 use axum::body::{Body, to_bytes};
 use http::{Request, StatusCode, header};
-use ruvector_cluster_client::clock::SystemClock;
+use ruvector_cluster_protocol::clock::SystemClock;
 use ruvector_cluster_raft::Compaction;
 use ruvector_cluster_raft::memory::MemoryNetwork;
 use ruvector_cluster_storage::OpenOptions;

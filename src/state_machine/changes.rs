@@ -8,8 +8,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use ruvector_cluster_client::ids::Revision;
-use ruvector_cluster_client::wire::WatchEvent;
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::wire::WatchEvent;
 
 use crate::metadata::view::Noted;
 use crate::metadata::{Changed, Metadata, NodeRow};

@@ -11,7 +11,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ruvector_cluster_client::clock::Clock;
+use ruvector_cluster_protocol::clock::Clock;
 use tokio::sync::watch;
 
 use crate::metadata::{DayOffset, KNOWS_DAYTIME, Metadata};

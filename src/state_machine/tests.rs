@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
 
 use super::*;
 use crate::metadata::{Command, DayOffset, Envelope, Outcome, Register, Settings};

@@ -1,7 +1,7 @@
 //! Backups of a cluster that serves, and what resuming it means: nothing.
 
 use ruvector_cluster::backup;
-use ruvector_cluster::client::wire::ResumeResponse;
+use ruvector_cluster_protocol::wire::ResumeResponse;
 use serde_json::json;
 
 use crate::{Served, call, call_with};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster::client::ids::ShardId;
+use ruvector_cluster_protocol::ids::ShardId;
 use serde_json::{Value, json};
 
 use crate::support::{DEADLINE, wait_for};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ruvector_cluster::client::wire::{ClusterView, Health};
+use ruvector_cluster_protocol::wire::{ClusterView, Health};
 use serde_json::json;
 
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster::client::wire::MemberRole;
+use ruvector_cluster_protocol::wire::MemberRole;
 use serde_json::Value;
 
 use crate::support::{ControlCluster, DEADLINE, Options, wait_for};

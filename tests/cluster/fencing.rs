@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ruvector_cluster::client::ids::ShardId;
-use ruvector_cluster::client::wire::{InSyncMember, InSyncProposal, MapShard, Node, NodeStatus, Report};
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::{InSyncMember, InSyncProposal, MapShard, Node, NodeStatus, Report};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -156,7 +156,7 @@ async fn a_node_paused_past_its_lease_answers_nothing_asked_after_its_successors
     }
     let map = cluster.map().await;
     let shard_of = |key: &String| {
-        usize::try_from(ruvector_cluster::client::hashing::shard_of_key(key, map.num_shards).0).unwrap()
+        usize::try_from(ruvector_cluster_protocol::hashing::shard_of_key(key, map.num_shards).0).unwrap()
     };
     let paused = &nodes[0];
     let is_led = |key: &&String| {

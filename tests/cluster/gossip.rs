@@ -10,16 +10,16 @@ use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Path as Part, State};
 use axum::routing::post;
 use bytes::Bytes;
-use ruvector_cluster::client::control::{
-    Body as AnswerBody, ControlClient, ControlOptions, Exchange, ExchangeError, Http,
-};
-use ruvector_cluster::client::gossip::Reach;
-use ruvector_cluster::client::ids::{NodeId, Thousandths};
-use ruvector_cluster::client::node::{
+use ruvector_cluster_data_node::node::{
     DataNode, MAX_PEER_BODY_BYTES, NodeConfig, NodeGossip, Row, ShardStore, Stamp, StoreFault, View,
 };
-use ruvector_cluster::client::replica::{Key, Value};
-use ruvector_cluster::client::wire::{Explanation, Health, Node, NodeStatus, Plan, RebalancePolicy};
+use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_protocol::control::{
+    Body as AnswerBody, ControlClient, ControlOptions, Exchange, ExchangeError, Http,
+};
+use ruvector_cluster_protocol::gossip::Reach;
+use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
+use ruvector_cluster_protocol::wire::{Explanation, Health, Node, NodeStatus, Plan, RebalancePolicy};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use ruvector_cluster::client::wire::ShardMap;
+use ruvector_cluster_protocol::wire::ShardMap;
 use serde_json::{Value, json};
 
 use crate::support::ports::PortPair;

@@ -1,6 +1,6 @@
 //! What cannot be asked of the members, and what comes on the peer port from elsewhere: a precise answer, and nothing changes.
 
-use ruvector_cluster::client::wire::MemberRole;
+use ruvector_cluster_protocol::wire::MemberRole;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use ruvector_cluster::client::wire::{Member, MemberRole};
+use ruvector_cluster_protocol::wire::{Member, MemberRole};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 

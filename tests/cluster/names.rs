@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ruvector_cluster::client::resolve::Resolver;
+use ruvector_cluster_protocol::resolve::Resolver;
 use ruvector_cluster_raft::greet;
 use ruvector_cluster_raft::http::HttpTransport;
 

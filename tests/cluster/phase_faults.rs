@@ -1,5 +1,5 @@
 //! A migration under every fault in each of its phases, on real processes: whoever is to die does so by its own SIGKILL at a
-//! fail point (clients/rust/src/fail_point.rs), at the very moment when it learns of the phase.
+//! fail point (crates/protocol/src/fail_point.rs), at the very moment when it learns of the phase.
 //!
 //! Whatever happens: the migration ends, as the table expects; its slot is free; every shard has its copies again, no node
 //! holds a copy that is not its own; every vector that was acknowledged is found, and writes never ceased to be taken.
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ruvector_cluster::client::wire::{Migration, Phase, Shard, ShardMap};
+use ruvector_cluster_protocol::wire::{Migration, Phase, Shard, ShardMap};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;

@@ -1,8 +1,8 @@
 //! The loss of one rack costs a shard one copy at most, at every revision watched, while racks suffice.
 
-use ruvector_cluster::client::ids::Revision;
-use ruvector_cluster::client::wire::{Health, HealthStatus, Intent, MapShard, Node, NodeStatus};
 use ruvector_cluster_check::racks::RackWatch;
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::wire::{Health, HealthStatus, Intent, MapShard, Node, NodeStatus};
 use serde_json::{Value, json};
 
 use crate::support::{ControlCluster, DEADLINE, Options, ScriptedNode, Watcher, wait_for};

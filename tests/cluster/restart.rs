@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ruvector_cluster::client::ids::Revision;
-use ruvector_cluster::client::wire::{Node, RegisterResponse};
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::wire::{Node, RegisterResponse};
 use serde_json::json;
 
 use crate::support::{Api, ControlCluster, DEADLINE, wait_for};

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use ruvector_cluster::client::wire::{ClusterView, Health, Node, ResumeResponse, ShardMap};
+use ruvector_cluster_protocol::wire::{ClusterView, Health, Node, ResumeResponse, ShardMap};
 use serde_json::{Value, json};
 
 use crate::support::data::DIMENSIONS;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ruvector_cluster::client::wire::{Health, HealthReason, HealthStatus, MapShard, ShardMap};
+use ruvector_cluster_protocol::wire::{Health, HealthReason, HealthStatus, MapShard, ShardMap};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use ruvector_cluster::backup;
-use ruvector_cluster::client::ids::NodeId;
-use ruvector_cluster::client::wire::{Health, HealthStatus};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{Health, HealthStatus};
 use serde_json::{Value, json};
 
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, wait_for};

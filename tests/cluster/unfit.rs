@@ -1,6 +1,6 @@
 //! What does not work although its process runs, or no longer runs, is named by every control node, and leads nothing.
 
-use ruvector_cluster::client::wire::{
+use ruvector_cluster_protocol::wire::{
     CopyFault, Explanation, FailingCopy, Health, HealthStatus, Member, MemberRole, Node, NodeStatus, Trouble,
     UnreachableNode,
 };

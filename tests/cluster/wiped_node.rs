@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster::client::ids::{Epoch, NodeId, ShardId};
-use ruvector_cluster::client::wire::{Node, Shard, WatchChange};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{Node, Shard, WatchChange};
 
 use crate::support::{ControlCluster, DEADLINE, DataNode, Options, Watcher, wait_for};
 

@@ -122,7 +122,7 @@ async fn the_snippets_of_the_origin_run_against_three_nodes() {
     assert_eq!(cluster.node_count().await, 3);
     assert_eq!(cluster.advertised(), places.addr(0).to_string(), "found from the seeds");
 
-    // XXH64 and jump hash, as `clients/rust/tests/data/hash_vectors.json` has them.
+    // XXH64 and jump hash, as `crates/protocol/tests/data/hash_vectors.json` has them.
     let shard_id: ShardId = cluster.get_shard_for_key("vector-123").unwrap();
     let hosts = cluster.get_shard_nodes(shard_id).await.unwrap();
     let row = cluster.shard(shard_id).await.unwrap();

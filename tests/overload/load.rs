@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ruvector_cluster::client::wire::{Node, NodeStatus, WatchChange, WatchResponse};
+use ruvector_cluster_protocol::wire::{Node, NodeStatus, WatchChange, WatchResponse};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

@@ -5,15 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster::client::ids::{Epoch, Incarnation, NodeId, Revision, ShardId, Thousandths};
-use ruvector_cluster::client::wire::{
-    HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, MigrationKind, Move, PatchNodeRequest, Report,
-};
 use ruvector_cluster::metadata::{
     COMMAND_VERSION, Change, Command, Envelope, MAX_BATCH, Metadata, Register, Settings, Wish, apply,
 };
 use ruvector_cluster::placement::Planned;
 use ruvector_cluster::soft::Soft;
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Revision, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::{
+    HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, MigrationKind, Move, PatchNodeRequest, Report,
+};
 
 /// When the state's last command was applied, in milliseconds since 1970.
 pub(crate) const NOW_MS: u64 = 1_000_000_000;

@@ -1,14 +1,14 @@
 //! "Why is shard 7 on n3, and why does it not move?", answered for each thing that can be the reason.
 
-use ruvector_cluster::client::ids::{Epoch, NodeId, ShardId, Thousandths};
-use ruvector_cluster::client::wire::{
-    CopyExplained, Explanation, MigrationKind, NodeExplained, RebalancePolicy, Role, Strategy,
-};
 use ruvector_cluster::coordinator::explain;
 use ruvector_cluster::metadata::{
     COMMAND_VERSION, Change, Command, Envelope, Metadata, NewMigration, Step, apply,
 };
 use ruvector_cluster::soft::{Now, Soft};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::{
+    CopyExplained, Explanation, MigrationKind, NodeExplained, RebalancePolicy, Role, Strategy,
+};
 
 use super::cluster::{Cluster, Condition, NOW_MS, Node, Shard};
 

@@ -1,9 +1,9 @@
 //! Shards that have no copies get their first ones where levelling would end: they cost nothing there, and moves later do.
 
 use proptest::prelude::*;
-use ruvector_cluster::client::ids::Thousandths;
-use ruvector_cluster::client::wire::{MigrationKind, Move, RebalancePolicy};
 use ruvector_cluster::placement::{LoadMoves, PlanOptions, Planned, Purpose, planned};
+use ruvector_cluster_protocol::ids::Thousandths;
+use ruvector_cluster_protocol::wire::{MigrationKind, Move, RebalancePolicy};
 
 use super::cluster::{Cluster, NOW_MS, Node, Shard};
 

@@ -13,9 +13,9 @@ use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
-use ruvector_cluster::client::ids::{NodeId, Thousandths};
-use ruvector_cluster::client::wire::{MigrationKind, Plan, RebalancePolicy, Strategy};
 use ruvector_cluster::placement::{PlanOptions, Planned, planned};
+use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
+use ruvector_cluster_protocol::wire::{MigrationKind, Plan, RebalancePolicy, Strategy};
 
 use super::cluster::{Cluster, Condition, NOW_MS, Node, Shard};
 

@@ -8,8 +8,8 @@ mod first;
 mod golden;
 
 use cluster::{Cluster, Condition, NOW_MS};
-use ruvector_cluster::client::wire::RebalancePolicy;
 use ruvector_cluster::placement::{PlanOptions, Planned, planned};
+use ruvector_cluster_protocol::wire::RebalancePolicy;
 
 fn plan(cluster: &Cluster) -> Planned {
     let policy = RebalancePolicy { down_grace_ms: 0, ..RebalancePolicy::default() };

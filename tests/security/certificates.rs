@@ -1,6 +1,6 @@
 //! Certificates that must not count, the keys of data nodes, and the operator's own certificate.
 
-use ruvector_cluster::client::security::{Authority, Credentials, Issued, NodeKey, NodeKind, files, now_ms};
+use ruvector_cluster_security::{Authority, Credentials, Issued, NodeKey, NodeKind, files, now_ms};
 use serde_json::{Value, json};
 
 use crate::support::{DEADLINE, wait_for};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use ruvector_cluster::cli::{self, Action};
-use ruvector_cluster::client::clock::{Clock, SystemClock};
-use ruvector_cluster::client::security::{SecurityDir, now_ms};
-use ruvector_cluster::client::wire::operator::HealthReport;
 use ruvector_cluster::security::Security;
 use ruvector_cluster::server::{self, Parts};
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::wire::operator::HealthReport;
+use ruvector_cluster_security::{SecurityDir, now_ms};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;

@@ -1,7 +1,7 @@
 //! Control nodes within this process, with security.
 
-use ruvector_cluster::client::security::NodeKey;
 use ruvector_cluster::{Cluster, ClusterConfig, SecurityOptions};
+use ruvector_cluster_security::NodeKey;
 use serde_json::json;
 
 use crate::support::{DEADLINE, wait_for};

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use ruvector_cluster::client::security::{Credentials, NodeKind};
+use ruvector_cluster_security::{Credentials, NodeKind};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 

@@ -1,6 +1,6 @@
 //! Secure clusters after the loss of their control nodes, or of their security directory.
 
-use ruvector_cluster::client::security::send;
+use ruvector_cluster_security::send;
 
 use serde_json::json;
 

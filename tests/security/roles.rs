@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use ruvector_cluster::api::ROUTES;
-use ruvector_cluster::client::security::{Credentials, NodeKind};
 use ruvector_cluster_raft::transport::RpcKind;
+use ruvector_cluster_security::{Credentials, NodeKind};
 use serde_json::json;
 
 use crate::support::{Api, DEADLINE, wait_for};
@@ -109,7 +109,7 @@ fn the_tables_know_every_route() {
     assert_eq!(known, ROUTES.iter().map(|route| (route.method, route.path)).collect());
     let mut served = BTreeSet::new();
     for line in
-        include_str!("../../examples/vector-node/src/api.rs").lines().filter(|line| line.contains(".route("))
+        include_str!("../../crates/vector-node/src/api.rs").lines().filter(|line| line.contains(".route("))
     {
         let has = |method: &&str| line.contains(&format!("{}(", method.to_lowercase()));
         let path = line.split('"').nth(1).unwrap();

@@ -1,6 +1,6 @@
 //! CA, certificates, gossip keys and tokens are replaced while all nodes run.
 
-use ruvector_cluster::client::security::{Credentials, NodeKind, REREAD_EVERY, Stage};
+use ruvector_cluster_security::{Credentials, NodeKind, REREAD_EVERY, Stage};
 
 use crate::load::Load;
 use crate::support::{DEADLINE, wait_for};

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ruvector_cluster::client::control::{Call, ControlClient};
-use ruvector_cluster::client::security::{Access, Credentials, Digest, Https, NodeKind, Token};
-use ruvector_cluster::client::{resolve, wire::ClusterView};
+use ruvector_cluster_protocol::control::{Call, ControlClient};
+use ruvector_cluster_protocol::{resolve, wire::ClusterView};
 use ruvector_cluster_raft::http::HttpTransport;
 use ruvector_cluster_raft::transport::{Envelope, RpcKind, Transport};
+use ruvector_cluster_security::{Access, Credentials, Digest, Https, NodeKind, Token};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -2,10 +2,8 @@
 
 use std::path::PathBuf;
 
-use ruvector_cluster::client::security::{
-    Access, Credentials, Https, Issued, NodeKey, NodeKind, SecurityDir, now_ms,
-};
-use ruvector_cluster::client::wire::security::{SecurityReport, SecurityStatus};
+use ruvector_cluster_protocol::wire::security::{SecurityReport, SecurityStatus};
+use ruvector_cluster_security::{Access, Credentials, Https, Issued, NodeKey, NodeKind, SecurityDir, now_ms};
 use serde_json::{Value, json};
 
 use crate::support::process::program;

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ruvector_cluster::client::security::Https;
-use ruvector_cluster::client::wire::{ClusterView, Health, HealthStatus, ShardMap};
+use ruvector_cluster_protocol::wire::{ClusterView, Health, HealthStatus, ShardMap};
+use ruvector_cluster_security::Https;
 use tempfile::TempDir;
 
 use super::http::Api;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ruvector_cluster::client::security::{Https, send};
+use ruvector_cluster_security::{Https, send};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ruvector_cluster::client::ids::{Incarnation, NodeId, Revision, ShardId, Thousandths};
-use ruvector_cluster::client::wire::{
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::{
     Assignment, AssignmentsResponse, Heartbeat, HeartbeatRequest, HeartbeatResponse, HeldShard, InSyncMember,
     InSyncProposal, NodeAddr, Phase, RegisterResponse, Report, ReportsRequest, ReportsResponse, Role,
     Trouble,

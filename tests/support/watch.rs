@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
-use ruvector_cluster::client::ids::Revision;
-use ruvector_cluster::client::wire::{ShardMap, WatchEvent};
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::wire::{ShardMap, WatchEvent};
 use tokio::task::JoinSet;
 
 use super::control::ControlCluster;

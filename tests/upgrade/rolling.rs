@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use ruvector_cluster::client::wire::{Health, HealthStatus};
 use ruvector_cluster::metadata::COMMAND_VERSION;
+use ruvector_cluster_protocol::wire::{Health, HealthStatus};
 use serde_json::Value;
 use tokio::process::Command;
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from ruvector_cluster import hashing
 
-VECTORS = Path(__file__).resolve().parents[3] / "clients" / "rust" / "tests" / "data" / "hash_vectors.json"
+VECTORS = Path(__file__).resolve().parents[3] / "crates" / "protocol" / "tests" / "data" / "hash_vectors.json"
 
 
 class Hashing(unittest.TestCase):

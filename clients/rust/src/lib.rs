@@ -16,34 +16,25 @@
 //! - [`metrics`]: the metrics that all nodes expose at `/metrics`.
 //! - `testing` (feature): an in-memory coordinator for tests of data nodes.
 //!
-//! The crate does not depend on openraft, sled or axum.
+//! This crate only re-exports. The code is in `crates/protocol`, `crates/security` and `crates/data-node`, none of which depends
+//! on openraft, sled or axum.
 
-mod body;
-pub mod causes;
-pub mod chance;
-pub mod clock;
-pub mod control;
+#[cfg(feature = "testing")]
+pub use ruvector_cluster_data_node::testing;
 #[cfg(feature = "data-node")]
-pub mod data_node;
-pub mod fail_point;
+pub use ruvector_cluster_data_node::{agent, copies, handler, node, replica};
+pub use ruvector_cluster_protocol::{
+    BodyError, causes, chance, clock, control, decode_json_body, hashing, ids, map, origin, recurring,
+    resolve, router, watch, wire,
+};
+#[doc(hidden)]
+pub use ruvector_cluster_protocol::{debug_with_causes, fail_point};
 #[cfg(feature = "data-node")]
-pub mod gossip;
-pub mod hashing;
-pub mod ids;
-pub mod map;
-#[cfg(feature = "data-node")]
-pub mod metrics;
-pub mod origin;
-pub mod recurring;
-pub mod resolve;
-pub mod router;
-#[cfg(any(test, feature = "testing"))]
-pub mod testing;
-pub mod watch;
-pub mod wire;
-
-pub use body::{BodyError, decode_json_body};
+pub use ruvector_cluster_protocol::{gossip, metrics};
 pub use ruvector_cluster_security as security;
 
+/// The data node's side of the cluster: its protocol with the control nodes, and replication.
 #[cfg(feature = "data-node")]
-pub use data_node::{agent, copies, handler, node, replica};
+pub mod data_node {
+    pub use ruvector_cluster_data_node::{agent, copies, handler, node, replica, security};
+}

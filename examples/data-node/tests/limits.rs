@@ -2,7 +2,7 @@
 //! an in-process coordinator.
 #![allow(clippy::unwrap_used, reason = "a test's helpers panic as its tests do")]
 
-#[path = "../../vector-node/tests/three_nodes/coordinator.rs"]
+#[path = "../../../crates/vector-node/tests/three_nodes/coordinator.rs"]
 #[allow(dead_code, reason = "the other tests need more of it")]
 mod coordinator;
 #[path = "../../../tests/support/ports.rs"]

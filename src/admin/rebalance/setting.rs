@@ -1,8 +1,8 @@
 //! Parses one `KEY=VALUE` of `rebalance policy set`.
 
-use ruvector_cluster_client::ids::Thousandths;
-use ruvector_cluster_client::wire::{RebalancePolicy, Strategy};
 use ruvector_cluster_process::arguments::{duration_ms, ratio_thousandths, size_bytes, switch};
+use ruvector_cluster_protocol::ids::Thousandths;
+use ruvector_cluster_protocol::wire::{RebalancePolicy, Strategy};
 use serde_json::{Value, json};
 
 use super::keys;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::{Incarnation, Thousandths};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::ids::{Incarnation, Thousandths};
+use ruvector_cluster_protocol::wire::{
     HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, PatchNodeRequest, RebalancePolicy, Report,
 };
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ruvector_cluster_client::ids::{NodeId, Revision};
-use ruvector_cluster_client::wire::HealthStatus::Degraded;
-use ruvector_cluster_client::wire::operator::Finding;
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::HealthStatus::Degraded;
+use ruvector_cluster_protocol::wire::operator::Finding;
 use tokio::time::Instant;
 
 use crate::health::Remedy;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{FromRequest, Path, State};
 use http::Request;
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::{FullHeartbeat, Heartbeat, HeartbeatRequest, HeartbeatResponse};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{FullHeartbeat, Heartbeat, HeartbeatRequest, HeartbeatResponse};
 use serde::Serialize;
 
 use super::super::answer;

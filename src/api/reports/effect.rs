@@ -1,7 +1,7 @@
 //! Explains an accepted report that does less than its author may think. Mirrors the precedence in `metadata/apply/reports.rs`.
 
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::{PEER_AHEAD, Phase, Report, SET_BACK};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{PEER_AHEAD, Phase, Report, SET_BACK};
 
 use crate::metadata::Metadata;
 

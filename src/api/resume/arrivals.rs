@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ruvector_cluster_client::ids::{Incarnation, NodeId, Revision};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
 use tokio::time::Instant;
 
 use crate::metadata::Metadata;

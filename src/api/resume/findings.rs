@@ -1,8 +1,8 @@
 //! Health findings of a restored cluster: missing nodes, rejected nodes, and the next step.
 
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::HealthStatus::Unavailable;
-use ruvector_cluster_client::wire::operator::Finding;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;
+use ruvector_cluster_protocol::wire::operator::Finding;
 
 use crate::health::Remedy;
 use crate::health::state::{BACK, MISSING};

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
-use ruvector_cluster_client::ids::{Epoch, Incarnation, NodeId, Revision};
-use ruvector_cluster_client::security::{Denied, Identity, Proof};
-use ruvector_cluster_client::wire::operator::Finding;
-use ruvector_cluster_client::wire::{CurrentGeneration, NodeHistory};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Revision};
+use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_protocol::wire::{CurrentGeneration, NodeHistory};
+use ruvector_cluster_security::{Denied, Identity, Proof};
 
 use super::findings;
 use crate::api::answer::{self, Answer};

@@ -1,5 +1,5 @@
-use ruvector_cluster_client::ids::Epoch;
-use ruvector_cluster_client::wire::{HeartbeatRequest, HeldShard};
+use ruvector_cluster_protocol::ids::Epoch;
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, HeldShard};
 use serde_json::{Value, json};
 
 use super::*;

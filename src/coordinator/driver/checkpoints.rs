@@ -2,8 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use ruvector_cluster_client::ids::{Incarnation, NodeId};
-use ruvector_cluster_client::wire::Checkpoints;
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
+use ruvector_cluster_protocol::wire::Checkpoints;
 use tokio::sync::Notify;
 
 use super::Coordinator;

@@ -17,7 +17,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_client::ids::Revision;
+use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_raft::Leadership;
 use tokio::task::JoinError;
 use tokio::time::{Instant, sleep_until};

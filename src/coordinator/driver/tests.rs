@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Condvar;
 use std::time::Duration;
 
-use ruvector_cluster_client::clock::SystemClock;
-use ruvector_cluster_client::ids::Revision;
+use ruvector_cluster_protocol::clock::SystemClock;
+use ruvector_cluster_protocol::ids::Revision;
 
 use super::*;
 use crate::metadata::{

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{NodeId, ShardId};
-use ruvector_cluster_client::wire::{MigrationKind, Move, Strategy};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{MigrationKind, Move, Strategy};
 
 use super::super::decide::plan_options;
 use super::super::explain;

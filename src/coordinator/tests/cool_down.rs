@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::{ShardId, Thousandths};
-use ruvector_cluster_client::wire::{Intent, MigrationKind, Phase};
+use ruvector_cluster_protocol::ids::{ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase};
 
 use super::super::explain;
 use super::settled;

@@ -4,8 +4,8 @@
 //! coordinator stops balancing within `stop_imbalance`, so an event costs at most about its `L`. Any remaining imbalance counts
 //! towards the next event's `L`. So the day's transfers are at most the sum of all `L`, and an hour without an event has none.
 
-use ruvector_cluster_client::ids::{ShardId, Thousandths};
-use ruvector_cluster_client::wire::MigrationKind;
+use ruvector_cluster_protocol::ids::{ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::MigrationKind;
 
 use super::settled;
 use super::world::{TICK_MS, World, id};

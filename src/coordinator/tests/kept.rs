@@ -1,8 +1,8 @@
 //! Tests moves of a shard's only copy. Until the new primary has reported its copy, the source's may be the only one that
 //! survives.
 
-use ruvector_cluster_client::ids::{Epoch, NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::{HeartbeatRequest, HeldShard, MigrationKind, Phase};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, HeldShard, MigrationKind, Phase};
 
 use super::super::LeaderView;
 use super::super::decide::{Scope, decide};

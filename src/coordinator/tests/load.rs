@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::{NodeId, ShardId, Thousandths};
-use ruvector_cluster_client::wire::{Explanation, MigrationKind};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::{Explanation, MigrationKind};
 
 use super::super::{Scope, decide, explain};
 use super::world::TICK_MS;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster_client::ids::ShardId;
-use ruvector_cluster_client::wire::MigrationKind;
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::MigrationKind;
 
 use super::super::decide::still_meant;
 use super::super::{Scope, decide};
@@ -12,7 +12,7 @@ use super::world::{World, id};
 use crate::metadata::{Answer, Change, Command, NewMigration};
 
 /// Makes a background decision now.
-fn planned(world: &mut World) -> (ruvector_cluster_client::ids::Revision, Command) {
+fn planned(world: &mut World) -> (ruvector_cluster_protocol::ids::Revision, Command) {
     world.leader_view.observe_state(&world.metadata, world.now_ms);
     let now = world.now();
     let mut decision = decide(&world.metadata, &world.leader_view, now, Scope::Patient);

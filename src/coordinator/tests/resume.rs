@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{Epoch, Incarnation, NodeId, ShardId};
-use ruvector_cluster_client::wire::{HeldShard, ShardStatus};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{HeldShard, ShardStatus};
 
 use super::super::{ResumePlan, explain, plan_resume};
 use super::settled;

@@ -1,7 +1,7 @@
 //! Tests `max_bytes_per_s`. It limits all transfers, whatever their purpose and across leader changes. It delays nothing else.
 
-use ruvector_cluster_client::ids::{MigrationId, NodeId, ShardId};
-use ruvector_cluster_client::wire::MigrationKind;
+use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::MigrationKind;
 
 use super::settled;
 use super::world::{TICK_MS, World, id};

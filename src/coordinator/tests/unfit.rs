@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_client::ids::{NodeId, ShardId};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{
     CopyFault, FailingCopy, Intent, MigrationKind, Phase, Trouble, UnreachableNode,
 };
 use serde_json::json;
@@ -147,7 +147,7 @@ fn unfit_node_gets_no_copies_or_primaries_until_it_recovers() {
     world.run_ms(1_000);
     world.decided.clear();
     world.join("d7", "r2");
-    world.weigh("d4", ruvector_cluster_client::ids::Thousandths(500));
+    world.weigh("d4", ruvector_cluster_protocol::ids::Thousandths(500));
     world.run_ms(200_000);
     assert!(!got_something(&world, "d1"));
     assert_eq!(led(&world, "d1"), 0);
@@ -265,7 +265,7 @@ fn unreachable_new_node_gets_nothing() {
 fn mass_unreachability_delays_rebuilding() {
     let mut world = settled();
     cut(&mut world, &["d3", "d4", "d5", "d6"], &["d1", "d2"]);
-    world.set_policy(|policy| policy.mass_failure_share = ruvector_cluster_client::ids::Thousandths(300));
+    world.set_policy(|policy| policy.mass_failure_share = ruvector_cluster_protocol::ids::Thousandths(300));
     world.run_ms(60_000);
     assert_eq!((led(&world, "d1"), led(&world, "d2")), (0, 0));
     assert_eq!((world.copies()[0], world.copies()[1]), (32, 32));

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster_client::ids::{Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::{
     HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, MigrationKind, PatchNodeRequest, Phase,
     RebalancePolicy, Report, Role, Trouble,
 };

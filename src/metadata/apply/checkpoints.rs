@@ -1,7 +1,7 @@
 //! Handles copies whose disk was rolled back: raises and resets checkpoints, and lets a primary yield to a longer log.
 
-use ruvector_cluster_client::ids::{Epoch, NodeId, Position, ShardId};
-use ruvector_cluster_client::wire::{InSyncProposal, PEER_AHEAD, Report, SET_BACK};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
+use ruvector_cluster_protocol::wire::{InSyncProposal, PEER_AHEAD, Report, SET_BACK};
 
 use super::tx::{About, Tx};
 use super::{MAX_BATCH, bounded, reject};

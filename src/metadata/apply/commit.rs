@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::{MigrationKind, Phase, Role};
+use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Role};
 
 use super::Changed;
 use super::tx::{Before, Tx};

@@ -1,8 +1,8 @@
 //! Commands that queue, start, advance and cancel migrations (docs/concepts/migration.md, "The phases").
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_client::ids::{Epoch, MigrationId, NodeId, Revision};
-use ruvector_cluster_client::wire::{Intent, MigrationKind, Phase};
+use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision};
+use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase};
 
 use super::reject;
 use super::tx::{About, Tx, cut};

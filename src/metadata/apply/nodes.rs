@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{Incarnation, NodeId, Revision, ShardId, Thousandths};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::{
     Intent, PatchNodeRequest, Phase, RebalancePolicy, Role, ShardCounts, ShardStatus,
 };
 

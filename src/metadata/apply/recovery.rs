@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{Epoch, NodeId, Revision};
-use ruvector_cluster_client::wire::Lineage;
-use ruvector_cluster_client::wire::security::Digest;
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision};
+use ruvector_cluster_protocol::wire::Lineage;
+use ruvector_cluster_protocol::wire::security::Digest;
 
 use super::tx::{About, Tx};
 use super::{MAX_BATCH, bounded, reject};

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_client::ids::{Incarnation, NodeId, Revision, ShardId, Thousandths};
-use ruvector_cluster_client::wire::{Intent, Phase, Role};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId, Thousandths};
+use ruvector_cluster_protocol::wire::{Intent, Phase, Role};
 
 use super::tx::{About, Tx};
 use super::{check_match, reject};

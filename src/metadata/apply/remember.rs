@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::Revision;
+use ruvector_cluster_protocol::ids::Revision;
 
 use super::reject;
 use crate::metadata::bounds::KEPT_ANSWERS;

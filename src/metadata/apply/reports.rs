@@ -3,8 +3,8 @@
 //! Each report is accepted or rejected individually. A rejected report changes nothing.
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_client::ids::{Incarnation, MigrationId, NodeId};
-use ruvector_cluster_client::wire::{InSyncProposal, Phase, Report, ReportResult};
+use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId};
+use ruvector_cluster_protocol::wire::{InSyncProposal, Phase, Report, ReportResult};
 
 use super::reject;
 use super::tx::{About, Tx};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 
 use super::tx::{About, Tx};
 use super::{MAX_BATCH, bounded, reject};

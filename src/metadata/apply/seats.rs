@@ -4,8 +4,8 @@
 //! immediately. Afterwards the primary is in sync, no node appears twice among the copies, and an active migration has the
 //! shard's epoch.
 
-use ruvector_cluster_client::ids::{Epoch, NodeId};
-use ruvector_cluster_client::wire::{MigrationKind, Phase};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId};
+use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
 use super::reject;
 use super::tx::{About, Tx, cut};

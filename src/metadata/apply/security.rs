@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::security::Digest;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::security::Digest;
 
 use super::reject;
 use super::tx::{About, Tx};

@@ -1,8 +1,8 @@
 //! Shard changes that the leader or an operator decides: first assignment, failover, forced primary, and retiring copies.
 
 use mutants::{Mutant, is_on};
-use ruvector_cluster_client::ids::{Epoch, NodeId, ShardId};
-use ruvector_cluster_client::wire::Intent;
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::Intent;
 
 use super::reject;
 use super::tx::{About, Tx};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::{Role, ShardCounts};
+use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{Role, ShardCounts};
 
 use super::super::bounds::{KEPT_ANSWERS, KEPT_ENDED};
 use super::super::state::{Metadata, counts_of};

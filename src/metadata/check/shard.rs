@@ -1,6 +1,6 @@
 //! Invariants 1 to 8: a shard, its migration and its retiring copies.
 
-use ruvector_cluster_client::wire::{MigrationKind, Phase};
+use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
 use super::super::migration::MigrationRow;
 use super::super::shard::{RetiringRow, ShardRow};

@@ -1,7 +1,7 @@
 //! Invariants 11 to 15: what one command may change.
 
-use ruvector_cluster_client::ids::ShardId;
-use ruvector_cluster_client::wire::PEER_AHEAD;
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::PEER_AHEAD;
 
 use super::super::command::{Change, Command};
 use super::super::entry::Operation;

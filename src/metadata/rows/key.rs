@@ -1,6 +1,6 @@
 //! The keys of stored rows.
 
-use ruvector_cluster_client::ids::{MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
 
 /// Number of revisions whose events share a row, so that many writes change few rows.
 pub(super) const REVISIONS: u64 = 64;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::{Role, ShardCounts};
+use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{Role, ShardCounts};
 use serde::de::DeserializeOwned;
 
 use super::super::apply::COMMAND_VERSION;

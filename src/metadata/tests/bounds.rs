@@ -1,7 +1,7 @@
 //! Tests of size limits, and of the rejection of unreadable rows.
 
-use ruvector_cluster_client::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::RebalancePolicy;
+use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::RebalancePolicy;
 use ruvector_cluster_storage::rows::MAX_VALUE_BYTES;
 
 use super::super::*;

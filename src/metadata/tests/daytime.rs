@@ -1,6 +1,6 @@
 //! Tests of wall-clock offsets, and of nodes that change their zone or rack.
 
-use ruvector_cluster_client::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
 
 use super::super::*;
 use super::script::Runner;

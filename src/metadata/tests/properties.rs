@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
-use ruvector_cluster_client::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{
     Assignment, InSyncMember, InSyncProposal, Intent, MigrationKind, PatchNodeRequest, Phase, Report,
 };
 

@@ -1,7 +1,7 @@
 //! Repeated restores, and what a restored cluster learns from its data nodes.
 
-use ruvector_cluster_client::ids::{Epoch, NodeId, Revision};
-use ruvector_cluster_client::wire::security::Digest;
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision};
+use ruvector_cluster_protocol::wire::security::Digest;
 use serde_json::{Value, json};
 
 use super::super::check::check;

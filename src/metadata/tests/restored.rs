@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::ids::{Epoch, Incarnation, NodeId};
-use ruvector_cluster_client::wire::{Phase, ShardStatus};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId};
+use ruvector_cluster_protocol::wire::{Phase, ShardStatus};
 
 use super::super::check::{check, check_step};
 use super::super::*;

@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-use ruvector_cluster_client::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{
     InSyncMember, InSyncProposal, MigrationKind, PatchNodeRequest, Phase, RebalancePolicy, Report,
 };
 use serde_json::Value;

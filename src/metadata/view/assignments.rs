@@ -1,7 +1,7 @@
 //! Builds a data node's assignments, in full or as a delta since a revision.
 
-use ruvector_cluster_client::ids::{NodeId, Revision, ShardId};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{
     AssignedMigration, Assignment, AssignmentsResponse, CopyInfo, MigrationKind, NodeAddr, Role,
 };
 

@@ -1,8 +1,8 @@
 //! Lists the reports that are awaited from data nodes. Mirrors `apply/reports.rs`: each entry names the report that advances its
 //! row.
 
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::{AwaitedReport, Phase};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{AwaitedReport, Phase};
 
 use super::super::{Metadata, MigrationRow, RetiringRow, ShardRow};
 

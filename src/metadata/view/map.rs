@@ -1,10 +1,10 @@
 //! Serializes the shard map directly from the rows, to avoid copying a map of up to a million shards.
 //!
-//! Invariant: the output parses as a [`ShardMap`](ruvector_cluster_client::wire::ShardMap), and has the same field order.
+//! Invariant: the output parses as a [`ShardMap`](ruvector_cluster_protocol::wire::ShardMap), and has the same field order.
 
-use ruvector_cluster_client::hashing::{KEY_HASH, SHARD_HASH};
-use ruvector_cluster_client::ids::{Epoch, NodeId, Revision};
-use ruvector_cluster_client::wire::NodeStatus;
+use ruvector_cluster_protocol::hashing::{KEY_HASH, SHARD_HASH};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision};
+use ruvector_cluster_protocol::wire::NodeStatus;
 use serde::{Serialize, Serializer};
 
 use super::committed_status;
@@ -95,7 +95,7 @@ impl<'a> Shard<'a> {
 
 #[cfg(test)]
 mod tests {
-    use ruvector_cluster_client::wire::{MapShard, ShardMap};
+    use ruvector_cluster_protocol::wire::{MapShard, ShardMap};
 
     use super::*;
     use crate::metadata::tests::states_of;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{NodeId, Revision};
-use ruvector_cluster_client::wire::{ShardStatus, WatchChange};
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::{ShardStatus, WatchChange};
 
 use super::super::migration::MigrationRow;
 use super::super::node::NodeRow;

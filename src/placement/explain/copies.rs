@@ -1,7 +1,7 @@
 //! Explains each copy: how it got to its node, and whether it stays.
 
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::{CopyExplained, Infeasible, MigrationKind, Origin, Phase, Role};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{CopyExplained, Infeasible, MigrationKind, Origin, Phase, Role};
 
 use super::Case;
 use crate::leader_view::Ailment;

@@ -1,7 +1,7 @@
 //! Why a copy stays although its node carries more load than its share.
 
-use ruvector_cluster_client::ids::Thousandths;
-use ruvector_cluster_client::wire::Reason;
+use ruvector_cluster_protocol::ids::Thousandths;
+use ruvector_cluster_protocol::wire::Reason;
 
 use super::Case;
 use crate::load::SUSTAINED_MS;

@@ -2,8 +2,8 @@
 //!
 //! The current plan leaves these copies alone, so the prediction comes from a second plan for the end of the grace period.
 
-use ruvector_cluster_client::ids::NodeId;
-use ruvector_cluster_client::wire::{Infeasible, Reason};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{Infeasible, Reason};
 
 use super::Case;
 use crate::placement::build::is_mass_cut_off;

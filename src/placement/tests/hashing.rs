@@ -1,8 +1,8 @@
 //! Tests that the hashed strategies follow their node order under the same hard rules.
 
 use proptest::prelude::*;
-use ruvector_cluster_client::ids::{NodeId, ShardId};
-use ruvector_cluster_client::wire::Strategy as Hashed;
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::Strategy as Hashed;
 
 use super::super::hashed::Orders;
 use super::super::problem::{Action, Copies, Copy, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse};

@@ -1,7 +1,7 @@
 //! Tests of load balancing: it keeps the rules and the counts, needs few moves, and converges.
 
 use proptest::prelude::*;
-use ruvector_cluster_client::wire::RebalancePolicy;
+use ruvector_cluster_protocol::wire::RebalancePolicy;
 
 use super::super::layout::Layout;
 use super::super::level::Targets;

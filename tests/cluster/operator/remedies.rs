@@ -19,15 +19,16 @@ enum Printer {
     Any,
 }
 
-const FOLDERS: [(&str, Printer); 8] = [
+const FOLDERS: [(&str, Printer); 9] = [
     ("src", Printer::Any),
     ("raft/src", Printer::Server),
     ("storage/src", Printer::Server),
-    ("clients/rust/src", Printer::DataNode),
-    ("clients/rust/process/src", Printer::Any),
-    ("clients/rust/security/src", Printer::Any),
+    ("crates/data-node/src", Printer::DataNode),
+    ("crates/protocol/src", Printer::DataNode),
+    ("crates/process/src", Printer::Any),
+    ("crates/security/src", Printer::Any),
     ("clients/python/src", Printer::Any),
-    ("examples/vector-node/src", Printer::DataNode),
+    ("crates/vector-node/src", Printer::DataNode),
 ];
 
 /// Flags and names of other software.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use futures::StreamExt;
-use ruvector_cluster_client::security::{Https, NodeKind, send};
+use ruvector_cluster_security::{Https, NodeKind, send};
 use ruvector_cluster_witness::{Api, Body, NoReply, Way};
 
 /// The connect timeout. On loopback a connection succeeds immediately unless the process is paused.

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rustix::process::Signal;
-use ruvector_cluster_client::wire::ClusterView;
 use ruvector_cluster_local::process::Process;
+use ruvector_cluster_protocol::wire::ClusterView;
 use ruvector_cluster_witness::{Api, Ask, Reply, TakesDown};
 use tokio::time::Instant;
 

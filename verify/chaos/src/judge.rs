@@ -3,7 +3,7 @@
 use ruvector_cluster_check::history::{MetadataAct, MetadataOp, WriteOutcome};
 use ruvector_cluster_check::wgl::Bounds;
 use ruvector_cluster_check::{Violation, consensus, data, linearizable, watch, wgl};
-use ruvector_cluster_client::ids::Revision;
+use ruvector_cluster_protocol::ids::Revision;
 
 use crate::record::History;
 

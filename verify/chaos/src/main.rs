@@ -1,6 +1,6 @@
 //! `chaos` runs real control nodes on one machine under kills, pauses, cut links, full disks and membership changes.
 //!
-//! It records what clients, watchers and a monitor observe, and checks that history with `verify/checkers/`, as the simulation
+//! It records what clients, watchers and a monitor observe, and checks that history with `verify/check/`, as the simulation
 //! does. It runs only on Linux, since it finds the owner of a connection in /proc. scripts/chaos.sh builds the binaries that it
 //! needs. docs/internals/reliability.md describes what it does and doesn't show.
 
@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{Parser, ValueEnum};
-use ruvector_cluster_client::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::faults::Kind;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use ruvector_cluster_check::history::Seen;
-use ruvector_cluster_client::wire::ClusterView;
+use ruvector_cluster_protocol::wire::ClusterView;
 
 use crate::api::HttpWay;
 use crate::cluster::Face;

@@ -1,4 +1,4 @@
-//! Records what clients, watchers and the monitor observe, for the checkers in `verify/checkers/` and for the summary.
+//! Records what clients, watchers and the monitor observe, for the checkers in `verify/check/` and for the summary.
 
 use std::collections::BTreeMap;
 use std::fs::File;

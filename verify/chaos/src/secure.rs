@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::Result;
-use ruvector_cluster_client::security::{Access, Credentials, Https, NodeKind, SecurityDir, now_ms};
+use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, SecurityDir, now_ms};
 
 /// The output directory of `security init`, and the admin's credentials. They can be global, since a process does only one run.
 static SECURE: OnceLock<(PathBuf, Credentials)> = OnceLock::new();

@@ -5,8 +5,8 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use ruvector_cluster_client::replica::event::ReportOutcome;
-use ruvector_cluster_client::replica::wire::Request;
+use ruvector_cluster_data_node::replica::event::ReportOutcome;
+use ruvector_cluster_data_node::replica::wire::Request;
 
 use crate::ghost::Rule;
 use crate::node::SHARD;

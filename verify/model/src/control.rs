@@ -13,8 +13,8 @@ use ruvector_cluster::metadata::{
     Settings, apply, apply_entry,
 };
 use ruvector_cluster::soft::{Now, Soft};
-use ruvector_cluster_client::ids::Position;
-use ruvector_cluster_client::wire::{PEER_AHEAD, RebalancePolicy};
+use ruvector_cluster_protocol::ids::Position;
+use ruvector_cluster_protocol::wire::{PEER_AHEAD, RebalancePolicy};
 
 use crate::ghost::{Ghost, Rule};
 use crate::node::SHARD;

@@ -1,7 +1,7 @@
 //! Ghost state: what an omniscient observer has recorded, and the safety properties over it.
 
-use ruvector_cluster_client::ids::{Epoch, Position};
-use ruvector_cluster_client::replica::Value;
+use ruvector_cluster_data_node::replica::Value;
+use ruvector_cluster_protocol::ids::{Epoch, Position};
 
 /// A safety property.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Parser;
-use ruvector_cluster_client::clock::{Clock, SystemClock};
 use ruvector_cluster_model::run::{Explored, Extent, explore, seconds};
 use ruvector_cluster_model::scenario::{ALL, Scenario, named};
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 
 /// Explores every order of events of one shard within bounds, over the code that serves.
 #[derive(Parser)]

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ruvector_cluster_client::agent::Lease;
-use ruvector_cluster_client::ids::{Incarnation, NodeId, Position, Revision, ShardId};
-use ruvector_cluster_client::replica::memory::MemoryCopy;
-use ruvector_cluster_client::replica::store::StoreAction;
-use ruvector_cluster_client::replica::{CallId, OpId, Replica, Ticket, Value};
-use ruvector_cluster_client::wire::{Assignment, HeldShard, Role};
+use ruvector_cluster_data_node::agent::Lease;
+use ruvector_cluster_data_node::replica::memory::MemoryCopy;
+use ruvector_cluster_data_node::replica::store::StoreAction;
+use ruvector_cluster_data_node::replica::{CallId, OpId, Replica, Ticket, Value};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{Assignment, HeldShard, Role};
 
 use crate::ghost::Seen;
 
@@ -101,7 +101,7 @@ impl Node {
     /// Returns the copies that the node lists in its heartbeats.
     pub(crate) fn held(&self) -> Vec<HeldShard> {
         let status = self.replica.as_ref().map(Replica::status).filter(|status| status.held);
-        let held = |status: ruvector_cluster_client::replica::Status| HeldShard {
+        let held = |status: ruvector_cluster_data_node::replica::Status| HeldShard {
             id: SHARD,
             epoch: status.position.epoch,
             position: status.position.n,

@@ -8,10 +8,10 @@ use crate::world::{NODES, World};
 fn describe_control(control: &Control) -> String {
     let metadata = &control.metadata;
     let Some(shard) = metadata.shard(SHARD) else { return "no shard".to_owned() };
-    let name = |node: Option<&ruvector_cluster_client::ids::NodeId>| {
+    let name = |node: Option<&ruvector_cluster_protocol::ids::NodeId>| {
         node.map_or("-".to_owned(), ToString::to_string)
     };
-    let list = |nodes: &[ruvector_cluster_client::ids::NodeId]| {
+    let list = |nodes: &[ruvector_cluster_protocol::ids::NodeId]| {
         nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
     };
     let migration = metadata.active_migrations().next();

@@ -5,11 +5,11 @@ mod node_steps;
 
 use std::sync::Arc;
 
-use ruvector_cluster_client::ids::{Incarnation, NodeId, Revision};
-use ruvector_cluster_client::replica::event::ReportOutcome;
-use ruvector_cluster_client::replica::wire::{Answer, Request};
-use ruvector_cluster_client::replica::{CallId, Limits, ReportId};
-use ruvector_cluster_client::wire::Report;
+use ruvector_cluster_data_node::replica::event::ReportOutcome;
+use ruvector_cluster_data_node::replica::wire::{Answer, Request};
+use ruvector_cluster_data_node::replica::{CallId, Limits, ReportId};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
+use ruvector_cluster_protocol::wire::Report;
 
 use crate::control::Control;
 use crate::ghost::Ghost;

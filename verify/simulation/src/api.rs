@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use ruvector_cluster::client::control::Exchange;
+use ruvector_cluster_protocol::control::Exchange;
 use ruvector_cluster_witness::{Body, NoReply, Way};
 
 use crate::host::Host;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use ruvector_cluster::client::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 
 use crate::fault_kind::FaultKind;
 use crate::run::{Report, run};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ruvector_cluster::client::ids::NodeId;
 use ruvector_cluster::metadata::Metadata;
+use ruvector_cluster_protocol::ids::NodeId;
 use tokio::time::Instant;
 
 use crate::api::NetWay;

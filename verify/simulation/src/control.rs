@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ruvector_cluster::backup::Backup;
-use ruvector_cluster::client::ids::NodeId;
 use ruvector_cluster::config::{Config, Extras, LogFormat};
 use ruvector_cluster::metadata::Metadata;
 use ruvector_cluster::restore::{Target, restore_into};
 use ruvector_cluster::security::Security;
 use ruvector_cluster::server::{self, Parts, Running};
+use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_raft::{Node, Phase, REMOVED_BEFORE, Timing};
 use ruvector_cluster_storage::{MemRows, OpenOptions, SimDisk};
 use tokio::sync::watch;

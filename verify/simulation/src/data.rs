@@ -1,6 +1,6 @@
 //! Simulated data nodes and their clients: the production agent, replica and runtime, on in-memory disks that can lose power.
 //!
-//! This module replaces only the files ([`store`]) and sockets ([`message`], [`service`]) of examples/vector-node. The client
+//! This module replaces only the files ([`store`]) and sockets ([`message`], [`service`]) of crates/vector-node. The client
 //! library makes all decisions, and determines the order in which a copy handles events.
 //!
 //! Invariants: nothing here uses the system's randomness or clock. Maps are ordered, and `select!` is biased. A task that panics,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster::client::ids::{Revision, ShardId};
+use ruvector_cluster_protocol::ids::{Revision, ShardId};
 
 use crate::data::record::{Record, Recorded, WriteOutcome, wrong_reads_of_own_keys};
 use crate::record::History;

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use ruvector_cluster::client::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_simulation::campaign::{Campaign, campaign};
 use ruvector_cluster_simulation::run::run;
 use ruvector_cluster_simulation::table::{self, Cell};

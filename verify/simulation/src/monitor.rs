@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use ruvector_cluster::client::ids::{Epoch, NodeId, ShardId};
-use ruvector_cluster::client::wire::{Intent, MigrationKind};
 use ruvector_cluster::metadata::{Metadata, NodeRow, ShardRow, check};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{Intent, MigrationKind};
 
 use crate::cluster::Cluster;
 use crate::control::{ControlNode, Live, World};

@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http::Method;
-use ruvector_cluster::client::ids::ShardId;
-use ruvector_cluster::client::wire::RebalancePolicy;
 use ruvector_cluster::metadata::COMMAND_VERSION;
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::RebalancePolicy;
 use serde_json::{Value, json};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ruvector_cluster::client::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 
 /// The number of polls within which a copy must stop serving. A replica checks its lease only on each tick.
 const TICK_LOOKS: u32 = 4;

@@ -21,8 +21,8 @@ mod witness;
 
 use std::fmt;
 
-use ruvector_cluster::client::wire::MigrationKind;
 use ruvector_cluster_check::Violation;
+use ruvector_cluster_protocol::wire::MigrationKind;
 
 pub use rig::run;
 

@@ -2,7 +2,7 @@ use ruvector_cluster_check::history::{
     Change, Consistency, MetadataAct, MetadataOp, MetadataRead, NodeRecord, Seen, Span, WatchItem,
     WatchRecord, WriteOutcome,
 };
-use ruvector_cluster_client::ids::Revision;
+use ruvector_cluster_protocol::ids::Revision;
 
 use super::*;
 

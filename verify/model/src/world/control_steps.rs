@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use ruvector_cluster::coordinator::{Scope, observe_heartbeat};
 use ruvector_cluster::metadata::{Answer, Command, NewMigration, Outcome, Register, view};
-use ruvector_cluster_client::ids::{Incarnation, NodeId};
-use ruvector_cluster_client::replica::ReportId;
-use ruvector_cluster_client::replica::event::ReportOutcome;
-use ruvector_cluster_client::wire::{HeartbeatRequest, PEER_AHEAD, Report};
+use ruvector_cluster_data_node::replica::ReportId;
+use ruvector_cluster_data_node::replica::event::ReportOutcome;
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
+use ruvector_cluster_protocol::wire::{HeartbeatRequest, PEER_AHEAD, Report};
 
 use super::{Message, NODES, World};
 use crate::control::leader_now;

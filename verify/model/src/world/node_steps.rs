@@ -1,13 +1,13 @@
 //! The steps of data nodes: a minimal runtime around the production `Replica`.
 
-use ruvector_cluster_client::agent::Lease;
-use ruvector_cluster_client::ids::{Epoch, Incarnation, Revision};
-use ruvector_cluster_client::replica::event::{Effect, Event, Operation, Reply, ReportOutcome};
-use ruvector_cluster_client::replica::memory::MemoryStore;
-use ruvector_cluster_client::replica::store::{ReplicaStore, StoreResult, StoreState};
-use ruvector_cluster_client::replica::wire::{Answer, Request};
-use ruvector_cluster_client::replica::{CallId, OpId, Replica, ReportId, Ticket, Value};
-use ruvector_cluster_client::wire::Assignment;
+use ruvector_cluster_data_node::agent::Lease;
+use ruvector_cluster_data_node::replica::event::{Effect, Event, Operation, Reply, ReportOutcome};
+use ruvector_cluster_data_node::replica::memory::MemoryStore;
+use ruvector_cluster_data_node::replica::store::{ReplicaStore, StoreResult, StoreState};
+use ruvector_cluster_data_node::replica::wire::{Answer, Request};
+use ruvector_cluster_data_node::replica::{CallId, OpId, Replica, ReportId, Ticket, Value};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Revision};
+use ruvector_cluster_protocol::wire::Assignment;
 
 use super::{Message, World};
 use crate::ghost::{Rule, Seen};

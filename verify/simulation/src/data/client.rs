@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ruvector_cluster_client::chance::seeded;
-use ruvector_cluster_client::control::{Call, ControlClient, ControlOptions};
-use ruvector_cluster_client::ids::{Epoch, NodeId};
-use ruvector_cluster_client::map::{MapCache, shard_of};
-use ruvector_cluster_client::wire::ShardMap;
+use ruvector_cluster_protocol::chance::seeded;
+use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId};
+use ruvector_cluster_protocol::map::{MapCache, shard_of};
+use ruvector_cluster_protocol::wire::ShardMap;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

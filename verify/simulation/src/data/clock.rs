@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use ruvector_cluster_client::clock::Clock;
+use ruvector_cluster_protocol::clock::Clock;
 use tokio::time::Instant;
 
 /// The initial time of every wall clock: 2026-01-01 UTC.

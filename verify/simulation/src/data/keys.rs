@@ -3,9 +3,9 @@
 //! *Shared* keys are written by all clients and never deleted, so a linearizability checker can check them by value alone. *Own*
 //! keys are written and deleted by a single client, so their possible values are known without such a checker.
 
-use ruvector_cluster_client::hashing::shard_of_key;
-use ruvector_cluster_client::ids::ShardId;
-use ruvector_cluster_client::replica::Key;
+use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_protocol::hashing::shard_of_key;
+use ruvector_cluster_protocol::ids::ShardId;
 
 /// A key with its shard and owner.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

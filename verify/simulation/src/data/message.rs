@@ -1,9 +1,9 @@
 //! The JSON messages to and between simulated data nodes.
 
 use bytes::Bytes;
-use ruvector_cluster_client::copies::Outcome;
-use ruvector_cluster_client::ids::{Epoch, NodeId, Position, ShardId};
-use ruvector_cluster_client::replica::wire::{Answer, Request};
+use ruvector_cluster_data_node::copies::Outcome;
+use ruvector_cluster_data_node::replica::wire::{Answer, Request};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

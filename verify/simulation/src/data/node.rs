@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::FutureExt;
-use ruvector_cluster_client::agent::{Agent, AgentConfig, AgentError, LeaseWatch, Outbox, Reporter};
-use ruvector_cluster_client::chance::seeded;
-use ruvector_cluster_client::clock::Clock;
-use ruvector_cluster_client::control::{ControlClient, ControlOptions};
-use ruvector_cluster_client::copies::{Copies, Parts};
-use ruvector_cluster_client::ids::{Incarnation, NodeId, ShardId};
-use ruvector_cluster_client::replica::Status;
-use ruvector_cluster_client::wire::RegisterRequest;
+use ruvector_cluster_data_node::agent::{Agent, AgentConfig, AgentError, LeaseWatch, Outbox, Reporter};
+use ruvector_cluster_data_node::copies::{Copies, Parts};
+use ruvector_cluster_data_node::replica::Status;
+use ruvector_cluster_protocol::chance::seeded;
+use ruvector_cluster_protocol::clock::Clock;
+use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::RegisterRequest;
 use tokio_util::sync::CancellationToken;
 
 use super::clock::SimClock;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ruvector_cluster_client::ids::{Epoch, NodeId, Position};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position};
 
 use super::keys::PlacedKey;
 
@@ -196,7 +196,7 @@ fn may_be_found(of_key: &[&Record], read: &Record, value: Option<&String>) -> bo
 
 #[cfg(test)]
 mod tests {
-    use ruvector_cluster_client::ids::ShardId;
+    use ruvector_cluster_protocol::ids::ShardId;
 
     use super::*;
 

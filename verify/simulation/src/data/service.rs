@@ -7,11 +7,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use ruvector_cluster_client::copies::{Copies, Messenger, Outcome, Spawn};
-use ruvector_cluster_client::ids::{Epoch, NodeId, Position, ShardId};
-use ruvector_cluster_client::replica::Value;
-use ruvector_cluster_client::replica::wire::{Answer, Request, Write};
-use ruvector_cluster_client::wire::NodeAddr;
+use ruvector_cluster_data_node::copies::{Copies, Messenger, Outcome, Spawn};
+use ruvector_cluster_data_node::replica::Value;
+use ruvector_cluster_data_node::replica::wire::{Answer, Request, Write};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
+use ruvector_cluster_protocol::wire::NodeAddr;
 
 use super::failures::Failures;
 use super::message::{Act, Message, Reply, decode, encode};

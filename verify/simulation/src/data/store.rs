@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ruvector_cluster_client::copies::{CopySize, DiskAge};
-use ruvector_cluster_client::ids::ShardId;
-use ruvector_cluster_client::replica::Key;
-use ruvector_cluster_client::replica::memory::{MemoryCopy, MemoryStore};
-use ruvector_cluster_client::replica::store::{ReplicaStore, StoreAction, StoreResult, StoreState};
-use ruvector_cluster_client::replica::wire::Write;
+use ruvector_cluster_data_node::copies::{CopySize, DiskAge};
+use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::replica::memory::{MemoryCopy, MemoryStore};
+use ruvector_cluster_data_node::replica::store::{ReplicaStore, StoreAction, StoreResult, StoreState};
+use ruvector_cluster_data_node::replica::wire::Write;
+use ruvector_cluster_protocol::ids::ShardId;
 
 use ruvector_cluster_witness::Chance;
 
@@ -342,7 +342,7 @@ fn fresh_store_id(chance: &Chance) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ruvector_cluster_client::ids::{Epoch, Position};
+    use ruvector_cluster_protocol::ids::{Epoch, Position};
 
     use super::*;
 

@@ -5,7 +5,7 @@ mod cluster;
 use std::time::Duration;
 
 use cluster::Cluster;
-use ruvector_cluster_client::ids::ShardId;
+use ruvector_cluster_protocol::ids::ShardId;
 
 use super::client::Mix;
 use super::message::{Act, Message, Reply, decode, encode};

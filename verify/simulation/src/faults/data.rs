@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ruvector_cluster::client::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 
 use super::{BEYOND_LEASES_MS, Faults};
 use crate::data::node::{DataMachine, DataNode};

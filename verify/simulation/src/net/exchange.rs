@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
 use http_body_util::BodyExt;
-use ruvector_cluster_client::control::{Body, Exchange, ExchangeError};
+use ruvector_cluster_protocol::control::{Body, Exchange, ExchangeError};
 
 use super::stream::{Pipe, pump};
 use super::{CallError, Net, Repeatable, Service, address_of};

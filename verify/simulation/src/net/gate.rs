@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ruvector_cluster_client::wire::{Report, ReportsRequest};
+use ruvector_cluster_protocol::wire::{Report, ReportsRequest};
 use tokio::sync::watch;
 
 /// A predicate that selects the reports to hold back.

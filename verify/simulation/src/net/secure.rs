@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::{Request, StatusCode};
-use ruvector_cluster_client::security::{
+use ruvector_cluster_security::{
     Authority, Digest, Identity, NodeKey, Proof, Role, SecurityDir, TokenRecord, now_ms,
 };
 use serde_json::json;

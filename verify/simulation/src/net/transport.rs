@@ -9,10 +9,10 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use http_body_util::BodyExt;
-use ruvector_cluster_client::security::Proof;
 use ruvector_cluster_raft::transport::{
     Envelope, Listening, Messages, PeerHandler, Refusal, RpcKind, Transport, TransportError,
 };
+use ruvector_cluster_security::Proof;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 

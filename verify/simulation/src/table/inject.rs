@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use http::Method;
-use ruvector_cluster::client::ids::{Incarnation, NodeId};
-use ruvector_cluster::client::wire::ReportsResponse;
 use ruvector_cluster::metadata::Metadata;
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
+use ruvector_cluster_protocol::wire::ReportsResponse;
 use serde_json::json;
 
 use super::rest::Late;

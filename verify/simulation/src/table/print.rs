@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use ruvector_cluster::client::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 
 use super::expected::expected;
 use super::{Cell, CellReport, Fault, Kind, Stage, run};

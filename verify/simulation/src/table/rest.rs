@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use ruvector_cluster::client::ids::NodeId;
-use ruvector_cluster::client::wire::{ReportsResponse, Role};
 use ruvector_cluster::metadata::Metadata;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{ReportsResponse, Role};
 
 use super::rig::{Rig, Step, broken};
 use super::witness::copies_on_disks;
@@ -96,8 +96,8 @@ impl Rig {
     fn serves(
         &self,
         node: &NodeId,
-        shard: ruvector_cluster::client::ids::ShardId,
-        epoch: ruvector_cluster::client::ids::Epoch,
+        shard: ruvector_cluster_protocol::ids::ShardId,
+        epoch: ruvector_cluster_protocol::ids::Epoch,
     ) -> bool {
         let at = self.cluster.data_at(node);
         let status = at.and_then(|at| self.cluster.with_data(at, |data| data.statuses().remove(&shard)));

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Method;
-use ruvector_cluster::client::ids::{MigrationId, NodeId, ShardId};
-use ruvector_cluster::client::wire::{Phase, RebalancePolicy, Report};
 use ruvector_cluster::metadata::{
     Answer, Command, Envelope, Metadata, NewMigration, Rejection, RejectionCode, Settings, ShardRow,
 };
 use ruvector_cluster::proposer::propose;
 use ruvector_cluster_check::Violation;
+use ruvector_cluster_protocol::ids::{MigrationId, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{Phase, RebalancePolicy, Report};
 use ruvector_cluster_raft::Compaction;
 use serde_json::to_value;
 use tokio::time::Instant;

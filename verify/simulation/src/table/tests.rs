@@ -1,8 +1,8 @@
 //! Tests the table itself: that it is complete, and that the witness detects violations.
 
-use ruvector_cluster::client::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster::client::wire::{MigrationKind, Phase};
 use ruvector_cluster::metadata::{Metadata, MigrationRow, ShardRow};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 
 use super::expected::expected;
 use super::witness::{Watched, wrong_end, wrong_shard, wrong_step};

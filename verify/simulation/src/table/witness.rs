@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use ruvector_cluster::client::ids::{Epoch, MigrationId, NodeId, ShardId};
-use ruvector_cluster::client::wire::{Phase, Role};
 use ruvector_cluster::metadata::{Metadata, MigrationRow, ShardRow};
 use ruvector_cluster_check::Violation;
+use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{Phase, Role};
 
 use super::{End, Kind};
 use crate::cluster::Cluster;

@@ -1,12 +1,12 @@
 //! Implements the client library's storage traits on the simulated disk, for one process.
 
 use async_trait::async_trait;
-use ruvector_cluster_client::agent::HostError;
-use ruvector_cluster_client::copies::{Carried, CopySize, CopyStore, DiskAge, NodeStore, group_of};
-use ruvector_cluster_client::ids::ShardId;
-use ruvector_cluster_client::replica::Key;
-use ruvector_cluster_client::replica::store::{StoreAction, StoreError, StoreState};
-use ruvector_cluster_client::replica::wire::Write;
+use ruvector_cluster_data_node::agent::HostError;
+use ruvector_cluster_data_node::copies::{Carried, CopySize, CopyStore, DiskAge, NodeStore, group_of};
+use ruvector_cluster_data_node::replica::Key;
+use ruvector_cluster_data_node::replica::store::{StoreAction, StoreError, StoreState};
+use ruvector_cluster_data_node::replica::wire::Write;
+use ruvector_cluster_protocol::ids::ShardId;
 
 use super::{DataDisk, Life};
 

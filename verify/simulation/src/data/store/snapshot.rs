@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster_client::copies::DiskAge;
-use ruvector_cluster_client::ids::{Incarnation, Position, ShardId};
-use ruvector_cluster_client::replica::memory::{MemoryCopy, MemoryStore};
+use ruvector_cluster_data_node::copies::DiskAge;
+use ruvector_cluster_data_node::replica::memory::{MemoryCopy, MemoryStore};
+use ruvector_cluster_protocol::ids::{Incarnation, Position, ShardId};
 
 use super::{DataDisk, Slot};
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use ruvector_cluster::config::{Config, LogFormat};
 use ruvector_cluster::metadata::Settings;
 use ruvector_cluster::server::{self, Parts};
-use ruvector_cluster_client::ids::{Epoch, NodeId, ShardId};
-use ruvector_cluster_client::wire::Role;
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::Role;
 use ruvector_cluster_raft::{Compaction, Timing};
 use ruvector_cluster_storage::{MemRows, OpenOptions, SimDisk};
 

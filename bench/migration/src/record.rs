@@ -1,0 +1,224 @@
+//! Records the time and outcome of every request.
+//!
+//! Times are microseconds on this process's clock. The caller decides whether a read was correct. This module only stores the
+//! result, with its time and the benchmark's current activity.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ruvector_cluster_protocol::ids::{Epoch, ShardId};
+use tokio::time::Instant;
+
+/// Microseconds since the beginning.
+pub(crate) type Micros = u64;
+
+/// The kind of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    /// One vector by its id.
+    Read,
+    /// One vector.
+    Write,
+    /// A nearest-neighbour search over all shards.
+    Search,
+}
+
+/// A successful request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Sample {
+    pub(crate) kind: Kind,
+    /// `None` for a search.
+    pub(crate) shard: Option<ShardId>,
+    /// Before it was sent.
+    pub(crate) called: Micros,
+    /// After the response was read.
+    pub(crate) returned: Micros,
+    /// The epoch in the response.
+    pub(crate) epoch: Option<Epoch>,
+}
+
+impl Sample {
+    /// Returns the latency.
+    pub(crate) fn took(&self) -> Micros {
+        self.returned - self.called
+    }
+}
+
+/// A request that failed.
+#[derive(Clone, Debug)]
+pub(crate) struct Failure {
+    /// Before it was sent.
+    pub(crate) called: Micros,
+    /// When the failure was detected.
+    pub(crate) returned: Micros,
+    /// A description, including the benchmark's activity at the time.
+    pub(crate) what: String,
+}
+
+#[derive(Default)]
+struct Held {
+    samples: Vec<Sample>,
+    failures: Vec<Failure>,
+    stale: Vec<String>,
+    wrong_searches: Vec<String>,
+    going_on: String,
+}
+
+/// The record of all requests. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Records {
+    began: Instant,
+    held: Arc<Mutex<Held>>,
+}
+
+impl Records {
+    /// Creates an empty record, and starts its clock.
+    pub(crate) fn start() -> Self {
+        Self { began: Instant::now(), held: Arc::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Held> {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn now(&self) -> Micros {
+        u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
+    }
+
+    /// Sets the description of the current activity, which is attached to failures.
+    pub(crate) fn set_going_on(&self, what: impl Into<String>) {
+        self.lock().going_on = what.into();
+    }
+
+    /// Records a successful request.
+    pub(crate) fn answered(&self, sample: Sample) {
+        self.lock().samples.push(sample);
+    }
+
+    /// Records the failure of a request that was sent at `called`.
+    pub(crate) fn failed(&self, kind: Kind, shard: Option<ShardId>, called: Micros, why: &str) {
+        let returned = self.now();
+        let mut held = self.lock();
+        let of = shard.map_or_else(String::new, |shard| format!(" of shard {shard}"));
+        let what = format!(
+            "{:.3} s to {:.3} s: {kind:?}{of}: {why} ({})",
+            called as f64 / 1e6,
+            returned as f64 / 1e6,
+            held.going_on
+        );
+        held.failures.push(Failure { called, returned, what });
+    }
+
+    /// Records a read that returned a stale or foreign value.
+    pub(crate) fn stale(&self, what: String) {
+        let what = self.told(&what);
+        self.lock().stale.push(what);
+    }
+
+    /// Records a search with a wrong or duplicate result.
+    pub(crate) fn wrong_search(&self, what: String) {
+        let what = self.told(&what);
+        self.lock().wrong_searches.push(what);
+    }
+
+    fn told(&self, what: &str) -> String {
+        format!("{:.3} s: {what} ({})", self.now() as f64 / 1e6, self.lock().going_on)
+    }
+
+    /// Returns the successful requests that were sent in this interval.
+    pub(crate) fn samples(&self, from: Micros, to: Micros) -> Vec<Sample> {
+        let is_in = |sample: &&Sample| (from..to).contains(&sample.called);
+        self.lock().samples.iter().filter(is_in).copied().collect()
+    }
+
+    /// Returns the failed requests that overlap this interval.
+    pub(crate) fn failures(&self, from: Micros, to: Micros) -> Vec<Failure> {
+        let overlaps = |failure: &&Failure| failure.called < to && failure.returned >= from;
+        self.lock().failures.iter().filter(overlaps).cloned().collect()
+    }
+
+    /// All stale reads, and all wrong searches.
+    pub(crate) fn wrongs(&self) -> (Vec<String>, Vec<String>) {
+        let held = self.lock();
+        (held.stale.clone(), held.wrong_searches.clone())
+    }
+}
+
+/// The count, median, 99th percentile and maximum of some values.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Spread {
+    pub(crate) count: usize,
+    pub(crate) p50: f64,
+    pub(crate) p99: f64,
+    pub(crate) max: f64,
+}
+
+impl Spread {
+    /// Summarizes `values`. All fields are 0 if there are none.
+    pub(crate) fn of(mut values: Vec<f64>) -> Self {
+        values.sort_by(f64::total_cmp);
+        let Some(max) = values.last().copied() else { return Self::default() };
+        // The nearest-rank percentile.
+        let at = |percent: usize| values[(values.len() * percent).div_ceil(100).saturating_sub(1)];
+        Self { count: values.len(), p50: at(50), p99: at(99), max }
+    }
+
+    /// Summarizes the requests' latencies, in milliseconds.
+    pub(crate) fn of_samples<'a>(samples: impl Iterator<Item = &'a Sample>) -> Self {
+        Self::of(samples.map(|sample| sample.took() as f64 / 1e3).collect())
+    }
+}
+
+/// Finds requests that were served under a lower epoch than one that their shard had returned before they were sent.
+pub(crate) fn under_old_epochs(samples: &[Sample]) -> Vec<String> {
+    let mut points: Vec<(Micros, bool, &Sample)> = Vec::new();
+    for sample in samples.iter().filter(|sample| sample.shard.is_some() && sample.epoch.is_some()) {
+        points.push((sample.called, false, sample));
+        points.push((sample.returned, true, sample));
+    }
+    // Within one microsecond, order calls before returns: the return may have come later.
+    points.sort_by_key(|(at, is_return, _)| (*at, *is_return));
+    let mut told: std::collections::BTreeMap<(Option<ShardId>, Option<Epoch>), Micros> =
+        std::collections::BTreeMap::new();
+    let mut highest: std::collections::BTreeMap<Option<ShardId>, Option<Epoch>> =
+        std::collections::BTreeMap::new();
+    let mut found = Vec::new();
+    for (at, is_return, sample) in points {
+        let high = highest.entry(sample.shard).or_default();
+        if is_return {
+            *high = sample.epoch.max(*high);
+            told.entry((sample.shard, sample.epoch)).or_insert(at);
+        } else if sample.epoch < *high {
+            let since = told.get(&(sample.shard, *high)).copied().unwrap_or(0);
+            found.push(format!("{high:?} was told at {since} us, and then: {sample:?}"));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample(called: Micros, returned: Micros, epoch: u64) -> Sample {
+        let (shard, epoch) = (Some(ShardId(1)), Some(Epoch(epoch)));
+        Sample { kind: Kind::Read, shard, called, returned, epoch }
+    }
+
+    #[test]
+    fn percentiles_are_values_that_were_measured() {
+        let spread = Spread::of((1..=200).map(f64::from).collect());
+        assert_eq!(spread, Spread { count: 200, p50: 100.0, p99: 198.0, max: 200.0 });
+        assert_eq!(Spread::of(vec![3.0]), Spread { count: 1, p50: 3.0, p99: 3.0, max: 3.0 });
+        assert_eq!(Spread::of(Vec::new()).count, 0);
+    }
+
+    #[test]
+    fn response_under_outdated_epoch_is_detected() {
+        // The request was sent before the newer epoch was returned, which is allowed.
+        assert!(under_old_epochs(&[sample(0, 100, 1), sample(10, 20, 2)]).is_empty());
+        assert_eq!(under_old_epochs(&[sample(10, 20, 2), sample(21, 30, 1)]).len(), 1);
+        let mut other = sample(21, 30, 1);
+        other.shard = Some(ShardId(2));
+        assert!(under_old_epochs(&[sample(10, 20, 2), other]).is_empty());
+    }
+}

@@ -1,0 +1,415 @@
+//! A data node's side of the coordination (docs/internals/design.md, "Leases"): registration, heartbeats, lease, assignments and reports.
+//!
+//! The agent talks to the control nodes and drives one [`ShardHost`], which holds the copies. A *session* is one incarnation of
+//! the node. It starts with a registration, and ends when the control nodes no longer know the incarnation. The host then stops
+//! serving under it, and the node registers again. A session runs three concurrent loops: heartbeats, the long poll for
+//! assignments, and reports.
+//!
+//! Invariants:
+//! - The lease runs from the moment when the granted heartbeat was *sent*, on the boot clock. A grant takes effect only once
+//!   assignments at least as new as the revision that it names are installed ([`Lease`]). Nothing else extends the lease, and it
+//!   expires without any action.
+//! - Assignments are installed sequentially, and never an older revision after a newer one.
+//! - A generation below the host's is rejected. A higher one is persisted before the agent acts on it.
+//! - A stopping node reports its stop only once it no longer serves anything under its lease.
+//!
+//! Caveat: the host must check the lease when it responds to a request, not only when the request arrives ([`LeaseWatch::runs`]).
+
+mod heartbeat;
+mod install;
+mod lease;
+mod leave;
+mod memory;
+mod reports;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use ruvector_cluster_protocol::clock::Clock;
+use ruvector_cluster_protocol::control::{Backoff, Call, ControlClient, ControlError};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{
+    Assignment, Checkpoints, HeldShard, RegisterRequest, Report, ReportResult, Trouble,
+};
+use serde::Deserialize;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+pub use lease::{Lease, LeaseWatch};
+pub use reports::{Outbox, Reporter};
+
+use install::Installer;
+use memory::Memory;
+
+/// Timeout of an attempt to register with one control node, in milliseconds.
+const ATTEMPT_MS: u64 = 2_000;
+
+/// Timeout of a registration with all its attempts, in milliseconds. Each failure is logged.
+const REGISTERING_MS: u64 = 3_000;
+
+/// New assignments for a host to install.
+#[derive(Clone, Debug)]
+pub struct AssignmentUpdate {
+    /// Their revision.
+    pub revision: Revision,
+    /// All assignments of the node, by shard.
+    pub all: Arc<BTreeMap<ShardId, Assignment>>,
+    /// Shards of `all` whose assignment is new or has changed.
+    pub changed: Vec<ShardId>,
+    /// Shards that were assigned before and no longer are.
+    pub removed: Vec<ShardId>,
+}
+
+/// An error of a host. Depending on the call, the agent retries or exits.
+#[derive(thiserror::Error)]
+#[error("{0}")]
+pub struct HostError(pub String);
+
+/// Holds the node's copies, and is driven by the agent.
+///
+/// To ensure correctness:
+/// - After [`begin`](ShardHost::begin), the host serves nothing under an earlier incarnation.
+/// - [`install`](ShardHost::install) returns once the assignments are in effect. From then on the host serves nothing under older
+///   ones, and nothing under a new epoch until that epoch is durable.
+/// - A primary serves only while [`LeaseWatch::runs`] returns true.
+#[async_trait]
+pub trait ShardHost: Send + Sync + 'static {
+    /// Returns the highest persisted cluster generation, or 0 if there is none.
+    fn generation(&self) -> u64;
+
+    /// Persists a generation that is higher than the stored one.
+    ///
+    /// # Errors
+    /// If the generation can't be made durable.
+    async fn save_generation(&self, generation: u64) -> Result<(), HostError>;
+
+    /// Returns the persisted id of the copies' cluster. Returns `None` if there are no copies: the node may then join any
+    /// cluster.
+    fn cluster_id(&self) -> Option<String> {
+        None
+    }
+
+    /// Persists the id of the cluster that all future copies belong to.
+    ///
+    /// # Errors
+    /// If the id can't be made durable.
+    async fn save_cluster_id(&self, _cluster_id: &str) -> Result<(), HostError> {
+        Ok(())
+    }
+
+    /// Called when the node is about to stop, while its lease is still valid. Holds new requests, and returns once those in
+    /// flight have completed, within a bounded time. `is_followed` is true if another node can take over, or waits for a copy on
+    /// this node.
+    async fn finish(&self, _is_followed: bool) {}
+
+    /// Called before the node registers or exits. Once this returns, the host serves nothing under any incarnation. An exiting
+    /// node may still receive assignments afterwards, which name the new primaries.
+    async fn pause(&self);
+
+    /// Called after registration, before the session starts. A copy that is older than `checkpoints` was rolled back: it must not
+    /// lead, and must be reported as lost.
+    async fn check_copies(&self, _checkpoints: &Checkpoints) {}
+
+    /// Persists the session's incarnation with the copies, so that a later process can detect a rollback of their disk. Returns
+    /// whether it is durable. The agent repeats the call until it is.
+    ///
+    /// # Errors
+    /// If writing failed.
+    async fn store_incarnation(&self, _incarnation: Incarnation) -> Result<bool, HostError> {
+        Ok(false)
+    }
+
+    /// Starts a session under `incarnation`.
+    async fn begin(&self, incarnation: Incarnation);
+
+    /// Puts assignments into effect.
+    ///
+    /// # Errors
+    /// If they are not in effect. The agent retries.
+    async fn install(&self, update: &AssignmentUpdate) -> Result<(), HostError>;
+
+    /// Returns all copies, assigned or not, ordered by shard.
+    fn held(&self) -> Vec<HeldShard>;
+
+    /// Returns the free bytes on the disk that holds the copies.
+    fn disk_free_bytes(&self) -> Option<u64>;
+
+    /// Returns that disk's total size in bytes. If it is known, the policy's `disk_watermark` applies to the disk.
+    fn disk_total_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns the current problems for heartbeats: failing copies and unreachable nodes.
+    fn trouble(&self) -> Trouble {
+        Trouble::default()
+    }
+
+    /// Receives the result of a report of this session, with the report's tag. A report whose session has ended gets no result.
+    async fn reported(&self, tag: u64, report: &Report, result: &ReportResult);
+}
+
+/// The configuration of an agent.
+#[derive(Clone)]
+pub struct AgentConfig {
+    /// The node's name.
+    pub node: NodeId,
+    /// The registration request to send.
+    pub registration: RegisterRequest,
+    /// How long a long poll of assignments waits, in milliseconds.
+    pub poll_wait_ms: u64,
+}
+
+impl AgentConfig {
+    /// Creates a configuration with long polls of 30 s.
+    pub fn new(node: NodeId, registration: RegisterRequest) -> Self {
+        Self { node, registration, poll_wait_ms: 30_000 }
+    }
+}
+
+/// The error that ended an agent.
+#[derive(thiserror::Error)]
+pub enum AgentError {
+    /// The control nodes reject this node. A retry would be rejected too.
+    #[error("the control nodes refuse this node")]
+    Refused(#[source] ControlError),
+    /// The host failed.
+    #[error("the copies' host failed: {0}")]
+    Host(#[from] HostError),
+}
+
+/// The fields that the agent reads from a registration response.
+#[derive(Deserialize)]
+struct Registered {
+    incarnation: Incarnation,
+    heartbeat_interval_ms: u64,
+    generation: u64,
+    revision: Revision,
+    #[serde(default)]
+    checkpoints: Checkpoints,
+}
+
+/// Why a session ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SessionEnd {
+    /// The control nodes don't know the incarnation any more.
+    Unknown,
+    /// The node stops.
+    Stopped,
+}
+
+/// The agent; [`Agent::run`] drives it.
+pub struct Agent {
+    config: AgentConfig,
+    control: ControlClient,
+    host: Arc<dyn ShardHost>,
+    clock: Arc<dyn Clock>,
+    lease: LeaseWatch,
+    outbox: Outbox,
+    memory: Memory,
+}
+
+/// The state that the loops of one session share.
+struct Session<'a> {
+    agent: &'a Agent,
+    incarnation: Incarnation,
+    heartbeat_interval_ms: u64,
+    installer: Installer,
+    /// The index of the control node that responded to the last heartbeat.
+    answering: watch::Sender<Option<usize>>,
+    /// Makes the next heartbeat list all copies. Set after reporting that a copy is gone: the leader forgets that copy, and may
+    /// thereby also forget a newer copy of the same shard that a heartbeat listed.
+    list_all: AtomicBool,
+    /// The host has persisted the session's incarnation.
+    is_stored: AtomicBool,
+}
+
+impl Agent {
+    /// Creates an agent for `host`. `lease` is shared with the host, and `outbox` is the receiving end of the host's reporter.
+    pub fn new(
+        config: AgentConfig,
+        control: ControlClient,
+        host: Arc<dyn ShardHost>,
+        clock: Arc<dyn Clock>,
+        lease: LeaseWatch,
+        outbox: Outbox,
+    ) -> Self {
+        Self { config, control, host, clock, lease, outbox, memory: Memory::default() }
+    }
+
+    /// Persists the agent's knowledge in `cluster.json` in the existing directory `dir`: the control nodes that the node
+    /// discovers, and the history that a restored cluster needs. Without this, the node forgets both when it restarts. Blocks to
+    /// read the file.
+    #[must_use]
+    pub fn remembering_in(self, dir: &Path) -> Self {
+        Self { memory: Memory::open(dir, &self.control), ..self }
+    }
+
+    /// Registers and runs sessions until `shutdown`, then waits up to 2 s for other nodes to take over. When this returns, the
+    /// lease has ended and nothing is served under any assignment, so a process that keeps running may register again.
+    ///
+    /// # Errors
+    /// [`AgentError`]. The process should print it and exit.
+    pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), AgentError> {
+        let ended = self.serve(&shutdown).await;
+        self.lease.reset();
+        self.host.pause().await;
+        ended
+    }
+
+    async fn serve(&mut self, shutdown: &CancellationToken) -> Result<(), AgentError> {
+        self.control.introduce(&self.config.node);
+        if let Some(cluster_id) = self.host.cluster_id() {
+            self.control.rebind(&cluster_id);
+        }
+        let mut outbox = std::mem::take(&mut self.outbox);
+        loop {
+            match self.session(&mut outbox, shutdown).await? {
+                SessionEnd::Stopped => return Ok(()),
+                SessionEnd::Unknown => tracing::warn!(node = %self.config.node, "registering again"),
+            }
+        }
+    }
+
+    async fn session(
+        &self,
+        outbox: &mut Outbox,
+        shutdown: &CancellationToken,
+    ) -> Result<SessionEnd, AgentError> {
+        self.lease.reset();
+        self.host.pause().await;
+        let entering = async {
+            let registered = self.register().await?;
+            self.keep_cluster_id(registered.generation).await;
+            Ok::<_, AgentError>(registered)
+        };
+        let Some(registered) = shutdown.run_until_cancelled(entering).await else {
+            return Ok(SessionEnd::Stopped);
+        };
+        let registered = registered?;
+        let incarnation = registered.incarnation;
+        tracing::info!(node = %self.config.node, %incarnation, revision = %registered.revision, "registered");
+        // Do this before the host can send reports under the new incarnation, since the reports dropped here never get a result.
+        outbox.begin();
+        self.lease.begin(incarnation);
+        self.host.check_copies(&registered.checkpoints).await;
+        self.host.begin(incarnation).await;
+        let session = Session {
+            agent: self,
+            incarnation,
+            heartbeat_interval_ms: registered.heartbeat_interval_ms.max(10),
+            installer: Installer::new(incarnation),
+            answering: watch::Sender::new(None),
+            list_all: AtomicBool::new(false),
+            is_stored: AtomicBool::new(false),
+        };
+        tokio::select! {
+            ended = session.heartbeats_until(shutdown) => ended,
+            ended = session.poll_assignments() => ended,
+            ended = session.send_reports(outbox) => ended,
+            never = session.store_incarnation() => match never {},
+            ended = session.remember_control_nodes() => ended,
+        }
+    }
+
+    /// Registers once. A restored cluster receives the node's history before any heartbeat. So by the time it counts this node as
+    /// returned, it knows which other nodes to wait for.
+    async fn enter(&self, registration: &Call) -> Result<Registered, ControlError> {
+        let mut registered = self.control.send::<Registered>(registration).await?.body;
+        if registered.generation > 1 {
+            let mut history = self.memory.history().await;
+            history.cluster_id = self.host.cluster_id().or(history.cluster_id);
+            history.generation = self.host.generation();
+            let raised = self.control.send_history(&self.config.node, &history).await?;
+            registered.generation = raised.unwrap_or(registered.generation);
+        }
+        Ok(registered)
+    }
+
+    /// Registers, and retries until it succeeds: without control nodes a data node can't serve.
+    async fn register(&self) -> Result<Registered, AgentError> {
+        let registration = || {
+            let call = ControlClient::registration(&self.config.node, &self.config.registration)?;
+            Ok(call.within(ATTEMPT_MS, REGISTERING_MS))
+        };
+        let mut backoff = Backoff::new(100, 2_000);
+        let mut call = registration().map_err(AgentError::Refused)?;
+        loop {
+            let error = match self.enter(&call).await {
+                Ok(registered) => {
+                    if self.generation_is_current(registered.generation).await {
+                        return Ok(registered);
+                    }
+                    call = registration().map_err(AgentError::Refused)?;
+                    format!("generation {} is older than {}", registered.generation, self.host.generation())
+                }
+                Err(error) if is_final(&error) => return Err(AgentError::Refused(error)),
+                Err(error) => {
+                    // An unanswered registration may still be committed. If it is retried with the same idempotency key, it takes
+                    // effect once, and can't end a session that a later registration started. A rejected registration gets a new
+                    // key, since the old key would return the rejection again.
+                    if error.status().is_some() {
+                        call = registration().map_err(AgentError::Refused)?;
+                    } else {
+                        // Unresponsive control nodes use up the timeout, and must not keep the node from trying the others.
+                        self.control.prefer(self.control.preferred() + 1);
+                    }
+                    error.to_string()
+                }
+            };
+            tracing::warn!(node = %self.config.node, error, "registering failed, trying again");
+            tokio::time::sleep(Duration::from_millis(backoff.next_ms())).await;
+        }
+    }
+
+    /// Persists the cluster's id before the node acts on anything from the cluster. From then on the node accepts no other
+    /// cluster.
+    async fn keep_cluster_id(&self, generation: u64) {
+        let Some(cluster_id) = self.control.learn_cluster_id().await else { return };
+        let mut backoff = Backoff::new(100, 2_000);
+        while let Err(error) = self.host.save_cluster_id(&cluster_id).await {
+            tracing::error!(node = %self.config.node, %error, "nothing is served until this is on disk, trying again");
+            tokio::time::sleep(Duration::from_millis(backoff.next_ms())).await;
+        }
+        self.memory.note_cluster(&cluster_id, generation).await;
+    }
+
+    /// Whether to accept a response of `generation`. A generation above the host's is persisted first, and rejected if that
+    /// fails.
+    async fn generation_is_current(&self, generation: u64) -> bool {
+        let held = self.host.generation();
+        if generation > held
+            && let Err(error) = self.host.save_generation(generation).await
+        {
+            tracing::error!(node = %self.config.node, %error, generation, "the cluster's generation can't be stored");
+            return false;
+        }
+        generation >= held
+    }
+}
+
+impl Session<'_> {
+    /// Persists the control nodes that heartbeat responses list. Never returns.
+    async fn remember_control_nodes(&self) -> Result<SessionEnd, AgentError> {
+        loop {
+            self.agent.memory.note_control_nodes(&self.agent.control).await;
+            tokio::time::sleep(Duration::from_millis(self.heartbeat_interval_ms)).await;
+        }
+    }
+}
+
+/// Whether retrying the registration is pointless. `node_alive` clears when the old lease expires, and operators can fix other
+/// errors, but 400 and 422 mean that the request itself is wrong.
+fn is_final(error: &ControlError) -> bool {
+    matches!(error.status(), Some(400 | 413 | 422)) || error.code() == Some("last_copy")
+}
+
+/// Whether the control nodes don't know the session's incarnation.
+fn is_unknown(error: &ControlError) -> bool {
+    error.status() == Some(404) || error.code() == Some("stale_incarnation")
+}

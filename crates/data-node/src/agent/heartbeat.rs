@@ -1,0 +1,170 @@
+//! The heartbeat loop.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use ruvector_cluster_protocol::ids::{Revision, ShardId};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, Heartbeat, HeartbeatRequest, HeldShard};
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::{AgentError, Session, SessionEnd, is_unknown};
+
+/// How often a heartbeat lists all copies, in milliseconds (docs/internals/design.md, "Commands and batches").
+const FULL_EVERY_MS: u64 = 60_000;
+
+/// A heartbeat for new primaries is delayed this long, so that it covers all primaries that start within that time.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
+
+/// The state of this node's copies that the control nodes have acknowledged. Heartbeats list only what differs from it.
+#[derive(Default)]
+struct Acknowledged {
+    /// `None` for a copy whose last listing got no response: the control nodes may have the old or the new state.
+    copies: BTreeMap<ShardId, Option<HeldShard>>,
+    /// When all copies were last listed.
+    full_at: Option<Instant>,
+    /// The control nodes asked for a full list.
+    want_all: bool,
+}
+
+impl Session<'_> {
+    /// Sends a heartbeat at each interval, until the session ends. Also sends one immediately when this node has become a shard's
+    /// primary and persisted the epoch, because the control nodes keep the replaced copies until they learn that.
+    pub(super) async fn heartbeats(&self) -> Result<SessionEnd, AgentError> {
+        let mut ticks = tokio::time::interval(Duration::from_millis(self.heartbeat_interval_ms));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut acknowledged = Acknowledged::default();
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => {}
+                () = self.agent.lease.renewal_requested() => tokio::time::sleep(BATCH_DELAY).await,
+            }
+            // If the response showed that the node was behind, send another heartbeat once it has caught up. Only that one
+            // reports the installed revision, which the leader needs to mark a down node as alive.
+            while let Beat::CaughtUp = match self.heartbeat(&mut acknowledged).await? {
+                Ok(beat) => beat,
+                Err(ended) => return Ok(ended),
+            } {}
+        }
+    }
+
+    /// Has the host persist the session's incarnation. Runs separately from heartbeats, so that a slow disk doesn't delay the
+    /// lease. Never returns.
+    pub(super) async fn store_incarnation(&self) -> Infallible {
+        let mut is_logged = false;
+        loop {
+            match self.agent.host.store_incarnation(self.incarnation).await {
+                Ok(true) => break,
+                Err(error) if !std::mem::replace(&mut is_logged, true) => {
+                    tracing::warn!(node = %self.agent.config.node, %error, "trying again");
+                }
+                Ok(false) | Err(_) => {}
+            }
+            tokio::time::sleep(Duration::from_millis(self.heartbeat_interval_ms)).await;
+        }
+        self.is_stored.store(true, Ordering::Relaxed);
+        self.agent.lease.renew_soon();
+        std::future::pending().await
+    }
+
+    async fn heartbeat(
+        &self,
+        acknowledged: &mut Acknowledged,
+    ) -> Result<Result<Beat, SessionEnd>, AgentError> {
+        // Read the revision first, so that the state of the copies reflects at least these assignments.
+        let installed = self.installer.revision();
+        let now = self.agent.host.held();
+        acknowledged.want_all |= self.list_all.swap(false, Ordering::Relaxed);
+        let full = acknowledged.want_all
+            || acknowledged.full_at.is_none_or(|at| at.elapsed() >= Duration::from_millis(FULL_EVERY_MS))
+            || acknowledged
+                .copies
+                .keys()
+                .any(|shard| now.binary_search_by_key(shard, |held| held.id).is_err());
+        let shards: Vec<HeldShard> = now
+            .iter()
+            .filter(|held| full || acknowledged.copies.get(&held.id) != Some(&Some(**held)))
+            .copied()
+            .collect();
+        // Until a response arrives, the listed state counts as unknown. So it is listed again, even if it reverts to the last
+        // acknowledged state.
+        shards.iter().for_each(|held| acknowledged.mark_unknown(held.id));
+        let request = HeartbeatRequest {
+            incarnation: self.incarnation,
+            installed_revision: installed,
+            partial: !full,
+            shards,
+            disk_free_bytes: self.agent.host.disk_free_bytes(),
+        };
+        let mut request = FullHeartbeat::from(Heartbeat::new(request, self.agent.host.trouble()));
+        request.disk_total_bytes = self.agent.host.disk_total_bytes();
+        request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);
+        // Counting the lease from the first attempt is conservative.
+        let sent_ms = self.agent.clock.boot_ms();
+        let (attempt_ms, call_ms) = self.timeouts_ms();
+        let node = &self.agent.config.node;
+        let answered = match self.agent.control.send_heartbeat(node, &request, attempt_ms, call_ms).await {
+            Ok(answered) => answered,
+            Err(error) if is_unknown(&error) => return Ok(Err(SessionEnd::Unknown)),
+            Err(error) => {
+                tracing::warn!(%node, %error, "a heartbeat was not answered");
+                return Ok(Ok(Beat::Unanswered));
+            }
+        };
+        let answer = answered.body;
+        self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by));
+        if !self.agent.generation_is_current(answer.generation).await {
+            return Ok(Ok(Beat::Unanswered));
+        }
+        self.agent.lease.granted(sent_ms, answer.lease_ms, answer.assigned_revision);
+        acknowledged.set(now, full, answer.want_all);
+        self.catch_up_after(installed, answer.assigned_revision, answered.by).await
+    }
+
+    /// Returns the timeouts of one attempt and of a whole heartbeat. After half an interval without a response, the next control
+    /// node is tried.
+    pub(super) fn timeouts_ms(&self) -> (u64, u64) {
+        let attempt_ms = (self.heartbeat_interval_ms / 2).max(5);
+        (attempt_ms, attempt_ms.saturating_mul(2 * self.agent.control.coordinators() as u64))
+    }
+
+    /// Fetches assignments if the heartbeat's response names a newer revision.
+    async fn catch_up_after(
+        &self,
+        sent_installed: Revision,
+        assigned: Revision,
+        by: usize,
+    ) -> Result<Result<Beat, SessionEnd>, AgentError> {
+        if sent_installed >= assigned {
+            return Ok(Ok(Beat::Answered));
+        }
+        if let Some(ended) = self.catch_up(assigned, by).await? {
+            return Ok(Err(ended));
+        }
+        let caught_up = self.installer.revision() >= assigned;
+        Ok(Ok(if caught_up { Beat::CaughtUp } else { Beat::Answered }))
+    }
+}
+
+impl Acknowledged {
+    fn mark_unknown(&mut self, shard: ShardId) {
+        self.copies.insert(shard, None);
+    }
+
+    fn set(&mut self, sent: Vec<HeldShard>, full: bool, want_all: bool) {
+        if full {
+            self.full_at = Some(Instant::now());
+        }
+        self.copies = sent.into_iter().map(|held| (held.id, Some(held))).collect();
+        self.want_all = want_all;
+    }
+}
+
+/// The result of a heartbeat.
+enum Beat {
+    Unanswered,
+    Answered,
+    /// The node was behind when it sent the heartbeat, and has caught up.
+    CaughtUp,
+}

@@ -1,0 +1,196 @@
+//! Long-polls for assignments, and installs them sequentially.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ruvector_cluster_protocol::control::{Backoff, ControlError};
+use ruvector_cluster_protocol::ids::{Incarnation, Revision, ShardId};
+use ruvector_cluster_protocol::wire::{Assignment, AssignmentsResponse, Role};
+use tokio::sync::{Mutex, watch};
+
+use super::{AgentError, AssignmentUpdate, Session, SessionEnd, is_unknown};
+
+/// The agent exits after this many consecutive failures to install assignments.
+const MAX_INSTALL_FAILURES: u32 = 100;
+
+/// The installed assignments. The lock is held during an installation, which serializes installations.
+pub(super) struct Installer {
+    incarnation: Incarnation,
+    in_force: Mutex<InForce>,
+    revision: watch::Sender<Revision>,
+}
+
+#[derive(Default)]
+struct InForce {
+    revision: Revision,
+    assignments: Arc<BTreeMap<ShardId, Assignment>>,
+    failures: u32,
+}
+
+/// The result of installing a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Installed {
+    /// The assignments are installed, or changed nothing.
+    Yes,
+    /// They are older than the installed ones, or from an older generation.
+    Older,
+    /// The host failed. The assignments have to be fetched again.
+    Failed,
+    /// They are for a later incarnation of the node.
+    Unknown,
+}
+
+impl Installer {
+    pub(super) fn new(incarnation: Incarnation) -> Self {
+        Self { incarnation, in_force: Mutex::default(), revision: watch::channel(Revision(0)).0 }
+    }
+
+    /// Returns the installed revision.
+    pub(super) fn revision(&self) -> Revision {
+        *self.revision.borrow()
+    }
+
+    /// Subscribes to the installed revision.
+    pub(super) fn revisions(&self) -> watch::Receiver<Revision> {
+        self.revision.subscribe()
+    }
+
+    /// Returns the installed assignments.
+    pub(super) async fn assignments(&self) -> Arc<BTreeMap<ShardId, Assignment>> {
+        self.in_force.lock().await.assignments.clone()
+    }
+}
+
+impl Session<'_> {
+    /// Long-polls for assignments until the session ends. Always polls the control node that currently responds to heartbeats.
+    /// Otherwise a control node that hangs with open connections would delay new assignments for half a minute.
+    pub(super) async fn poll_assignments(&self) -> Result<SessionEnd, AgentError> {
+        let mut backoff = Backoff::new(20, 1_000);
+        let mut since = Revision(0);
+        let mut answering = self.answering.subscribe();
+        loop {
+            let node = &self.agent.config.node;
+            let wait_ms = self.agent.config.poll_wait_ms;
+            let at = *answering.borrow_and_update();
+            let answered = tokio::select! {
+                answered = self.agent.control.assignments(node, since, wait_ms, at) => answered,
+                // The sender lives as long as the session, so this is never an error.
+                _ = answering.changed() => {
+                    since = self.installer.revision();
+                    continue;
+                }
+            };
+            match answered {
+                Ok(answered) => match self.install(answered.body).await? {
+                    Installed::Yes => {
+                        backoff = Backoff::new(20, 1_000);
+                        since = self.installer.revision();
+                        continue;
+                    }
+                    Installed::Unknown => return Ok(SessionEnd::Unknown),
+                    Installed::Older | Installed::Failed => since = self.installer.revision(),
+                },
+                Err(error) if is_unknown(&error) => return Ok(SessionEnd::Unknown),
+                Err(error) => {
+                    tracing::debug!(%node, %error, "assignments could not be read");
+                    // A compacted revision has no delta, so fetch the whole set.
+                    since = if is_compacted(&error) { Revision(0) } else { self.installer.revision() };
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(backoff.next_ms())).await;
+        }
+    }
+
+    /// Fetches assignments of at least the revision `assigned`. Tries the control node `by` first, since it returned that
+    /// revision.
+    pub(super) async fn catch_up(
+        &self,
+        assigned: Revision,
+        by: usize,
+    ) -> Result<Option<SessionEnd>, AgentError> {
+        let mut since = self.installer.revision();
+        let mut backoff = Backoff::new(10, 200);
+        while self.installer.revision() < assigned {
+            match self.agent.control.assignments(&self.agent.config.node, since, 0, Some(by)).await {
+                Ok(answered) => match self.install(answered.body).await? {
+                    Installed::Unknown => return Ok(Some(SessionEnd::Unknown)),
+                    Installed::Yes | Installed::Older | Installed::Failed => {
+                        since = self.installer.revision()
+                    }
+                },
+                Err(error) if is_unknown(&error) => return Ok(Some(SessionEnd::Unknown)),
+                Err(error) if is_compacted(&error) => since = Revision(0),
+                // The next heartbeat's response names the revision again, and the fetch is then retried at that control node.
+                Err(_) => return Ok(None),
+            }
+            if self.installer.revision() < assigned {
+                tokio::time::sleep(Duration::from_millis(backoff.next_ms())).await;
+            }
+        }
+        Ok(None)
+    }
+
+    async fn install(&self, answer: AssignmentsResponse) -> Result<Installed, AgentError> {
+        let mut in_force = self.installer.in_force.lock().await;
+        if answer.incarnation > self.installer.incarnation {
+            return Ok(Installed::Unknown);
+        }
+        let current = answer.incarnation == self.installer.incarnation
+            && self.agent.generation_is_current(answer.generation).await;
+        if !current || answer.revision < in_force.revision {
+            return Ok(Installed::Older);
+        }
+        let update = in_force.merge(answer);
+        let is_news =
+            !update.changed.is_empty() || !update.removed.is_empty() || in_force.revision == Revision(0);
+        if is_news {
+            self.agent.memory.note_assignments(&self.agent.config.node, &update).await;
+        }
+        if is_news && let Err(error) = self.agent.host.install(&update).await {
+            in_force.failures += 1;
+            tracing::error!(node = %self.agent.config.node, %error, "assignments could not be put in force");
+            return if in_force.failures < MAX_INSTALL_FAILURES {
+                Ok(Installed::Failed)
+            } else {
+                Err(error.into())
+            };
+        }
+        in_force.failures = 0;
+        let leads = |all: &BTreeMap<ShardId, Assignment>, shard: &ShardId| {
+            all.get(shard).is_some_and(|assignment| assignment.role == Role::Primary)
+        };
+        let leads_more = update
+            .changed
+            .iter()
+            .any(|shard| leads(&update.all, shard) && !leads(&in_force.assignments, shard));
+        in_force.revision = update.revision;
+        in_force.assignments = update.all;
+        self.agent.lease.installed(update.revision);
+        self.installer.revision.send_replace(update.revision);
+        if leads_more {
+            self.agent.lease.renew_soon();
+        }
+        Ok(Installed::Yes)
+    }
+}
+
+impl InForce {
+    /// Merges `answer` into the installed assignments. A delta from an older revision works too, since it has the latest state of
+    /// each shard that it lists.
+    fn merge(&self, answer: AssignmentsResponse) -> AssignmentUpdate {
+        let mut all = if answer.full { BTreeMap::new() } else { self.assignments.as_ref().clone() };
+        for shard in &answer.removed {
+            all.remove(shard);
+        }
+        all.extend(answer.assignments.into_iter().map(|assignment| (assignment.shard, assignment)));
+        let changed = all.iter().filter(|(shard, now)| self.assignments.get(shard) != Some(now));
+        let changed = changed.map(|(shard, _)| *shard).collect();
+        let removed = self.assignments.keys().filter(|shard| !all.contains_key(shard)).copied().collect();
+        AssignmentUpdate { revision: answer.revision, all: Arc::new(all), changed, removed }
+    }
+}
+
+fn is_compacted(error: &ControlError) -> bool {
+    error.status() == Some(410)
+}

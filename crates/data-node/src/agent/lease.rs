@@ -1,0 +1,187 @@
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use mutants::{Mutant, is_on};
+use ruvector_cluster_protocol::clock::Clock;
+use ruvector_cluster_protocol::ids::{Incarnation, Revision};
+use tokio::sync::Notify;
+
+/// The maximum number of grants that wait for assignments. Usually there are few: one per heartbeat until the node has caught up,
+/// and only the newest for each revision. Beyond this limit the oldest is dropped, which can only shorten the lease.
+const MAX_PENDING_GRANTS: usize = 64;
+
+/// The lease of one session, following rule 4 of docs/internals/design.md, "Leases". It reads no clock: callers pass times in
+/// milliseconds of the boot clock.
+#[derive(Clone, Debug, Default, Hash)]
+pub struct Lease {
+    installed: Revision,
+    until_ms: u64,
+    pending: Vec<Grant>,
+}
+
+#[derive(Clone, Copy, Debug, Hash)]
+struct Grant {
+    assigned: Revision,
+    until_ms: u64,
+}
+
+impl Lease {
+    /// Records a grant of `lease_ms` in response to a heartbeat that was sent at `sent_ms`. The grant takes effect once the
+    /// assignments of revision `assigned` are installed.
+    pub fn granted(&mut self, sent_ms: u64, lease_ms: u64, assigned: Revision) {
+        let grant = Grant { assigned, until_ms: sent_ms.saturating_add(lease_ms) };
+        if assigned <= self.installed || is_on(Mutant::GrantBeforeInstalled) {
+            self.until_ms = self.until_ms.max(grant.until_ms);
+            return;
+        }
+        match self.pending.iter_mut().find(|held| held.assigned == assigned) {
+            Some(held) => held.until_ms = held.until_ms.max(grant.until_ms),
+            None => {
+                if self.pending.len() == MAX_PENDING_GRANTS {
+                    self.pending.remove(0);
+                }
+                self.pending.push(grant);
+            }
+        }
+    }
+
+    /// Records that the assignments of `revision` are installed. Grants that waited for them take effect, counted from when their
+    /// heartbeat was sent.
+    pub fn installed(&mut self, revision: Revision) {
+        self.installed = self.installed.max(revision);
+        let (now_count, still_wait) = self.pending.iter().partition(|grant| grant.assigned <= self.installed);
+        let now_count: Vec<Grant> = now_count;
+        self.pending = still_wait;
+        for grant in now_count {
+            self.until_ms = self.until_ms.max(grant.until_ms);
+        }
+    }
+
+    /// Returns the lease expiry, or 0 until the first grant takes effect.
+    pub fn until_ms(&self) -> u64 {
+        self.until_ms
+    }
+
+    /// Returns the revision of the installed assignments.
+    pub fn installed_revision(&self) -> Revision {
+        self.installed
+    }
+
+    /// Whether the lease is valid at `now_ms`. The expiry time itself is excluded.
+    pub fn runs(&self, now_ms: u64) -> bool {
+        now_ms < self.until_ms
+    }
+}
+
+/// A shared handle to the node's lease, for all code that serves requests. Cloning is cheap.
+#[derive(Clone)]
+pub struct LeaseWatch {
+    clock: Arc<dyn Clock>,
+    held: Arc<Mutex<(Incarnation, Lease)>>,
+    renewal: Arc<Notify>,
+}
+
+impl LeaseWatch {
+    /// Creates a handle without a lease.
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, held: Arc::default(), renewal: Arc::default() }
+    }
+
+    /// Whether the current session's lease is valid now. A primary checks this right before it responds.
+    pub fn runs(&self) -> bool {
+        let now_ms = self.clock.boot_ms();
+        self.held().1.runs(now_ms)
+    }
+
+    /// Returns the lease expiry on the boot clock, or 0 if there is no lease.
+    pub fn until_ms(&self) -> u64 {
+        self.held().1.until_ms()
+    }
+
+    /// Returns the session's incarnation, or 0 if there is no session.
+    pub fn incarnation(&self) -> Incarnation {
+        self.held().0
+    }
+
+    /// Requests a heartbeat before the interval is over.
+    pub(crate) fn renew_soon(&self) {
+        self.renewal.notify_one();
+    }
+
+    /// Waits for [`LeaseWatch::renew_soon`].
+    pub(crate) async fn renewal_requested(&self) {
+        self.renewal.notified().await;
+    }
+
+    pub(crate) fn reset(&self) {
+        *self.held() = (Incarnation(0), Lease::default());
+    }
+
+    pub(crate) fn begin(&self, incarnation: Incarnation) {
+        *self.held() = (incarnation, Lease::default());
+    }
+
+    pub(crate) fn granted(&self, sent_ms: u64, lease_ms: u64, assigned: Revision) {
+        self.held().1.granted(sent_ms, lease_ms, assigned);
+    }
+
+    pub(crate) fn installed(&self, revision: Revision) {
+        self.held().1.installed(revision);
+    }
+
+    fn held(&self) -> MutexGuard<'_, (Incarnation, Lease)> {
+        // Every method leaves the state valid, so a panic elsewhere does no harm here.
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lease_counts_from_heartbeat_send_time() {
+        let mut lease = Lease::default();
+        assert!(!lease.runs(0), "there is none before the first grant");
+        lease.installed(Revision(5));
+        lease.granted(100, 4_000, Revision(5));
+        assert!(lease.runs(4_099));
+        assert!(!lease.runs(4_100), "over at its end");
+    }
+
+    #[test]
+    fn grant_waits_for_its_assignments() {
+        let mut lease = Lease::default();
+        lease.installed(Revision(5));
+        lease.granted(100, 4_000, Revision(5));
+        lease.granted(1_100, 4_000, Revision(9));
+        lease.granted(2_100, 4_000, Revision(12));
+        assert_eq!(lease.until_ms(), 4_100, "a node that is behind is not extended");
+        lease.installed(Revision(10));
+        assert_eq!(lease.until_ms(), 5_100);
+        lease.installed(Revision(12));
+        assert_eq!(lease.until_ms(), 6_100);
+    }
+
+    #[test]
+    fn late_response_does_not_shorten_lease() {
+        let mut lease = Lease::default();
+        lease.granted(2_000, 4_000, Revision(0));
+        lease.granted(1_000, 4_000, Revision(0));
+        assert_eq!(lease.until_ms(), 6_000);
+        lease.installed(Revision(7));
+        lease.installed(Revision(6));
+        assert_eq!(lease.installed_revision(), Revision(7));
+    }
+
+    #[test]
+    fn pending_grants_are_bounded_and_newest_kept() {
+        let mut lease = Lease::default();
+        for n in 1..=200 {
+            lease.granted(n, 4_000, Revision(n));
+        }
+        lease.installed(Revision(100));
+        assert_eq!(lease.until_ms(), 0, "those were dropped");
+        lease.installed(Revision(200));
+        assert_eq!(lease.until_ms(), 4_200);
+    }
+}

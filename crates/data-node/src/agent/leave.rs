@@ -1,0 +1,119 @@
+//! Graceful shutdown: the node ends its lease early and reports that, so that no other node has to wait for the lease to expire.
+//!
+//! 1. Requests in flight complete while heartbeats continue ([`ShardHost::finish`](super::ShardHost::finish)).
+//! 2. The lease ends, and the node serves nothing under it from then on.
+//! 3. The node reports that it has stopped. The control nodes mark it down immediately. They promote in-sync copies on other
+//!    nodes, and primaries stop waiting for its copies.
+//! 4. The node keeps responding to other nodes until its assignments show that none waits for it.
+//!
+//! Steps 3 and 4 only save time. If the report is lost, the other nodes wait for the lease to expire, as after a crash.
+
+use std::time::Duration;
+
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{Assignment, Heartbeat, HeartbeatRequest};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::{AgentError, Session, SessionEnd};
+
+/// How long a node that has ended its lease waits for others to take over.
+const LEAVE_WAIT: Duration = Duration::from_secs(2);
+
+/// Timeout for reading the assignments, since an installation may hang.
+const READ_WAIT: Duration = Duration::from_millis(500);
+/// Timeout for completing the requests in flight, since the host may hang.
+const FINISH_WAIT: Duration = Duration::from_secs(15);
+
+/// The report is retried for at least this long, however short the heartbeat interval is. Unlike a heartbeat, it has no successor.
+const MIN_REPORT_MS: u64 = 1_500;
+/// The interval at which the report is repeated, since a new leader may not have it.
+const REPORT_AGAIN: Duration = Duration::from_millis(500);
+
+impl Session<'_> {
+    /// Sends heartbeats until the session ends, or until the node has left after `shutdown`.
+    pub(super) async fn heartbeats_until(
+        &self,
+        shutdown: &CancellationToken,
+    ) -> Result<SessionEnd, AgentError> {
+        let finished = async {
+            shutdown.cancelled().await;
+            let is_followed = timeout(READ_WAIT, self.is_followed()).await.unwrap_or(true);
+            if timeout(FINISH_WAIT, self.agent.host.finish(is_followed)).await.is_err() {
+                tracing::warn!(node = %self.agent.config.node, "some requests were not finished in time");
+            }
+        };
+        tokio::select! {
+            ended = self.heartbeats() => return ended,
+            () = finished => {}
+        }
+        self.agent.lease.reset();
+        self.agent.host.pause().await;
+        if timeout(LEAVE_WAIT, self.leave()).await.is_err() {
+            tracing::warn!(node = %self.agent.config.node, "other nodes may still wait for this one, which stops");
+        }
+        Ok(SessionEnd::Stopped)
+    }
+
+    /// Reports the end of the lease, and waits until other nodes have taken over.
+    async fn leave(&self) {
+        while self.report_stop().await && timeout(REPORT_AGAIN, self.until_unfollowed()).await.is_err() {}
+    }
+
+    /// Reports the end of the lease. Returns whether the control nodes accepted that. Older builds don't, and wait for the lease
+    /// to expire.
+    async fn report_stop(&self) -> bool {
+        let request = HeartbeatRequest {
+            incarnation: self.incarnation,
+            installed_revision: self.installer.revision(),
+            partial: true,
+            // The final positions become checkpoints.
+            shards: self.agent.host.held(),
+            disk_free_bytes: None,
+        };
+        let mut trouble = self.agent.host.trouble();
+        trouble.stopped = true;
+        let request = Heartbeat::new(request, trouble);
+        let (attempt_ms, call_ms) = self.timeouts_ms();
+        let node = &self.agent.config.node;
+        match self
+            .agent
+            .control
+            .report_heartbeat(node, &request, attempt_ms, call_ms.max(MIN_REPORT_MS))
+            .await
+        {
+            Ok(answered) => {
+                // Switch the long poll for assignments to the control node that responded.
+                self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by));
+                answered.body.lease_ms == 0
+            }
+            Err(error) => {
+                tracing::warn!(%node, %error, "the control nodes don't know that this node stops");
+                false
+            }
+        }
+    }
+
+    /// Returns once no other node waits for this one.
+    async fn until_unfollowed(&self) {
+        let mut revisions = self.installer.revisions();
+        while self.is_followed().await {
+            if revisions.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Whether another node can take over a shard from this one, or waits for a copy here.
+    async fn is_followed(&self) -> bool {
+        let assignments = self.installer.assignments().await;
+        assignments.values().any(|assignment| has_followers(assignment, &self.agent.config.node))
+    }
+}
+
+/// Whether `node` and another node that is up are both in sync. That other node waits for `node`, or is to become primary.
+fn has_followers(assignment: &Assignment, node: &NodeId) -> bool {
+    let is_in_sync = |other: &NodeId| assignment.in_sync.contains(other);
+    is_in_sync(node)
+        && assignment.copies.iter().any(|copy| copy.node != *node && !copy.down && is_in_sync(&copy.node))
+}

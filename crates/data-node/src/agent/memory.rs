@@ -1,0 +1,229 @@
+//! What a data node persists about its cluster, in case the control nodes are replaced or restored.
+//!
+//! - The control nodes that it has discovered. It tries them after a restart, when the configured ones may be gone.
+//! - The data nodes that it has shared a shard with, and the magnitude of its epochs. From these a restored cluster learns which
+//!   nodes joined after the backup, and which epochs are already used.
+//!
+//! Invariant: a new peer is persisted before the assignments that name it are installed, and so before it can receive a write.
+//!
+//! Caveat: if the file can't be written, the node logs that and continues. A full disk must not keep it from giving up copies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use ruvector_cluster_protocol::control::ControlClient;
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision};
+use ruvector_cluster_protocol::wire::NodeHistory;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+use super::AssignmentUpdate;
+
+const FILE: &str = "cluster.json";
+
+/// Only a restore raises epochs by this much. Storing each epoch would add an fsync to every failover.
+const EPOCH_JUMP: u64 = 1 << 31;
+
+/// The content of the file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Stored {
+    cluster_id: Option<String>,
+    /// The configured control nodes. If the operator configures different ones, `control_nodes` is ignored.
+    seeds: Vec<String>,
+    control_nodes: Vec<String>,
+    epoch: Epoch,
+    peers: BTreeMap<NodeId, Revision>,
+}
+
+/// One data node's record of its cluster. Without a directory, it lasts only as long as the process.
+#[derive(Default)]
+pub(super) struct Memory {
+    file: Option<PathBuf>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    stored: Stored,
+    /// The peers in the last assignments.
+    assigned_with: BTreeSet<NodeId>,
+    is_unsaved: bool,
+    /// The last write failed, which was logged.
+    is_failing: bool,
+}
+
+impl Memory {
+    /// Reads the file in `dir`, and passes the control nodes in it to `control`. Blocks.
+    pub(super) fn open(dir: &Path, control: &ControlClient) -> Self {
+        let file = dir.join(FILE);
+        let read = fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<Stored>(&bytes)?));
+        let stored = read.unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(file = %file.display(), %error, "the file can't be read, and will be written again");
+            }
+            Stored::default()
+        });
+        if stored.seeds == control.seeds() && control.members().is_empty() {
+            control.set_members(&stored.control_nodes);
+        }
+        Self { file: Some(file), state: Mutex::new(State { stored, ..State::default() }) }
+    }
+
+    /// Returns the history for a restored cluster, without the generation.
+    pub(super) async fn history(&self) -> NodeHistory {
+        let Stored { cluster_id, epoch, peers, .. } = self.state.lock().await.stored.clone();
+        let mut history = NodeHistory::default();
+        (history.cluster_id, history.epoch, history.peers) = (cluster_id, epoch, peers);
+        history
+    }
+
+    /// Records the cluster that the node has registered with. Clears the history on joining a different cluster that was never
+    /// restored.
+    pub(super) async fn note_cluster(&self, cluster_id: &str, generation: u64) {
+        let mut state = self.state.lock().await;
+        state.assigned_with.clear();
+        if state.stored.cluster_id.as_deref() != Some(cluster_id) {
+            if generation <= 1 {
+                (state.stored.epoch, state.stored.peers) = Default::default();
+            }
+            (state.stored.cluster_id, state.is_unsaved) = (Some(cluster_id.to_owned()), true);
+        }
+    }
+
+    /// Stores the peers and the epochs of assignments that are about to be installed.
+    pub(super) async fn note_assignments(&self, own: &NodeId, update: &AssignmentUpdate) {
+        let copies = update.all.values().flat_map(|assignment| &assignment.copies);
+        let peers: BTreeSet<&NodeId> = copies.map(|copy| &copy.node).filter(|node| *node != own).collect();
+        let epoch = update.all.values().map(|assignment| assignment.epoch).max().unwrap_or_default();
+        let mut state = self.state.lock().await;
+        let State { stored, assigned_with, is_unsaved, .. } = &mut *state;
+        for peer in peers.iter().filter(|peer| !assigned_with.contains(**peer)) {
+            stored.peers.insert((*peer).clone(), update.revision);
+            *is_unsaved = true;
+        }
+        *assigned_with = peers.into_iter().cloned().collect();
+        while stored.peers.len() > NodeHistory::MAX_PEERS {
+            let oldest =
+                stored.peers.iter().min_by_key(|(_, revision)| **revision).map(|(peer, _)| peer.clone());
+            stored.peers.retain(|peer, _| Some(peer) != oldest.as_ref());
+        }
+        if epoch.0 > stored.epoch.0.saturating_add(EPOCH_JUMP) {
+            (stored.epoch, *is_unsaved) = (epoch, true);
+        }
+        self.save(&mut state).await;
+    }
+
+    /// Stores the control nodes that `control` knows, and whatever else is not on disk yet.
+    pub(super) async fn note_control_nodes(&self, control: &ControlClient) {
+        let (seeds, members) = (control.seeds(), control.members());
+        let mut state = self.state.lock().await;
+        if (&seeds, &members) != (&state.stored.seeds, &state.stored.control_nodes) {
+            (state.stored.seeds, state.stored.control_nodes, state.is_unsaved) = (seeds, members, true);
+        }
+        self.save(&mut state).await;
+    }
+
+    async fn save(&self, state: &mut State) {
+        let Some(file) = self.file.as_ref().filter(|_| state.is_unsaved) else { return };
+        let (path, stored) = (file.clone(), state.stored.clone());
+        let written = tokio::task::spawn_blocking(move || write(&path, &stored)).await;
+        let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
+        if let (Err(error), false) = (&written, state.is_failing) {
+            tracing::warn!(file = %file.display(), %error, "the file can't be written, trying again");
+        }
+        (state.is_unsaved, state.is_failing) = (written.is_err(), written.is_err());
+    }
+}
+
+fn write(file: &Path, stored: &Stored) -> io::Result<()> {
+    // The write of a session that has ended may still be in flight.
+    static WRITING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _writing = WRITING.lock();
+    let temporary = file.with_extension("new");
+    let mut out = File::create(&temporary)?;
+    out.write_all(&serde_json::to_vec_pretty(stored)?)?;
+    out.sync_all()?;
+    fs::rename(&temporary, file)?;
+    file.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use ruvector_cluster_protocol::control::ControlOptions;
+    use ruvector_cluster_protocol::ids::{Incarnation, ShardId};
+    use ruvector_cluster_protocol::wire::{Assignment, CopyInfo, Role};
+
+    use super::*;
+
+    fn client(seed: &str) -> ControlClient {
+        ControlClient::new(ControlOptions::new(vec![seed.to_owned()])).unwrap()
+    }
+
+    fn update(revision: u64, epoch: u64, nodes: &[&str]) -> AssignmentUpdate {
+        let copy = |node: &&str| CopyInfo {
+            node: node.parse().unwrap(),
+            addr: "127.0.0.1:1".to_owned(),
+            incarnation: Incarnation(1),
+            role: Role::Replica,
+            down: false,
+        };
+        let assignment = Assignment {
+            shard: ShardId(0),
+            epoch: Epoch(epoch),
+            founding: false,
+            role: Role::Replica,
+            in_sync_version: 1,
+            in_sync: Vec::new(),
+            copies: nodes.iter().map(copy).collect(),
+            migration: None,
+        };
+        let all = Arc::new(BTreeMap::from([(ShardId(0), assignment)]));
+        AssignmentUpdate { revision: Revision(revision), all, changed: Vec::new(), removed: Vec::new() }
+    }
+
+    #[tokio::test]
+    async fn learned_control_nodes_survive_a_restart_unless_the_seeds_change() {
+        let (dir, control) = (tempfile::tempdir().unwrap(), client("127.0.0.1:1"));
+        let memory = Memory::open(dir.path(), &control);
+        control.set_members(&["http://127.0.0.1:2".to_owned()]);
+        memory.note_control_nodes(&control).await;
+        for (seed, members) in [("127.0.0.1:1", vec!["http://127.0.0.1:2"]), ("127.0.0.1:3", vec![])] {
+            let control = client(seed);
+            Memory::open(dir.path(), &control);
+            assert_eq!(control.members(), members);
+        }
+    }
+
+    #[tokio::test]
+    async fn former_peers_and_epoch_jumps_survive_a_restart_and_a_restore() {
+        let (dir, control, own) =
+            (tempfile::tempdir().unwrap(), client("127.0.0.1:1"), "d0".parse().unwrap());
+        let memory = Memory::open(dir.path(), &control);
+        memory.note_cluster("c1", 1).await;
+        memory.note_assignments(&own, &update(5, 1, &["d0", "d1"])).await;
+        memory.note_assignments(&own, &update(9, 1 << 40, &["d0", "d1", "d2"])).await;
+        memory.note_assignments(&own, &update(12, (1 << 40) + 1, &["d0"])).await;
+
+        let memory = Memory::open(dir.path(), &control);
+        memory.note_cluster("c1-r7-0", 2).await;
+        let history = memory.history().await;
+        let peers: Vec<_> =
+            history.peers.iter().map(|(node, revision)| (node.as_str(), revision.0)).collect();
+        assert_eq!((peers, history.epoch), (vec![("d1", 5), ("d2", 9)], Epoch(1 << 40)));
+        memory.note_cluster("another", 1).await;
+        assert!(memory.history().await.peers.is_empty());
+    }
+
+    #[tokio::test]
+    async fn damaged_file_is_replaced() {
+        let (dir, control) = (tempfile::tempdir().unwrap(), client("127.0.0.1:1"));
+        fs::write(dir.path().join(FILE), "{").unwrap();
+        Memory::open(dir.path(), &control).note_control_nodes(&control).await;
+        assert!(fs::read_to_string(dir.path().join(FILE)).unwrap().contains("127.0.0.1:1"));
+    }
+}

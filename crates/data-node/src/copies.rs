@@ -1,0 +1,211 @@
+//! The shell around a data node's replicas: tasks, queues, timers and I/O.
+//!
+//! [`Copies`] holds all copies of a node, and runs a task for each. A task feeds events to its shard's
+//! [`Replica`](crate::replica::Replica) and executes the effects: store actions, messages to other copies, reports and responses.
+//! The shell makes no decisions itself.
+//!
+//! All dependencies are injected ([`Parts`] and a [`NodeStore`]), so that a real data node and a simulated one with an in-memory
+//! disk run the same code. The node supplies the transport. It passes other nodes' messages to [`Copies::message`], and client
+//! requests to [`Copies::write`] and [`Copies::read_with`]. The [`Agent`](crate::agent::Agent) drives the rest
+//! ([`ShardHost`](crate::agent::ShardHost)).
+//!
+//! Invariants:
+//! 1. A replica receives events one at a time, in arrival order. Results of its own effects take priority over incoming requests.
+//!    Its store actions are executed in order.
+//! 2. Before each event, the replica receives the current lease expiry. The exceptions are assignments and the loss of the lease,
+//!    since a lease that was granted with an assignment must not arrive before it.
+//! 3. Assignments are acknowledged once every replica has applied its own. From then on nothing is served under older ones.
+//! 4. When a session ends, the outcome of its pending reports is unknown. Later results for them are ignored.
+//! 5. The result of a client's read is returned only if the replica confirms it after the store was read.
+//!
+//! Caveats: a client counts as disconnected when its future is dropped, which the task notices at its next tick. The shell uses
+//! only the injected runtime and clock, draws no random numbers, and never iterates in hash order.
+
+mod blocking;
+mod failing;
+mod handle;
+mod health;
+mod host;
+mod outcome;
+mod outside;
+mod store;
+mod task;
+#[cfg(test)]
+mod tests;
+mod worker;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ruvector_cluster_protocol::clock::Clock;
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
+use tokio::sync::oneshot;
+
+use crate::agent::{HostError, LeaseWatch, Reporter};
+use crate::replica::Status;
+use crate::replica::event::{Operation, Refusal, Reply};
+use crate::replica::wire::{Answer, Request, Write};
+pub use blocking::{Blocking, BlockingStore};
+pub use failing::Failing;
+use handle::{CopyHandle, PendingReply};
+pub use outcome::Outcome;
+pub use outside::{Messenger, Spawn, TokioSpawn};
+pub use store::{Carried, CopySize, CopyStore, DiskAge, Idle, NodeStore, PutOff, group_of};
+use task::Input;
+
+/// The maximum attempts of a read. An attempt fails if the primary loses its authority between reading and responding.
+const MAX_READ_TRIES: usize = 3;
+
+/// The environment that all copies of a node share.
+pub struct Parts {
+    /// The node.
+    pub node: NodeId,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+    /// The node's lease.
+    pub lease: LeaseWatch,
+    /// The queue for reports.
+    pub reporter: Reporter,
+    /// The transport to other data nodes.
+    pub messenger: Arc<dyn Messenger>,
+    /// The runtime for tasks.
+    pub spawn: Arc<dyn Spawn>,
+}
+
+/// The copies of a node.
+pub struct Copies<N: NodeStore> {
+    parts: Arc<Parts>,
+    store: N,
+    /// One handle for each shard that is or was assigned, or has a copy.
+    all: Mutex<BTreeMap<ShardId, Arc<CopyHandle<N::Copy>>>>,
+    assigned: Mutex<BTreeSet<ShardId>>,
+    /// The counts of served requests as of the last heartbeat.
+    counted: Mutex<host::Counted>,
+    /// The incarnation that the control cluster knew to be on this disk at the last registration.
+    incarnation_to_reach: AtomicU64,
+}
+
+impl<N: NodeStore> Copies<N> {
+    /// Opens all copies in `store`.
+    ///
+    /// # Errors
+    /// If the copies can't be listed or opened.
+    pub async fn open(parts: Parts, store: N) -> Result<Arc<Self>, HostError> {
+        let found = store.shards().await?;
+        let copies = Arc::new(Self {
+            parts: Arc::new(parts),
+            store,
+            all: Mutex::default(),
+            assigned: Mutex::default(),
+            counted: Mutex::default(),
+            incarnation_to_reach: AtomicU64::new(0),
+        });
+        for shard in found {
+            copies.start(shard).await?;
+        }
+        Ok(copies)
+    }
+
+    /// Returns the status of each replica as of its last event, ordered by shard.
+    pub fn statuses(&self) -> Vec<(ShardId, Status)> {
+        self.all().into_iter().map(|(shard, handle)| (shard, handle.published.status())).collect()
+    }
+
+    /// Returns the size of the copy of `shard`, or `None` if there is no readable copy.
+    pub fn size(&self, shard: ShardId) -> Option<CopySize> {
+        self.get(shard)?.store.size()
+    }
+
+    /// Closes all copies. Their tasks keep running until the process exits, but their store actions may fail from now on.
+    pub async fn close(&self) {
+        for (_, handle) in self.all() {
+            handle.store.close().await;
+        }
+    }
+
+    /// Handles a message from the node of another copy, and returns the response.
+    pub async fn message(&self, shard: ShardId, from: NodeId, request: Request) -> Answer {
+        let Some(handle) = self.get(shard) else { return Answer::NoCopy };
+        let (answer, answered) = oneshot::channel();
+        handle.send(Input::Message { from, request, answer }).await;
+        answered.await.unwrap_or(Answer::NoCopy)
+    }
+
+    /// Applies `writes` in order, if this node is primary. Their positions are ignored. Each write succeeds or fails
+    /// independently. `epoch` is the epoch that the request was routed by.
+    pub async fn write(
+        &self,
+        shard: ShardId,
+        epoch: Option<Epoch>,
+        writes: Vec<Write>,
+    ) -> Vec<Outcome<Position>> {
+        let Some(handle) = self.get(shard) else {
+            return writes.iter().map(|_| Outcome::nowhere()).collect();
+        };
+        let operation = |write: Write| Operation::Write { key: write.key, value: write.value };
+        let replies: Vec<PendingReply> =
+            writes.into_iter().map(|write| handle.request(epoch, operation(write))).collect();
+        let mut outcomes = Vec::with_capacity(replies.len());
+        for reply in replies {
+            outcomes.push(Outcome::of_write(reply.receive().await));
+        }
+        outcomes
+    }
+
+    /// Runs `read` on the store of `shard`, if this node is primary. The result is returned only if the replica confirms it.
+    /// `read` returns `None` if the copy can't be read. `epoch` is the epoch that the request was routed by.
+    pub async fn read_with<T, F, R>(&self, shard: ShardId, epoch: Option<Epoch>, read: F) -> Outcome<T>
+    where
+        F: Fn(Arc<N::Copy>) -> R,
+        R: Future<Output = Option<T>>,
+    {
+        let Some(handle) = self.get(shard) else { return Outcome::nowhere() };
+        for _ in 0..MAX_READ_TRIES {
+            let led = match handle.request(epoch, Operation::Read).receive().await {
+                Reply::ReadAt { epoch } => epoch,
+                // A read changes nothing, so its outcome is never unknown.
+                Reply::Refused(Refusal::OutcomeUnknown) => return Outcome::Unavailable,
+                Reply::Refused(refusal) => return refusal.into(),
+                Reply::Written { .. } => {
+                    debug_assert!(false, "a read was answered as a write");
+                    return Outcome::Unavailable;
+                }
+            };
+            let Some(body) = read(handle.store.clone()).await else {
+                handle.check_store();
+                return Outcome::Unavailable;
+            };
+            if handle.confirms_read(led).await {
+                return Outcome::Done { epoch: led, body };
+            }
+        }
+        Outcome::Unavailable
+    }
+
+    fn get(&self, shard: ShardId) -> Option<Arc<CopyHandle<N::Copy>>> {
+        unpoison(&self.all).get(&shard).cloned()
+    }
+
+    /// Returns all handles, ordered by shard.
+    fn all(&self) -> Vec<(ShardId, Arc<CopyHandle<N::Copy>>)> {
+        unpoison(&self.all).iter().map(|(shard, handle)| (*shard, handle.clone())).collect()
+    }
+
+    /// Starts the task of a shard, unless it is running. Only `open` and later the agent call this, never concurrently.
+    async fn start(&self, shard: ShardId) -> Result<Arc<CopyHandle<N::Copy>>, HostError> {
+        if let Some(handle) = self.get(shard) {
+            return Ok(handle);
+        }
+        let store = self.store.open(shard).await?;
+        let handle = Arc::new(CopyHandle::start(self.parts.clone(), shard, store).await);
+        unpoison(&self.all).insert(shard, handle.clone());
+        Ok(handle)
+    }
+}
+
+fn unpoison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Every change leaves the data valid, so a panic elsewhere does no harm here.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

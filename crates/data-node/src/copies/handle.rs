@@ -1,0 +1,115 @@
+//! The handle of a copy's task, for the rest of the node.
+
+use std::sync::Arc;
+
+use ruvector_cluster_protocol::ids::{Epoch, ShardId};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::Parts;
+use super::health::Health;
+use super::store::CopyStore;
+use super::task::{CopyTask, Input, Published};
+use super::worker::{self, Tended};
+use crate::replica::event::{Operation, Refusal, Reply, ReportOutcome};
+use crate::replica::{Limits, Replica, ReportId};
+
+/// The capacity of a task's request queue. The replica has its own bounded queue in addition.
+const MAX_QUEUED: usize = 4_096;
+/// How long a request waits for a primary that can't serve yet, in milliseconds. It is shorter than a request's timeout, so that
+/// the sender can route the request again, perhaps to the next primary.
+const HOLD_MS: u64 = 2_000;
+
+/// The task of one copy, and its store.
+pub(super) struct CopyHandle<S> {
+    pub(super) store: Arc<S>,
+    pub(super) published: Arc<Published>,
+    pub(super) health: Arc<Health>,
+    changes: watch::Sender<()>,
+    requests: mpsc::Sender<Input>,
+    /// Results of the replica's own effects, which the task processes first.
+    completions: mpsc::UnboundedSender<Input>,
+}
+
+impl<S: CopyStore> CopyHandle<S> {
+    /// Starts the tasks of `shard` over its opened store.
+    pub(super) async fn start(parts: Arc<Parts>, shard: ShardId, store: S) -> Self {
+        let found = store.found().await;
+        let failing = store.failing().filter(|_| found.is_err());
+        let is_unread = failing.is_some();
+        let found = found.unwrap_or_else(|error| {
+            if !is_unread {
+                tracing::error!(%shard, %error, "the copy can't be used");
+            }
+            None
+        });
+        let limits = Limits { hold_ms: HOLD_MS, ..Limits::default() };
+        let replica = Replica::new(parts.node.clone(), shard, limits, found);
+        let replica = if is_unread { replica.unread() } else { replica };
+        let store = Arc::new(store);
+        let (requests, queued) = mpsc::channel(MAX_QUEUED);
+        let (completions, completed) = mpsc::unbounded_channel();
+        let (actions, to_store) = mpsc::unbounded_channel();
+        let (changes, changed) = watch::channel(());
+        let health = Health::new(shard, parts.lease.clone(), completions.clone());
+        if is_unread {
+            health.set_stuck(failing);
+        }
+        let tended = Tended { store: store.clone(), health: health.clone() };
+        let storing = worker::run(tended.clone(), is_unread, to_store, completions.clone(), changes.clone());
+        parts.spawn.spawn(&format!("shard {shard}'s store"), Box::pin(storing));
+        let tending = worker::tend(tended, parts.clock.clone(), changed);
+        parts.spawn.spawn(&format!("shard {shard}'s store, tended"), Box::pin(tending));
+        let task = CopyTask::new(parts.clone(), shard, replica, actions, completions.clone());
+        let published = task.published();
+        parts.spawn.spawn(&format!("shard {shard}"), Box::pin(task.run(queued, completed)));
+        Self { store, published, health, changes, requests, completions }
+    }
+
+    /// Checks the store's health after a client's read failed, and triggers its recovery.
+    pub(super) fn check_store(&self) {
+        let failing = self.store.failing();
+        if failing.is_some() {
+            self.health.set_store_failing(failing);
+            self.changes.send_replace(());
+        }
+    }
+
+    /// Passes the outcome of a report on to the task, ahead of requests.
+    pub(super) fn reported(&self, report: ReportId, outcome: ReportOutcome) {
+        if self.completions.send(Input::Reported(report, outcome)).is_err() {
+            tracing::debug!("the shard's task has ended");
+        }
+    }
+
+    /// Queues `input`, waiting for capacity. If the task has exited, `input` is dropped together with its response channel.
+    pub(super) async fn send(&self, input: Input) {
+        if self.requests.send(input).await.is_err() {
+            tracing::debug!("the shard's task has ended");
+        }
+    }
+
+    /// Queues a client's operation. It is refused if the queue is full.
+    pub(super) fn request(&self, epoch: Option<Epoch>, operation: Operation) -> PendingReply {
+        let (reply, answered) = oneshot::channel();
+        let queued = self.requests.try_send(Input::Client { epoch, operation, reply });
+        PendingReply(queued.is_ok().then_some(answered))
+    }
+
+    /// Whether the result of a read under `epoch` may be returned to the client.
+    pub(super) async fn confirms_read(&self, epoch: Epoch) -> bool {
+        let (answer, answered) = oneshot::channel();
+        self.send(Input::ConfirmRead { epoch, answer }).await;
+        answered.await.unwrap_or(false)
+    }
+}
+
+/// The pending reply to a client's operation; `None` if the queue was full. Dropping this counts as a client disconnect.
+pub(super) struct PendingReply(Option<oneshot::Receiver<Reply>>);
+
+impl PendingReply {
+    pub(super) async fn receive(self) -> Reply {
+        let Some(answered) = self.0 else { return Reply::Refused(Refusal::Unavailable) };
+        // The task exits only with the node, and it is then unknown how far the operation got.
+        answered.await.unwrap_or(Reply::Refused(Refusal::OutcomeUnknown))
+    }
+}

@@ -1,0 +1,407 @@
+//! The task that runs one shard's [`Replica`]. It feeds events to the replica one at a time, and executes its effects.
+//!
+//! There are two queues. Results of the replica's own effects (store actions, calls, reports) have priority. Their number is
+//! bounded by what the replica has in flight. Incoming requests come second.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ruvector_cluster_protocol::fail_point::{self, Go};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
+use ruvector_cluster_protocol::wire::{Assignment, NodeAddr, PEER_AHEAD, Phase, Report, SET_BACK};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::MissedTickBehavior;
+
+use super::Parts;
+use crate::replica::event::{Effect, Event, Operation, Reply, ReportOutcome};
+use crate::replica::store::{StoreAction, StoreResult, StoreState};
+use crate::replica::wire::{Answer, Request};
+use crate::replica::{CallId, OpId, Replica, ReportId, Status, Ticket};
+
+/// The interval of the replica's ticks.
+const TICK: Duration = Duration::from_millis(50);
+
+/// An input of a shard's task.
+pub(super) enum Input {
+    Assigned(Box<Assignment>, oneshot::Sender<()>),
+    /// The shard's checkpoint from a registration; `None` if the whole disk was rolled back.
+    Checkpoint(Option<Position>, oneshot::Sender<()>),
+    Unassigned(oneshot::Sender<()>),
+    LeaseLost(oneshot::Sender<()>),
+    /// Start no more requests, and acknowledge once no write is in flight.
+    Finish(oneshot::Sender<()>),
+    Client {
+        epoch: Option<Epoch>,
+        operation: Operation,
+        reply: oneshot::Sender<Reply>,
+    },
+    ConfirmRead {
+        epoch: Epoch,
+        answer: oneshot::Sender<bool>,
+    },
+    Message {
+        from: NodeId,
+        request: Request,
+        answer: oneshot::Sender<Answer>,
+    },
+    Answered(CallId, Option<Answer>),
+    Stored(OpId, StoreResult),
+    /// The store began to fail, or works again.
+    StoreFails(bool),
+    /// The state of a copy whose store could not be opened at first.
+    Found(Option<StoreState>),
+    Reported(ReportId, ReportOutcome),
+}
+
+/// The state that a shard's task publishes for the rest of the node.
+pub(super) struct Published {
+    status: Mutex<Status>,
+    /// Requests served since the start.
+    pub(super) reads: AtomicU64,
+    pub(super) writes: AtomicU64,
+    /// The copy is rolled back and still in the in-sync set, or could not be checked yet.
+    pub(super) may_be_set_back: AtomicBool,
+}
+
+impl Published {
+    /// Returns the replica's status as of the last event.
+    pub(super) fn status(&self) -> Status {
+        self.lock().clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Status> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The response channel of a waiting sender.
+enum Waiter {
+    Client(oneshot::Sender<Reply>),
+    Node(oneshot::Sender<Answer>),
+}
+
+impl Waiter {
+    fn is_gone(&self) -> bool {
+        match self {
+            Self::Client(waiter) => waiter.is_closed(),
+            Self::Node(waiter) => waiter.is_closed(),
+        }
+    }
+}
+
+pub(super) struct CopyTask {
+    parts: Arc<Parts>,
+    shard: ShardId,
+    replica: Replica,
+    actions: mpsc::UnboundedSender<(OpId, StoreAction)>,
+    /// The task's own queue for the results of effects.
+    completions: mpsc::UnboundedSender<Input>,
+    published: Arc<Published>,
+    waiters: BTreeMap<Ticket, Waiter>,
+    /// Reports of this session without an outcome yet.
+    reports: BTreeSet<ReportId>,
+    last_ticket: u64,
+    /// The lease expiry that the replica last received.
+    lease_until_ms: u64,
+    /// The last assignment. If the store could not be opened at first, it is replayed to the replica once the store opens.
+    assigned: Option<Box<Assignment>>,
+    /// Acknowledgements of [`Input::Finish`], to be sent once no write is in flight.
+    finishing: Vec<oneshot::Sender<()>>,
+    age_logged_under: Epoch,
+}
+
+impl CopyTask {
+    /// Creates the task of `shard`. It sends store actions to `actions`. The results of all effects return through `completions`.
+    pub(super) fn new(
+        parts: Arc<Parts>,
+        shard: ShardId,
+        replica: Replica,
+        actions: mpsc::UnboundedSender<(OpId, StoreAction)>,
+        completions: mpsc::UnboundedSender<Input>,
+    ) -> Self {
+        let published = Published {
+            status: Mutex::new(replica.status()),
+            reads: AtomicU64::new(0),
+            writes: AtomicU64::new(0),
+            may_be_set_back: AtomicBool::new(false),
+        };
+        Self {
+            parts,
+            shard,
+            replica,
+            actions,
+            completions,
+            published: Arc::new(published),
+            waiters: BTreeMap::new(),
+            reports: BTreeSet::new(),
+            last_ticket: 0,
+            lease_until_ms: 0,
+            assigned: None,
+            finishing: Vec::new(),
+            age_logged_under: Epoch(0),
+        }
+    }
+
+    pub(super) fn published(&self) -> Arc<Published> {
+        self.published.clone()
+    }
+
+    /// Runs until the node drops the handle, or the store's task has ended.
+    pub(super) async fn run(
+        mut self,
+        mut requests: mpsc::Receiver<Input>,
+        mut completions: mpsc::UnboundedReceiver<Input>,
+    ) {
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while !self.actions.is_closed() {
+            tokio::select! {
+                biased;
+                Some(input) = completions.recv() => self.take(input),
+                _ = ticks.tick() => self.tick(),
+                input = requests.recv() => match input {
+                    Some(input) => self.take(input),
+                    None => return,
+                },
+            }
+        }
+        // Without the store's task, requests that wait for the store would never complete. If the process is exiting, it drops
+        // this task during the sleep, before the error is logged.
+        tokio::time::sleep(TICK).await;
+        tracing::error!(shard = %self.shard, "the shard's store task has ended, and so does the shard's");
+    }
+
+    fn take(&mut self, input: Input) {
+        match input {
+            Input::Assigned(assignment, done) => self.assign(assignment, done),
+            Input::Checkpoint(checkpoint, done) => self.require(checkpoint, done),
+            Input::Unassigned(done) => {
+                self.assigned = None;
+                self.step(Event::Unassigned);
+                self.answer(done, ());
+            }
+            Input::LeaseLost(done) => {
+                self.lease_until_ms = 0;
+                self.step(Event::LeaseLost);
+                for report in std::mem::take(&mut self.reports) {
+                    self.step(Event::Reported { report, outcome: ReportOutcome::Unknown });
+                }
+                self.answer(done, ());
+            }
+            Input::Finish(done) => {
+                self.replica.finish();
+                self.finishing.push(done);
+            }
+            Input::Client { epoch, operation, reply } => {
+                let ticket = self.wait(Waiter::Client(reply));
+                self.step(Event::Client { ticket, epoch, operation });
+            }
+            Input::ConfirmRead { epoch, answer } => {
+                self.update_lease();
+                let confirmed = self.replica.confirms_read(epoch, self.parts.clock.boot_ms());
+                self.published.reads.fetch_add(u64::from(confirmed), Ordering::Relaxed);
+                self.answer(answer, confirmed);
+            }
+            Input::Message { from, request, answer } => {
+                if matches!(request, Request::Chunk { .. }) {
+                    fail_point::pass("asked", "chunk");
+                }
+                let ticket = self.wait(Waiter::Node(answer));
+                self.step(Event::Request { ticket, from, request });
+            }
+            Input::Answered(call, Some(answer)) => self.step(Event::Answer { call, answer }),
+            Input::Answered(call, None) => self.step(Event::CallFailed(call)),
+            Input::Stored(op, result) => self.step(Event::Stored { op, result }),
+            Input::StoreFails(fails) => {
+                let now_ms = self.parts.clock.boot_ms();
+                let replica = &mut self.replica;
+                let effects = if fails { replica.store_fails(now_ms) } else { replica.store_works(now_ms) };
+                self.carry_out(effects);
+            }
+            Input::Found(found) => {
+                let effects = self.replica.store_found(self.parts.clock.boot_ms(), found);
+                self.carry_out(effects);
+                if let Some(assignment) = self.assigned.clone() {
+                    self.step(Event::Assigned(assignment));
+                }
+            }
+            Input::Reported(report, outcome) => {
+                if self.reports.remove(&report) {
+                    self.step(Event::Reported { report, outcome });
+                }
+            }
+        }
+        self.acknowledge_finish();
+        self.publish();
+    }
+
+    fn assign(&mut self, assignment: Box<Assignment>, done: oneshot::Sender<()>) {
+        if let Some(migration) = assignment.migration.as_ref() {
+            fail_point::pass("assigned", migration.phase.name());
+        }
+        self.assigned = Some(assignment.clone());
+        self.step(Event::Assigned(assignment));
+        self.answer(done, ());
+    }
+
+    fn require(&mut self, checkpoint: Option<Position>, done: oneshot::Sender<()>) {
+        match checkpoint {
+            Some(checkpoint) => self.replica.require(checkpoint),
+            None => self.replica.mark_set_back(),
+        }
+        self.answer(done, ());
+    }
+
+    fn acknowledge_finish(&mut self) {
+        if !self.finishing.is_empty() && !self.replica.has_writes_under_way() {
+            std::mem::take(&mut self.finishing).into_iter().for_each(|done| self.answer(done, ()));
+        }
+    }
+
+    fn tick(&mut self) {
+        let gone: Vec<Ticket> = self.waiters.iter().filter(|(_, w)| w.is_gone()).map(|(t, _)| *t).collect();
+        for ticket in gone {
+            if let Some(Waiter::Client(_)) = self.waiters.remove(&ticket) {
+                self.step(Event::ClientGone(ticket));
+            }
+        }
+        self.step(Event::Tick);
+        // The tick may have timed out overdue writes.
+        self.acknowledge_finish();
+        self.publish();
+    }
+
+    fn wait(&mut self, waiter: Waiter) -> Ticket {
+        self.last_ticket += 1;
+        let ticket = Ticket(self.last_ticket);
+        self.waiters.insert(ticket, waiter);
+        ticket
+    }
+
+    /// Passes the current lease expiry to the replica, if the lease was extended.
+    fn update_lease(&mut self) {
+        let until_ms = self.parts.lease.until_ms();
+        if until_ms > self.lease_until_ms {
+            self.lease_until_ms = until_ms;
+            let effects = self.replica.step(self.parts.clock.boot_ms(), Event::LeaseUntil(until_ms));
+            self.carry_out(effects);
+        }
+    }
+
+    fn step(&mut self, event: Event) {
+        // An assignment that revokes the primary role must arrive before the lease that was granted with it. The agent applies a
+        // grant only once this task has processed the assignments that the grant names.
+        if !matches!(event, Event::Assigned(_) | Event::LeaseLost) {
+            self.update_lease();
+        }
+        if !matches!(event, Event::Tick) {
+            tracing::trace!(node = %self.parts.node, shard = %self.shard, ?event, "an event");
+        }
+        let effects = self.replica.step(self.parts.clock.boot_ms(), event);
+        self.carry_out(effects);
+    }
+
+    fn carry_out(&mut self, effects: Vec<Effect>) {
+        for effect in effects {
+            tracing::trace!(node = %self.parts.node, shard = %self.shard, ?effect, "an effect");
+            match effect {
+                Effect::Store { op, action } => {
+                    if self.actions.send((op, action)).is_err() {
+                        tracing::debug!(shard = %self.shard, "nothing is stored any more");
+                    }
+                }
+                Effect::Send { call, to, request } => self.send(call, to, request),
+                Effect::Answer { ticket, answer } => {
+                    if let Some(Waiter::Node(waiter)) = self.waiters.remove(&ticket) {
+                        self.answer(waiter, answer);
+                    }
+                }
+                Effect::Reply { ticket, reply } => {
+                    let written = matches!(reply, Reply::Written { .. });
+                    self.published.writes.fetch_add(u64::from(written), Ordering::Relaxed);
+                    if let Some(Waiter::Client(waiter)) = self.waiters.remove(&ticket) {
+                        self.answer(waiter, reply);
+                    }
+                }
+                Effect::Report { report, body } => self.report(report, body),
+            }
+        }
+    }
+
+    fn send(&self, call: CallId, to: NodeAddr, request: Request) {
+        let (parts, completions, shard) = (self.parts.clone(), self.completions.clone(), self.shard);
+        let sending = async move {
+            let answer = parts.messenger.message(&to, shard, &parts.node, request).await;
+            if completions.send(Input::Answered(call, answer)).is_err() {
+                tracing::trace!(%shard, "an answer came after the shard's task ended");
+            }
+        };
+        self.parts.spawn.spawn("a message", Box::pin(sending));
+    }
+
+    fn report(&mut self, report: ReportId, body: Report) {
+        let incarnation = self.parts.lease.incarnation();
+        self.reports.insert(report);
+        self.log_age(&body);
+        let is_sent = fail_point::pass("report", point_of(&body)) == Go::On;
+        let is_queued =
+            is_sent && incarnation > Incarnation(0) && self.parts.reporter.send(incarnation, report.0, body);
+        if !is_queued && self.completions.send(Input::Reported(report, ReportOutcome::Unknown)).is_err() {
+            tracing::trace!(shard = %self.shard, "the shard's task has ended");
+        }
+    }
+
+    /// Logs once for each epoch that the copy is older than it should be.
+    fn log_age(&mut self, report: &Report) {
+        let (shard, position) = (self.shard, self.replica.status().position);
+        let is_new = self.age_logged_under < report.epoch;
+        match report.error.as_deref() {
+            Some(SET_BACK) if is_new => tracing::error!(
+                %shard, ?position,
+                "the copy is older than the cluster remembers it, and does not serve: was the disk restored from a snapshot or a \
+                 backup? Another in-sync copy replaces it; if there is none, see `ruvector-cluster health`"
+            ),
+            Some(PEER_AHEAD) if is_new => {
+                tracing::info!(%shard, ?position, "another copy has a longer log, and is to become primary");
+            }
+            Some(_) | None => return,
+        }
+        self.age_logged_under = report.epoch;
+    }
+
+    /// Sends a response, if the sender is still waiting. Publishes the replica's status first, so that others see the state that
+    /// the response is based on.
+    fn answer<T>(&self, waiter: oneshot::Sender<T>, answer: T) {
+        self.publish();
+        if waiter.send(answer).is_err() {
+            tracing::trace!(shard = %self.shard, "the sender no longer waits for the answer");
+        }
+    }
+
+    fn publish(&self) {
+        let (now, shard, node) = (self.replica.status(), self.shard, &self.parts.node);
+        self.published.may_be_set_back.store(self.replica.may_be_set_back(), Ordering::Release);
+        let mut published = self.published.lock();
+        if (now.role, now.epoch, now.serving) != (published.role, published.epoch, published.serving) {
+            let Status { role, epoch, serving, .. } = &now;
+            tracing::debug!(%node, %shard, ?role, %epoch, serving, "the replica's status changed");
+        }
+        if published.begins && !now.begins {
+            self.parts.lease.renew_soon();
+        }
+        *published = now;
+    }
+}
+
+/// Returns the name of the fail point for a report.
+fn point_of(report: &Report) -> &'static str {
+    match report.phase {
+        _ if report.in_sync_set.is_some() => "in_sync_set",
+        Some(Phase::Copying) if !report.done && report.error.is_none() => "bytes",
+        Some(phase) => phase.name(),
+        None if report.retired => "retired",
+        None => "lost",
+    }
+}

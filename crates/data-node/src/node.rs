@@ -1,0 +1,389 @@
+//! A complete data node, except for two parts that its author supplies: a shard's database ([`ShardStore`]) and an HTTP server.
+//!
+//! ```text
+//!   clients ---> your server ---> DataNode::write, read, delete, search --.
+//!   other nodes -> your server -> DataNode::answer_peer                   |
+//!                                                                         v
+//!   control nodes <--- agent ---> copies <--- gateway: here, or to the primary over HTTP/2
+//!                                   |
+//!                                 kept: a journal, then your ShardStore
+//! ```
+//!
+//! [`DataNode::open`] opens the data directory and all copies in it. [`NodeTask::run`] registers the node and renews its lease
+//! while your server runs. This crate does the rest: routing by a cached map, replication, data transfer, fencing and reports.
+//!
+//! Your server must pass `POST /peer/v1/...` to [`DataNode::answer_peer`]. It must accept cleartext HTTP/2 (prior knowledge)
+//! there, since nodes multiplex their messages over one connection.
+//!
+//! Invariant: every response from a copy goes through [`Copies`](crate::copies::Copies), where the replica has to confirm it.
+//!
+//! Caveat: a node opened with [`DataNode::open`] serves any caller. [`DataNode::open_secure`] adds TLS and roles
+//! (docs/operating/security.md).
+
+mod addressing;
+mod admission;
+mod content;
+mod deletes;
+mod dir;
+mod directory;
+mod doors;
+mod gateway;
+mod host;
+mod kept;
+mod limits;
+mod monitoring;
+mod moving;
+mod opening;
+mod peer_error;
+mod peers;
+mod reach;
+mod request_error;
+mod row;
+mod serve;
+mod store;
+
+use std::collections::BTreeMap;
+use std::future::IntoFuture;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures::future::BoxFuture;
+use prometheus_client::metrics::histogram::Histogram;
+use ruvector_cluster_protocol::control::{ControlClient, ControlError};
+use ruvector_cluster_protocol::gossip::{Gossip, GossipConfig, Me, Reach, find_control_nodes};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId, Thousandths};
+use ruvector_cluster_protocol::router::Router;
+use ruvector_cluster_protocol::wire::RegisterRequest;
+use ruvector_cluster_security::Credentials;
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::{Agent, AgentError, HostError, LeaseWatch};
+use crate::copies::CopySize;
+use crate::replica::{Key, Status, Value};
+use crate::security::NodeSecurity;
+pub use crate::security::SecurityConfig;
+
+pub use dir::{DataDir, DataDirError, Identity};
+use directory::NodeCopies;
+pub use directory::{keep_cluster_id, keep_generation};
+use doors::Doors;
+use gateway::Gateway;
+pub use gateway::{HOLD_MS, MAX_VALUE_BYTES};
+pub use kept::{CopyError, Kept};
+pub use limits::{ReceivedBody, raise_open_files};
+pub use opening::OpenError;
+use peers::Peers;
+pub use request_error::{BatchError, GatewayError, Misdirected, RequestError};
+pub use row::{Row, Stamp, StoreFault};
+pub use store::{ShardStore, View};
+
+/// The path prefix of other data nodes' requests.
+pub const PEER_PATH: &str = "/peer/v1/";
+/// The maximum size of a request body, in bytes. Other data nodes send chunks and write batches as JSON with base64 values.
+pub const MAX_PEER_BODY_BYTES: usize = 64 << 20;
+
+/// The configuration of a data node.
+#[derive(Clone, Debug)]
+pub struct NodeConfig {
+    /// The node's name. The data directory is bound to it.
+    pub node_id: NodeId,
+    /// The `host:port` at which clients and other nodes reach it.
+    pub addr: String,
+    /// The `host:port` of control nodes. One reachable node is enough. With gossip, the address of any node of the cluster works.
+    pub coordinators: Vec<String>,
+    /// The directory of its shards. No other node may use it.
+    pub data_dir: PathBuf,
+    /// Failure domain above racks.
+    pub zone: Option<String>,
+    /// Failure domain above nodes.
+    pub rack: Option<String>,
+    /// Informational labels for operators.
+    pub labels: BTreeMap<String, String>,
+    /// Share of copies relative to other nodes; 1 by default.
+    pub capacity: Option<Thousandths>,
+    /// The bytes that the node may store. Defaults to the size of its disk.
+    pub capacity_bytes: Option<u64>,
+    /// Allows this directory to replace another directory of the same node, even if that loses copies.
+    pub accept_data_loss: bool,
+    /// The settings for gossip; `None` turns it off.
+    pub gossip: Option<NodeGossip>,
+}
+
+/// A data node's settings for gossip.
+#[derive(Clone, Debug)]
+pub struct NodeGossip {
+    /// The UDP address to listen on. It uses the port of the node's HTTP server, so that one address serves both.
+    pub listen: SocketAddr,
+    /// The addresses that gossip may send to.
+    pub reach: Reach,
+}
+
+impl NodeGossip {
+    /// Creates settings that listen on this address and gossip with all other nodes.
+    pub fn at(listen: SocketAddr) -> Self {
+        Self { listen, reach: Reach::default() }
+    }
+}
+
+impl NodeConfig {
+    /// Creates a configuration with the defaults. If `addr` is an IP address and a port, the node also gossips there. Otherwise
+    /// set [`NodeConfig::gossip`].
+    pub fn new<C: Into<String>>(
+        node_id: NodeId,
+        addr: impl Into<String>,
+        coordinators: impl IntoIterator<Item = C>,
+        data_dir: impl Into<PathBuf>,
+    ) -> Self {
+        let addr = addr.into();
+        let listen = addr.parse::<SocketAddr>().ok();
+        let listen = listen.filter(|addr| !addr.ip().is_unspecified() && addr.port() != 0);
+        Self {
+            node_id,
+            addr,
+            coordinators: coordinators.into_iter().map(Into::into).collect(),
+            data_dir: data_dir.into(),
+            zone: None,
+            rack: None,
+            labels: BTreeMap::new(),
+            capacity: None,
+            capacity_bytes: None,
+            accept_data_loss: false,
+            gossip: listen.map(NodeGossip::at),
+        }
+    }
+
+    fn registration(self, store_id: String) -> RegisterRequest {
+        let Self { addr, zone, rack, labels, capacity, capacity_bytes, accept_data_loss, .. } = self;
+        RegisterRequest { addr, store_id, zone, rack, labels, capacity, capacity_bytes, accept_data_loss }
+    }
+
+    fn gossip_config(&self, store_id: &str) -> Option<GossipConfig> {
+        let NodeGossip { listen, reach } = self.gossip.clone()?;
+        let me =
+            Me::Data { node: self.node_id.clone(), addr: self.addr.clone(), store_id: store_id.to_owned() };
+        let seeds = GossipConfig::seeds_of(self.coordinators.iter().map(String::as_str));
+        Some(GossipConfig { me, listen, advertise: self.addr.clone(), seeds, reach })
+    }
+}
+
+/// Why a node failed to start, or has stopped.
+#[derive(thiserror::Error)]
+pub enum NodeError {
+    /// The data directory can't be used.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// The copies in the data directory can't be opened.
+    #[error("the copies can't be opened")]
+    Copies(#[source] HostError),
+    /// HTTP can't be set up.
+    #[error("HTTP can't be set up")]
+    Http(#[source] reqwest::Error),
+    /// The client to the control nodes can't be set up.
+    #[error(transparent)]
+    Control(#[from] ControlError),
+    /// The server ended.
+    #[error("serving ended")]
+    Serving(#[source] io::Error),
+    /// The agent ended.
+    #[error(transparent)]
+    Agent(#[from] AgentError),
+}
+
+struct Inner<S: ShardStore> {
+    node_id: NodeId,
+    /// The host part of the node's address.
+    host: String,
+    copies: Arc<NodeCopies<S>>,
+    gateway: Gateway<S>,
+    router: Router,
+    peers: Peers,
+    security: Option<Arc<NodeSecurity>>,
+    for_agent: Arc<host::NodeHost<S>>,
+    lease: LeaseWatch,
+    write_seconds: Histogram,
+    /// The node's configuration as text.
+    settings: String,
+}
+
+/// A handle to a data node, for its HTTP server. Cloning is cheap.
+pub struct DataNode<S: ShardStore> {
+    inner: Arc<Inner<S>>,
+}
+
+impl<S: ShardStore> Clone for DataNode<S> {
+    fn clone(&self) -> Self {
+        Self { inner: self.inner.clone() }
+    }
+}
+
+/// One copy that the node holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HeldCopy {
+    /// Its shard.
+    pub shard: ShardId,
+    /// Its status.
+    pub status: Status,
+    /// Its size.
+    pub size: CopySize,
+}
+
+impl<S: ShardStore> DataNode<S> {
+    /// Writes each key, or deletes it if it has no value. Returns once all writes are durable on every in-sync copy. `epoch` is
+    /// the epoch that the client routed by, if any. If all keys belong to one shard, returns the epoch of the writes.
+    ///
+    /// # Errors
+    /// [`GatewayError`]. Some of the writes may have taken effect.
+    pub async fn write(
+        &self,
+        writes: Vec<(Key, Option<Value>)>,
+        epoch: Option<Epoch>,
+    ) -> Result<Option<Epoch>, GatewayError> {
+        Ok(self.try_write(writes, epoch).await?)
+    }
+
+    /// Like [`DataNode::write`], but the error identifies an exceeded limit and carries an HTTP status.
+    ///
+    /// # Errors
+    /// [`RequestError`]. If the request was attempted, some of the writes may have taken effect.
+    pub async fn try_write(
+        &self,
+        writes: Vec<(Key, Option<Value>)>,
+        epoch: Option<Epoch>,
+    ) -> Result<Option<Epoch>, RequestError> {
+        self.try_write_batch(writes, epoch).await.map_err(|failed| failed.error)
+    }
+
+    /// Like [`DataNode::try_write`], but the error shows which keys were written.
+    ///
+    /// # Errors
+    /// [`BatchError`].
+    pub async fn try_write_batch(
+        &self,
+        writes: Vec<(Key, Option<Value>)>,
+        epoch: Option<Epoch>,
+    ) -> Result<Option<Epoch>, BatchError> {
+        let begun = tokio::time::Instant::now();
+        let written = self.inner.gateway.write(writes, epoch).await?;
+        self.inner.write_seconds.observe(begun.elapsed().as_secs_f64());
+        Ok(written)
+    }
+
+    /// Reads `key` at its shard's primary. Returns the epoch of the read, and the value.
+    ///
+    /// # Errors
+    /// [`GatewayError`].
+    pub async fn read(
+        &self,
+        key: &Key,
+        epoch: Option<Epoch>,
+    ) -> Result<(Epoch, Option<Value>), GatewayError> {
+        Ok(self.try_read(key, epoch).await?)
+    }
+
+    /// Like [`DataNode::read`], but the error identifies an exceeded limit and carries an HTTP status.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub async fn try_read(
+        &self,
+        key: &Key,
+        epoch: Option<Epoch>,
+    ) -> Result<(Epoch, Option<Value>), RequestError> {
+        self.inner.gateway.read(key, epoch).await
+    }
+
+    /// Searches all shards, and returns each shard's result. Never returns partial results.
+    ///
+    /// # Errors
+    /// [`GatewayError::Unavailable`] if a shard could not be searched in time.
+    pub async fn search(&self, query: S::Query) -> Result<Vec<S::Found>, GatewayError> {
+        Ok(self.try_search(query).await?)
+    }
+
+    /// Like [`DataNode::search`], but the error identifies an exceeded limit and carries an HTTP status.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub async fn try_search(&self, query: S::Query) -> Result<Vec<S::Found>, RequestError> {
+        self.inner.gateway.search(query).await
+    }
+
+    /// Returns the node's TLS credentials, for its listener. Returns `None` in an open (unsecured) cluster.
+    pub fn credentials(&self) -> Option<Credentials> {
+        self.inner.security.as_ref().map(|security| security.credentials().clone())
+    }
+
+    /// Returns this node's readable copies, ordered by shard.
+    pub fn held(&self) -> Vec<HeldCopy> {
+        let copies = &self.inner.copies;
+        let readable = |(shard, status)| Some(HeldCopy { shard, status, size: copies.size(shard)? });
+        copies.statuses().into_iter().filter_map(readable).collect()
+    }
+
+    /// Returns the router, which holds the node's cached shard map.
+    pub fn router(&self) -> &Router {
+        &self.inner.router
+    }
+}
+
+/// The background work of an opened node: its agent, gossip and graceful shutdown.
+pub struct NodeTask<S: ShardStore> {
+    node: DataNode<S>,
+    agent: Agent,
+    doors: Doors,
+    /// The mutex is never locked. It only makes the future `Sync`.
+    reach_checks: Mutex<BoxFuture<'static, ()>>,
+    control: ControlClient,
+    gossip: Option<GossipConfig>,
+    stop: CancellationToken,
+}
+
+impl<S: ShardStore> NodeTask<S> {
+    /// Returns a token that is cancelled when your HTTP server must stop accepting connections. That is after the shutdown, once
+    /// other nodes have taken over. If the server stops earlier, other nodes briefly get refused connections.
+    pub fn closing(&self) -> CancellationToken {
+        self.doors.closing.clone()
+    }
+
+    /// Registers the node and serves until `shutdown` or an error. `server` runs your HTTP server. It must stop accepting
+    /// connections when [`closing`](NodeTask::closing) is cancelled, and return once the requests in flight have completed.
+    ///
+    /// After `shutdown`, the node completes the writes in flight, ends its lease and reports that, so that other nodes take over
+    /// immediately. Then the server closes, which may take 10 s. Finally the copies are flushed. If no other node has a copy, the
+    /// server closes first.
+    ///
+    /// Correctness does not depend on a graceful shutdown: after a crash, the other nodes wait until the lease has expired.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn run(
+        self,
+        shutdown: CancellationToken,
+        server: impl IntoFuture<Output = io::Result<()>>,
+    ) -> Result<(), NodeError> {
+        let Self { node, agent, doors, reach_checks, control, gossip, stop } = self;
+        let reach_checks = reach_checks.into_inner().unwrap_or_else(PoisonError::into_inner);
+        tokio::spawn(stop.clone().run_until_cancelled_owned(reach_checks));
+        if let Some(security) = node.inner.security.clone() {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(async move { security.run().await }));
+        }
+        if let Some(config) = gossip {
+            let map = node.inner.router.cache().clone();
+            // This task ends when the node has stopped, and gossip ends with it.
+            tokio::spawn(find_control_nodes(
+                Gossip::start_sealed(config, node.credentials()),
+                control,
+                map,
+                stop.clone(),
+            ));
+        }
+        // Stops the tasks even if this future is dropped early.
+        let _stop_on_drop = stop.clone().drop_guard();
+        let ended = doors::serve(agent, doors, shutdown, server.into_future()).await;
+        stop.cancel();
+        node.inner.copies.close().await;
+        ended
+    }
+}

@@ -1,0 +1,195 @@
+//! Addresses calls between data nodes by cluster and node.
+//!
+//! Network addresses outlive nodes. Containers and DHCP reassign them to other nodes, which may belong to another cluster and may
+//! even have the same name. So a *named call* has its cluster and node in the path, `/peer/v1/at/{cluster}/{node}/...`, and any
+//! other node rejects it with 421. The names are in the path because authors' servers pass on only the path and the body.
+//!
+//! Nodes of older builds respond to such a path with 404, and are then called at the plain path. If a node has accepted a named
+//! call before, a 404 has two possible causes: the node was downgraded, or it is dead and another server has its address. The
+//! control cluster knows which, since a downgraded node has registered again.
+//!
+//! Caveat: if an address passes from one node of an older build to another, the two can't be distinguished.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::{Node, NodeStatus};
+use tokio::time::Instant;
+
+/// After this time, named calls to a node of an older build are tried again, since it may have been upgraded.
+const OLDER_FOR: Duration = Duration::from_secs(60);
+
+/// The minimum interval between look-ups of one node in the control cluster. Callers retry at about this interval.
+const LOOK_UP_EVERY: Duration = Duration::from_millis(50);
+
+/// The node's cluster, and which other nodes understand named calls.
+#[derive(Debug, Default)]
+pub(super) struct Addressing(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    cluster: Option<Arc<str>>,
+    /// Nodes that have accepted a named call.
+    named: BTreeMap<NodeId, Named>,
+    /// Addresses that responded to a named call with 404, and when.
+    older: BTreeMap<String, Instant>,
+}
+
+#[derive(Debug, Default)]
+struct Named {
+    /// The map revision before the last named call that the node accepted. A later process registers at a higher revision.
+    revision: Revision,
+    /// When the node was last looked up in the control cluster.
+    looked_up: Option<Instant>,
+}
+
+/// The part of a call's path that names its cluster and its node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Way {
+    /// The path names both.
+    Named(String),
+    /// The path names neither: for older builds, and before this node knows its cluster.
+    Plain,
+}
+
+impl fmt::Display for Way {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Named(prefix) => f.write_str(prefix),
+            Self::Plain => Ok(()),
+        }
+    }
+}
+
+impl Addressing {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn belong_to(&self, cluster_id: &str) {
+        let mut state = self.state();
+        if state.cluster.as_deref() != Some(cluster_id) {
+            *state = State { cluster: Some(cluster_id.into()), ..State::default() };
+        }
+    }
+
+    /// Returns the cluster that this node belongs to, once it is known.
+    pub(super) fn cluster(&self) -> Option<Arc<str>> {
+        self.state().cluster.clone()
+    }
+
+    /// Returns the addressing to use for `node`.
+    pub(super) fn way_to(&self, node: &NodeId, addr: &str) -> Way {
+        let state = self.state();
+        let is_older = state.older.get(addr).is_some_and(|since| since.elapsed() < OLDER_FOR);
+        match &state.cluster {
+            Some(cluster) if !is_older => Way::Named(format!("at/{cluster}/{node}/")),
+            Some(_) | None => Way::Plain,
+        }
+    }
+
+    /// Handles a 404 response to a named call to `node`. Returns whether the responder can be that node, running an older build.
+    /// `look_up` reads the node from the control cluster. It is awaited only if the node has accepted a named call before.
+    pub(super) async fn is_older(
+        &self,
+        node: &NodeId,
+        addr: &str,
+        look_up: impl Future<Output = Option<Node>>,
+    ) -> bool {
+        if self.way_to(node, addr) == Way::Plain {
+            // A concurrent call has already determined this.
+            return true;
+        }
+        let answered_at = match self.state().named.get_mut(node) {
+            Some(named) if named.looked_up.is_some_and(|at| at.elapsed() < LOOK_UP_EVERY) => return false,
+            Some(named) => {
+                named.looked_up = Some(Instant::now());
+                Some(named.revision)
+            }
+            None => None,
+        };
+        if let Some(answered_at) = answered_at {
+            let has_restarted =
+                |row: Node| row.revision > answered_at && row.addr == addr && row.status != NodeStatus::Down;
+            if !look_up.await.is_some_and(has_restarted) {
+                return false;
+            }
+        }
+        // Keep the entry in `named`. Other changes to the row also raise its revision, so the check is repeated later.
+        let mut state = self.state();
+        state.older.retain(|_, since| since.elapsed() < OLDER_FOR);
+        state.older.insert(addr.to_owned(), Instant::now());
+        true
+    }
+
+    /// Records that `node` accepted a named call. `revision` is the map's revision before the call was sent.
+    pub(super) fn answered_named(&self, node: &NodeId, revision: Revision) {
+        let mut state = self.state();
+        if let Some(named) = state.named.get_mut(node) {
+            named.revision = named.revision.max(revision);
+        } else {
+            state.named.insert(node.clone(), Named { revision, looked_up: None });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    fn of_cluster() -> (Addressing, NodeId) {
+        let own = Addressing::default();
+        own.belong_to("c1");
+        (own, NodeId::new("d1").unwrap())
+    }
+
+    fn row(addr: &str, status: &str, revision: u64) -> Option<Node> {
+        let row = serde_json::json!({
+            "id": "d1", "addr": addr, "store_id": "s", "labels": {}, "capacity": 1, "status": status,
+            "intent": "schedulable", "incarnation": 2, "shards": [], "primaries": 0, "revision": revision,
+        });
+        Some(serde_json::from_value(row).unwrap())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_older_node_gets_plain_calls_for_a_while() {
+        let (own, d1) = of_cluster();
+        assert_eq!(Addressing::default().way_to(&d1, "a:1"), Way::Plain, "the own cluster is not known");
+        assert_eq!(own.way_to(&d1, "a:1").to_string(), "at/c1/d1/");
+        for _ in 0..2 {
+            assert!(own.is_older(&d1, "a:1", pending()).await);
+            assert_eq!(own.way_to(&d1, "a:1"), Way::Plain);
+        }
+        tokio::time::advance(OLDER_FOR).await;
+        assert_eq!(own.way_to(&d1, "a:1").to_string(), "at/c1/d1/", "it may have been upgraded");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn downgraded_node_gets_plain_calls_after_registering() {
+        let (own, d1) = of_cluster();
+        own.answered_named(&d1, Revision(7));
+        assert!(!own.is_older(&d1, "a:1", ready(row("a:1", "alive", 7))).await);
+        assert!(!own.is_older(&d1, "a:1", pending()).await, "look-ups are rate-limited");
+        tokio::time::advance(LOOK_UP_EVERY).await;
+        assert!(own.is_older(&d1, "a:1", ready(row("a:1", "alive", 8))).await);
+        assert_eq!(own.way_to(&d1, "a:1"), Way::Plain);
+        tokio::time::advance(OLDER_FOR).await;
+        assert!(!own.is_older(&d1, "a:1", ready(row("a:1", "down", 9))).await, "it has died since");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reused_address_never_gets_plain_calls() {
+        let (own, d1) = of_cluster();
+        own.answered_named(&d1, Revision(7));
+        for row in [row("a:1", "alive", 3), row("a:1", "down", 9), row("b:1", "alive", 9), None] {
+            tokio::time::advance(OLDER_FOR).await;
+            assert!(!own.is_older(&d1, "a:1", ready(row)).await);
+            assert_ne!(own.way_to(&d1, "a:1"), Way::Plain);
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The checks that each request passes before a data node acts on it.
+
+use bytes::Bytes;
+use futures::stream::Stream;
+use http::header::CONTENT_LENGTH;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName};
+use ruvector_cluster_protocol::control::{CLUSTER_ID, NODE_ID};
+use ruvector_cluster_protocol::origin::{self, AllowedOrigins};
+use ruvector_cluster_security::{Denied, Identity, Need, Peer, Proof};
+
+use super::limits::{self, ReceivedBody};
+use super::request_error::{Misdirected, RequestError};
+use super::store::ShardStore;
+use super::{DataNode, Inner, PEER_PATH};
+
+impl<S: ShardStore> DataNode<S> {
+    /// Reads the request body of a client or another node, within the node's limits. Rejects requests that are addressed to
+    /// another node, and cross-origin browser requests that would change data. Call this before doing anything else with the
+    /// request, and keep the returned body until you have responded.
+    ///
+    /// In a secure cluster, `GET` and `HEAD` require the reader role, and other methods the writer role. Paths under
+    /// [`PEER_PATH`] require a data node.
+    ///
+    /// # Errors
+    /// [`RequestError`]. The body is drained even on error, so that the client can read the response.
+    pub async fn receive<E>(
+        &self,
+        head: &Parts,
+        body: impl Stream<Item = Result<Bytes, E>>,
+    ) -> Result<ReceivedBody, RequestError> {
+        let need = match head.method {
+            _ if head.uri.path().starts_with(PEER_PATH) => Need::DataNode,
+            http::Method::GET | http::Method::HEAD => Need::Reader,
+            _ => Need::Writer,
+        };
+        self.receive_from(need, head, body).await
+    }
+
+    /// Like [`DataNode::receive`], for a route that requires a different role, such as [`Need::Reader`] for a search by `POST`.
+    ///
+    /// # Errors
+    /// The same as for `receive`.
+    pub async fn receive_from<E>(
+        &self,
+        need: Need,
+        head: &Parts,
+        body: impl Stream<Item = Result<Bytes, E>>,
+    ) -> Result<ReceivedBody, RequestError> {
+        let proof = Peer::proof(&head.headers, &head.extensions);
+        let revision =
+            || self.inner.security.as_ref().map(|security| security.credentials().roster().revision);
+        let judged_by = revision();
+        if let Err(denied) = self.admit(&proof, need).await {
+            limits::discard(body, 0).await;
+            return Err(denied.into());
+        }
+        let Inner { gateway, host, .. } = &*self.inner;
+        let length = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+        let body = limits::receive(&gateway.limits.rooms, head.uri.path(), length, body).await?;
+        // The token may have been revoked while the body arrived.
+        if revision() != judged_by {
+            self.admit(&proof, need).await?;
+        }
+        self.check_addressee(&head.headers)?;
+        origin::check(&head.method, &head.headers, &AllowedOrigins::default(), |page| page == host)?;
+        Ok(body)
+    }
+
+    /// Decodes a client's JSON body to plain UTF-8, as [`decode_json_body`](ruvector_cluster_protocol::decode_json_body) does, within the node's limits.
+    /// Keep the result until you have responded.
+    ///
+    /// # Errors
+    /// [`RequestError::Undecodable`] and [`RequestError::Overloaded`].
+    pub async fn decode_json(
+        &self,
+        headers: &HeaderMap,
+        body: ReceivedBody,
+    ) -> Result<ReceivedBody, RequestError> {
+        limits::decode_json(&self.inner.gateway.limits.rooms, headers, body).await
+    }
+
+    /// Handles another data node's `POST` under [`PEER_PATH`].
+    pub async fn answer_peer(&self, head: &Parts, body: &[u8]) -> http::Response<Bytes> {
+        self.answer_proved(&Peer::proof(&head.headers, &head.extensions), head.uri.path(), body).await
+    }
+
+    /// Like [`DataNode::answer_peer`], for open clusters. It can't identify the sender, so it rejects every request once security
+    /// is enforced. The [`PEER_PATH`] prefix of `path` is optional.
+    pub async fn answer(&self, path: &str, body: &[u8]) -> http::Response<Bytes> {
+        self.answer_proved(&Proof::default(), path, body).await
+    }
+
+    async fn answer_proved(&self, proof: &Proof, path: &str, body: &[u8]) -> http::Response<Bytes> {
+        let sender = match self.admit(proof, Need::DataNode).await {
+            Ok(sender) => sender,
+            Err(denied) => return RequestError::from(denied).response(),
+        };
+        let (gateway, answering) = (&self.inner.gateway, self.inner.answer(sender.as_ref(), path, body));
+        match gateway.limits.answer(path) {
+            Ok(None) => answering.await,
+            Ok(Some(_place)) => gateway.run_answer(answering).await,
+            Err(refused) => refused.response(),
+        }
+    }
+
+    async fn admit(&self, proof: &Proof, need: Need) -> Result<Option<Identity>, Denied> {
+        match &self.inner.security {
+            Some(security) => security.admit(proof, need).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Checks the `X-Cluster-Id` and `X-Node-Id` headers, if present. The address in a client's map may have been reassigned to
+    /// another node, even to one in another cluster whose shards have the same epochs.
+    fn check_addressee(&self, headers: &HeaderMap) -> Result<(), Misdirected> {
+        let Inner { node_id, peers, .. } = &*self.inner;
+        let named = |name: HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+        let cluster = peers.cluster();
+        let is_other_cluster = named(CLUSTER_ID).is_some_and(|named| cluster.as_deref() != Some(named));
+        if is_other_cluster || named(NODE_ID).is_some_and(|named| named != node_id.as_str()) {
+            return Err(Misdirected {
+                node: node_id.clone(),
+                cluster: cluster.as_deref().map(str::to_owned),
+            });
+        }
+        Ok(())
+    }
+}

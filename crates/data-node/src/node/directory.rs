@@ -1,0 +1,197 @@
+//! Implements the node's store on the data directory, and runs client reads and searches on a copy.
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
+use ruvector_cluster_protocol::control::Backoff;
+use ruvector_cluster_protocol::ids::{Epoch, ShardId};
+use tokio::task::spawn_blocking;
+
+use super::dir::DataDir;
+use super::kept::{CopyError, Kept};
+use super::limits::StoreThreads;
+use super::store::ShardStore;
+use crate::agent::HostError;
+use crate::copies::{Blocking, Copies, DiskAge, NodeStore, Outcome};
+use crate::replica::Key;
+use crate::replica::wire::Write;
+
+/// The initial and maximum backoff for retrying a failed write to the directory, in milliseconds.
+const FIRST_WAIT_MS: u64 = 100;
+const MAX_WAIT_MS: u64 = 5_000;
+
+/// All copies of the node.
+pub(super) type NodeCopies<S> = Copies<Directory<S>>;
+
+/// The data directory, and the options for its databases.
+pub(super) struct Directory<S: ShardStore> {
+    dir: Arc<DataDir>,
+    options: S::Options,
+    of: PhantomData<fn() -> S>,
+}
+
+impl<S: ShardStore> Directory<S> {
+    /// Creates the store in `dir`.
+    pub(super) fn new(dir: Arc<DataDir>, options: S::Options) -> Self {
+        Self { dir, options, of: PhantomData }
+    }
+}
+
+#[async_trait]
+impl<S: ShardStore> NodeStore for Directory<S> {
+    type Copy = Blocking<Kept<S>>;
+
+    async fn shards(&self) -> Result<Vec<ShardId>, HostError> {
+        let dir = self.dir.clone();
+        let found = spawn_blocking(move || dir.shards()).await.map_err(failed)?;
+        let unread = |error| HostError(format!("the shards' directory can't be read: {error}"));
+        Ok(found.map_err(unread)?.into_iter().map(ShardId).collect())
+    }
+
+    async fn open(&self, shard: ShardId) -> Result<Self::Copy, HostError> {
+        let (path, options) = (self.dir.shard(shard.0), self.options.clone());
+        let opened = spawn_blocking(move || Kept::open(path, options)).await;
+        Ok(Blocking::new(opened.map_err(|error| HostError(format!("opening shard {shard}: {error}")))?))
+    }
+
+    fn generation(&self) -> u64 {
+        self.dir.identity().generation
+    }
+
+    async fn save_generation(&self, generation: u64) -> Result<(), HostError> {
+        keep_generation(&self.dir, generation).await
+    }
+
+    fn cluster_id(&self) -> Option<String> {
+        self.dir.cluster_id()
+    }
+
+    async fn save_cluster_id(&self, cluster_id: &str) -> Result<(), HostError> {
+        keep_cluster_id(&self.dir, cluster_id).await
+    }
+
+    fn age(&self) -> Option<DiskAge> {
+        Some(self.dir.age())
+    }
+
+    async fn save_age(&self, age: DiskAge) -> Result<(), HostError> {
+        let dir = self.dir.clone();
+        let saved = spawn_blocking(move || dir.save_age(age)).await.map_err(failed)?;
+        saved.map_err(|error| HostError(format!("the node's incarnation can't be stored: {error}")))
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.dir.free_bytes()
+    }
+}
+
+/// Persists the cluster's generation, retrying until it succeeds. The node must not act under the generation until then, and
+/// exiting would not help.
+///
+/// # Errors
+/// If the runtime shuts down.
+pub async fn keep_generation(dir: &Arc<DataDir>, generation: u64) -> Result<(), HostError> {
+    let mut waits = Backoff::new(FIRST_WAIT_MS, MAX_WAIT_MS);
+    let mut is_logged = false;
+    loop {
+        let kept = dir.clone();
+        let saved = spawn_blocking(move || kept.save_generation(generation)).await.map_err(failed)?;
+        let Err(error) = saved else { return Ok(()) };
+        if !std::mem::replace(&mut is_logged, true) {
+            let beside = dir.shard(0);
+            tracing::error!(beside = %beside.display(), %error, "the cluster's generation can't be kept, and nothing is done under it: look after this disk");
+        }
+        tokio::time::sleep(Duration::from_millis(waits.next_ms())).await;
+    }
+}
+
+/// Persists the cluster's id.
+///
+/// # Errors
+/// If the id can't be made durable.
+pub async fn keep_cluster_id(dir: &Arc<DataDir>, cluster_id: &str) -> Result<(), HostError> {
+    let (dir, id) = (dir.clone(), cluster_id.to_owned());
+    let saved = spawn_blocking(move || dir.save_cluster_id(&id)).await.map_err(failed)?;
+    saved.map_err(|error| HostError(format!("the cluster's id can't be stored: {error}")))
+}
+
+fn failed(error: impl std::fmt::Display) -> HostError {
+    HostError(error.to_string())
+}
+
+/// Reads the last write of `key`, if this node is primary.
+pub(super) async fn read<S: ShardStore>(
+    copies: &NodeCopies<S>,
+    shard: ShardId,
+    epoch: Option<Epoch>,
+    key: Key,
+) -> Outcome<Write> {
+    let read = move |store: &Kept<S>| logged(shard, store, store.read(&key)).flatten();
+    let on_thread = |store: Arc<Blocking<Kept<S>>>| {
+        let read = read.clone();
+        async move { store.run(read).await.flatten() }
+    };
+    copies.read_with(shard, epoch, on_thread).await
+}
+
+/// Searches `shard`, if this node is primary. The search takes a thread only once the copy may serve, so a shard without a
+/// lease delays no other.
+pub(super) async fn search<S: ShardStore>(
+    copies: &NodeCopies<S>,
+    threads: &StoreThreads,
+    shard: ShardId,
+    epoch: Option<Epoch>,
+    query: Arc<S::Query>,
+) -> Outcome<S::Found> {
+    let search = move |store: &Kept<S>| logged(shard, store, store.search(&query));
+    let on_thread = |store: Arc<Blocking<Kept<S>>>| {
+        let search = search.clone();
+        async move { threads.search(async move { store.run(search).await.flatten() }).await.flatten() }
+    };
+    copies.read_with(shard, epoch, on_thread).await
+}
+
+/// Returns the result of a read or search, and logs its error.
+fn logged<S: ShardStore, T>(shard: ShardId, store: &Kept<S>, read: Result<T, CopyError>) -> Option<T> {
+    match read {
+        Ok(found) => {
+            if let Some(times) = store.unreadable.passed() {
+                tracing::info!(%shard, times, "the shard can be read again");
+            }
+            Some(found)
+        }
+        // The copy is moving away, or the node stops.
+        Err(CopyError::Missing) => None,
+        Err(error) => {
+            // Requests are retried many times a second, so this is logged at a limited rate.
+            if let Some(times) = store.unreadable.came(SystemClock.boot_ms()) {
+                tracing::error!(%shard, %error, times, "a read or a search of the shard failed");
+            }
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ruvector_cluster_protocol::ids::NodeId;
+
+    #[tokio::test]
+    async fn failed_generation_write_is_retried() {
+        let place = tempfile::tempdir().unwrap();
+        let dir = Arc::new(DataDir::open(place.path(), &NodeId::new("d1").unwrap(), "").unwrap());
+        let in_the_way = place.path().join("identity.new");
+        std::fs::create_dir(&in_the_way).unwrap();
+        let keeping = keep_generation(&dir, 3);
+        tokio::pin!(keeping);
+        let early = tokio::time::timeout(Duration::from_millis(200), &mut keeping).await;
+        assert!(early.is_err() && dir.identity().generation == 0, "{early:?}");
+        std::fs::remove_dir(&in_the_way).unwrap();
+        keeping.await.unwrap();
+        assert_eq!(dir.identity().generation, 3);
+    }
+}

@@ -1,0 +1,301 @@
+//! The gateway routes client requests by the cached map. It executes them locally or forwards them to the primary, and holds them
+//! for a bounded time while a shard has no responsive primary.
+//!
+//! A write is retried only if a refusal or a failed connection proves that it had no effect. If its outcome is unknown, the
+//! client gets that as the error, and may repeat the write. Reads are always retried. So neither a hand-over nor a failover that
+//! completes in time fails a request, except for writes that were in flight at a primary that died.
+
+mod search;
+mod write;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::map;
+use ruvector_cluster_protocol::router::Router;
+use ruvector_cluster_protocol::wire::NodeStatus;
+
+use crate::copies::Outcome;
+use crate::replica::{Key, Value};
+use tokio::time::{Instant, timeout_at};
+
+use super::directory::{self, NodeCopies};
+use super::doors::Doors;
+use super::limits::{self, Limits, StoreThreads};
+use super::peers::{Peers, ReadCall};
+use super::request_error::{GatewayError, RequestError};
+use super::store::ShardStore;
+
+/// The maximum size of a value with its key, in bytes. It must reach every copy within the 1 s after which a primary drops an
+/// unresponsive copy.
+pub const MAX_VALUE_BYTES: usize = 8 << 20;
+/// The deadline of a whole request, in milliseconds. Enough for a failover with the default failure_timeout of 5 s.
+pub const HOLD_MS: u64 = 10_000;
+/// The maximum number of shards that one request works on concurrently.
+const SHARDS_AT_A_TIME: usize = 64;
+/// How long to wait for a newer map before retrying the same primary, in milliseconds. It may have just started serving.
+const MAP_WAIT_MS: u64 = 50;
+/// The wait if a refusal names another primary for the same epoch, since two nodes may name each other until both have newer
+/// assignments. A primary that is named for a higher epoch is tried immediately.
+const HINT_WAIT_MS: u64 = 5;
+/// How much longer to wait for the response of a node that is no longer primary, in milliseconds. Without this, a call to a hung
+/// or partitioned node would wait until its connection is declared dead.
+const SUPERSEDED_WAIT_MS: u64 = 300;
+
+/// Routes clients' requests.
+pub(super) struct Gateway<S: ShardStore> {
+    node: NodeId,
+    router: Router,
+    copies: Arc<NodeCopies<S>>,
+    peers: Peers,
+    threads: StoreThreads,
+    doors: Doors,
+    pub(super) limits: Limits,
+}
+
+/// When a call to a node that is no longer primary is abandoned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Abandon {
+    /// For reads, which can be retried at the new primary.
+    OnceSuperseded,
+    /// For writes, whose outcome would be unknown. A node that has handed over and is merely slow still refuses or acknowledges
+    /// them.
+    OnceDown,
+}
+
+/// The node to send a request for a shard to.
+#[derive(Clone, Debug)]
+struct Target {
+    node: NodeId,
+    addr: String,
+    epoch: Epoch,
+}
+
+impl Target {
+    /// Returns the next target after a refusal: the primary that the refusal names, or the same node with a newer epoch.
+    fn after<T>(&self, refusal: &Outcome<T>) -> Option<Self> {
+        match refusal {
+            Outcome::NotPrimary { epoch, primary: Some(primary) } => {
+                Some(Self { node: primary.node.clone(), addr: primary.addr.clone(), epoch: *epoch })
+            }
+            Outcome::StaleEpoch { epoch } if *epoch > self.epoch => {
+                Some(Self { epoch: *epoch, ..self.clone() })
+            }
+            Outcome::NotPrimary { primary: None, .. }
+            | Outcome::StaleEpoch { .. }
+            | Outcome::Done { .. }
+            | Outcome::Unavailable
+            | Outcome::Unknown => None,
+        }
+    }
+}
+
+/// The attempts of one request, and its deadline.
+#[derive(Clone)]
+struct Attempts {
+    doors: Doors,
+    deadline: Instant,
+    /// The revision of the map that the last attempt was routed by.
+    seen: Option<Revision>,
+    /// A primary that a refusal named, which may be newer than the map's.
+    hint: Option<Target>,
+    /// The epoch of the last attempt.
+    last_epoch: Epoch,
+    /// The last attempt had no effect.
+    has_failed: bool,
+}
+
+impl Attempts {
+    fn new(doors: &Doors) -> Self {
+        Self {
+            doors: doors.clone(),
+            deadline: Instant::now() + Duration::from_millis(HOLD_MS),
+            seen: None,
+            hint: None,
+            last_epoch: Epoch(0),
+            has_failed: false,
+        }
+    }
+
+    fn left_ms(&self) -> u64 {
+        u64::try_from((self.deadline - Instant::now().min(self.deadline)).as_millis()).unwrap_or(0)
+    }
+
+    fn have_lasted(&self, time: Duration) -> bool {
+        self.left_ms() + u64::try_from(time.as_millis()).unwrap_or(u64::MAX) <= HOLD_MS
+    }
+
+    fn is_over(&self) -> bool {
+        Instant::now() >= self.deadline || (self.has_failed && self.doors.is_closing_for_good())
+    }
+}
+
+impl<S: ShardStore> Gateway<S> {
+    /// Creates the gateway of `node`.
+    ///
+    /// # Errors
+    /// If the threads for the store can't be started.
+    pub(super) fn new(
+        node: NodeId,
+        router: Router,
+        copies: Arc<NodeCopies<S>>,
+        peers: Peers,
+        doors: Doors,
+    ) -> io::Result<Self> {
+        let cores = limits::cores();
+        let (threads, limits) = (StoreThreads::start(cores)?, Limits::new(cores));
+        Ok(Self { node, router, copies, peers, threads, doors, limits })
+    }
+
+    /// Reads `key` at its shard's primary. Returns the epoch of the read, and the value.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub(super) async fn read(
+        &self,
+        key: &Key,
+        epoch: Option<Epoch>,
+    ) -> Result<(Epoch, Option<Value>), RequestError> {
+        let _place = self.limits.reads.take()?;
+        let mut attempts = Attempts::new(&self.doors);
+        let shard = ruvector_cluster_protocol::hashing::shard_of_key(key, self.num_shards(&attempts).await?);
+        while !attempts.is_over() {
+            let target = self.target(shard, &mut attempts, epoch)?;
+            let outcome = match &target {
+                None => Outcome::Unavailable,
+                Some(target) if target.node == self.node => {
+                    let read = directory::read(&self.copies, shard, Some(target.epoch), key.clone());
+                    timeout_at(attempts.deadline, self.threads.read(read))
+                        .await
+                        .unwrap_or(Outcome::Unavailable)
+                }
+                Some(target) => {
+                    let call = ReadCall { epoch: Some(target.epoch), key: key.clone() };
+                    let read = self.peers.read(&target.node, &target.addr, shard, &call, attempts.left_ms());
+                    let read = self.while_it_leads(shard, target, Abandon::OnceSuperseded, read).await;
+                    read.and_then(Result::ok).unwrap_or(Outcome::Unavailable)
+                }
+            };
+            if let Outcome::Done { epoch, body } = outcome {
+                return Ok((epoch, body.value));
+            }
+            attempts.hint = target.and_then(|target| target.after(&outcome));
+            self.wait_for_map(&mut attempts).await;
+        }
+        Err(unavailable(shard).into())
+    }
+
+    /// Handles another node's request, running its store reads on the read pool.
+    pub(super) async fn run_answer<T>(&self, answer: impl Future<Output = T>) -> T {
+        self.threads.read(answer).await
+    }
+
+    /// Waits for `call` to `target`. Returns `None` if the call is abandoned.
+    async fn while_it_leads<T>(
+        &self,
+        shard: ShardId,
+        target: &Target,
+        abandon: Abandon,
+        call: impl Future<Output = T>,
+    ) -> Option<T> {
+        let superseded = async {
+            let mut held = self.router.cache().subscribe();
+            let is_abandoned = || {
+                let map = self.router.cache().get()?;
+                let row = map::shard_of(&map, shard)?;
+                let primary = row.primary();
+                let is_superseded =
+                    row.epoch > target.epoch && primary.is_none_or(|primary| *primary.id != target.node);
+                let is_down = || {
+                    let status = map.node(&target.node).and_then(|node| node.status());
+                    status.is_none_or(|status| status == NodeStatus::Down)
+                };
+                Some(is_superseded && (abandon == Abandon::OnceSuperseded || is_down()))
+            };
+            if held.wait_for(|_| is_abandoned() == Some(true)).await.is_err() {
+                // The map is no longer updated, because the node is shutting down.
+                std::future::pending::<()>().await;
+            }
+            tokio::time::sleep(Duration::from_millis(SUPERSEDED_WAIT_MS)).await;
+        };
+        tokio::select! {
+            biased;
+            answered = call => Some(answered),
+            () = superseded => None,
+        }
+    }
+
+    /// Returns the target of the next attempt, if a primary is known.
+    fn target(
+        &self,
+        shard: ShardId,
+        attempts: &mut Attempts,
+        client_epoch: Option<Epoch>,
+    ) -> Result<Option<Target>, GatewayError> {
+        let held = self.router.cache().get();
+        attempts.seen = held.as_ref().map(|map| map.revision);
+        let known = held.and_then(|map| map::shard_of(&map, shard).map(|row| row.epoch)).unwrap_or_default();
+        if let Some(older) = client_epoch.filter(|epoch| *epoch < known) {
+            tracing::debug!(%shard, %older, %known, "a client's epoch is older");
+            return Err(GatewayError::StaleEpoch(known));
+        }
+        let hint = attempts.hint.take().filter(|hint| hint.epoch >= known);
+        let routed = || {
+            let primary = self.router.primary(shard)?;
+            Some(Target { node: primary.id, addr: primary.addr, epoch: known })
+        };
+        let target = hint.or_else(routed);
+        attempts.last_epoch = target.as_ref().map_or(attempts.last_epoch, |target| target.epoch);
+        Ok(target)
+    }
+
+    /// Backs off before the next attempt. Returns early if a newer map arrives.
+    async fn wait_for_map(&self, attempts: &mut Attempts) {
+        attempts.has_failed = true;
+        let wait_ms = match &attempts.hint {
+            Some(hint) if hint.epoch > attempts.last_epoch => return,
+            Some(_) => HINT_WAIT_MS,
+            None => MAP_WAIT_MS,
+        };
+        self.router.refresh(attempts.seen, wait_ms.min(attempts.left_ms())).await;
+    }
+
+    /// Returns the number of shards. A node that has just started waits for its first map.
+    async fn num_shards(&self, attempts: &Attempts) -> Result<u32, GatewayError> {
+        loop {
+            if let Some(map) = self.router.cache().get() {
+                return Ok(map.num_shards);
+            }
+            if attempts.is_over() {
+                return Err(GatewayError::Unavailable("no shard map could be read yet".to_owned()));
+            }
+            self.router.newer_than(None, attempts.left_ms()).await;
+        }
+    }
+}
+
+fn unavailable(shard: ShardId) -> GatewayError {
+    GatewayError::Unavailable(format!("no primary of shard {shard} answered within {HOLD_MS} ms"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Requests for a shard without a primary must not delay a node's shutdown by their 10 s deadline.
+    #[tokio::test(start_paused = true)]
+    async fn closing_node_abandons_requests_without_primary() {
+        let doors = Doors::default();
+        let mut attempts = Attempts::new(&doors);
+        attempts.has_failed = true;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert!(!attempts.is_over(), "a failover may take longer");
+        let closing = doors.close();
+        assert!(tokio::time::timeout(Duration::from_secs(2), closing).await.is_err(), "the server runs on");
+        assert!(attempts.is_over());
+        attempts.has_failed = false;
+        assert!(!attempts.is_over(), "a request that makes progress is finished");
+    }
+}

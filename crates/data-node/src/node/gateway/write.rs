@@ -1,0 +1,207 @@
+//! Writes and deletes. A batch is split by shard, and all its parts share one deadline.
+//!
+//! A write that is in flight at the deadline gets a bounded grace period. Abandoning it would turn a plain refusal into an
+//! unknown outcome.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt};
+use http::StatusCode;
+use ruvector_cluster_protocol::hashing::shard_of_key;
+use ruvector_cluster_protocol::ids::{Epoch, Position, ShardId};
+use tokio::time::{Instant, timeout_at};
+
+use super::{Abandon, Attempts, Gateway, MAX_VALUE_BYTES, SHARDS_AT_A_TIME, Target, unavailable};
+use crate::copies::Outcome;
+use crate::node::peer_error::PeerError;
+use crate::node::peers::WriteCall;
+use crate::node::request_error::{BatchError, GatewayError, RequestError};
+use crate::node::store::ShardStore;
+use crate::replica::wire::Write;
+use crate::replica::{Key, Value};
+
+/// The maximum number of one request's writes in flight to one shard.
+const WRITES_AT_A_TIME: usize = 256;
+/// The same limit in bytes of keys and values, exceeded by at most one write. It keeps a call to a primary far below the maximum
+/// body size.
+const WRITE_BYTES_AT_A_TIME: usize = 2 << 20;
+/// The grace period for a write in flight at the deadline, in milliseconds. A primary that can't start a write refuses it after 2
+/// s.
+const SETTLE_MS: u64 = 2_500;
+/// How many characters of a key an error shows.
+const SHOWN_CHARS: usize = 64;
+
+impl<S: ShardStore> Gateway<S> {
+    /// Writes each point, or deletes it if it has no value. Returns once all writes are durable on every in-sync copy. If all
+    /// belong to one shard, returns the epoch of the last write.
+    ///
+    /// # Errors
+    /// [`BatchError`].
+    pub(in crate::node) async fn write(
+        &self,
+        points: Vec<(Key, Option<Value>)>,
+        epoch: Option<Epoch>,
+    ) -> Result<Option<Epoch>, BatchError> {
+        let attempts = Attempts::new(&self.doors);
+        let refused = |error: RequestError| {
+            BatchError::new(error, points.iter().map(|(key, _)| key.clone()).collect(), Vec::new())
+        };
+        let _place = self.limits.writes.take().map_err(refused)?;
+        let _keys = self.limits.keys.take_for(points.len()).map_err(refused)?;
+        let _room = bytes_of(&points).and_then(|bytes| self.limits.rooms.write(bytes)).map_err(refused)?;
+        if points.is_empty() {
+            return Ok(None);
+        }
+        let count = self.num_shards(&attempts).await.map_err(|error| refused(error.into()))?;
+        let mut by_shard: BTreeMap<ShardId, Vec<Write>> = BTreeMap::new();
+        for (key, value) in points {
+            let shard = shard_of_key(&key, count);
+            by_shard.entry(shard).or_default().push(Write { position: Position::default(), key, value });
+        }
+        let is_one_shard = by_shard.len() == 1;
+        let each = by_shard
+            .into_iter()
+            .map(|(shard, writes)| self.write_shard(shard, writes, epoch, attempts.clone()));
+        let results: Vec<_> = stream::iter(each).buffer_unordered(SHARDS_AT_A_TIME).collect().await;
+        let last = results.iter().flatten().last().copied();
+        match results.into_iter().filter_map(Result::err).reduce(BatchError::merge) {
+            Some(error) => Err(error),
+            None => Ok(last.filter(|_| is_one_shard)),
+        }
+    }
+
+    /// Executes writes that another node forwarded. Rejects oversized values again, because nodes of older builds accept them.
+    pub(in crate::node) async fn write_here(
+        &self,
+        shard: ShardId,
+        epoch: Option<Epoch>,
+        writes: Vec<Write>,
+    ) -> Vec<Outcome<Position>> {
+        if writes.iter().any(|write| write.size_bytes() > MAX_VALUE_BYTES) {
+            return vec![Outcome::Unavailable; writes.len()];
+        }
+        self.copies.write(shard, epoch, writes).await
+    }
+
+    async fn write_shard(
+        &self,
+        shard: ShardId,
+        mut pending: Vec<Write>,
+        epoch: Option<Epoch>,
+        mut attempts: Attempts,
+    ) -> Result<Epoch, BatchError> {
+        let (mut last, mut unknown) = (Epoch(0), Vec::new());
+        let error = loop {
+            if pending.is_empty() {
+                return Ok(last);
+            }
+            if attempts.is_over() {
+                break unavailable(shard);
+            }
+            let target = match self.target(shard, &mut attempts, epoch) {
+                Ok(target) => target,
+                Err(error) => break error,
+            };
+            let later = pending.split_off(count_at_a_time(&pending));
+            let outcomes = self.try_writes(shard, &pending, &attempts, target.as_ref()).await;
+            let mut refused = None;
+            for (write, outcome) in std::mem::take(&mut pending).into_iter().zip(outcomes) {
+                match outcome {
+                    Outcome::Done { epoch, .. } => last = last.max(epoch),
+                    Outcome::Unknown => unknown.push(write.key),
+                    outcome => {
+                        pending.push(write);
+                        refused = Some(outcome);
+                    }
+                }
+            }
+            pending.extend(later);
+            if !unknown.is_empty() {
+                break GatewayError::Unknown;
+            }
+            if let Some(refused) = refused {
+                attempts.hint = target.and_then(|target| target.after(&refused));
+                self.wait_for_map(&mut attempts).await;
+            } else {
+                attempts.has_failed = false;
+            }
+        };
+        Err(BatchError::new(error.into(), pending.into_iter().map(|write| write.key).collect(), unknown))
+    }
+
+    /// Sends writes to the target once. Without a response, each outcome is `Unavailable` or `Unknown`, depending on the failure.
+    async fn try_writes(
+        &self,
+        shard: ShardId,
+        writes: &[Write],
+        attempts: &Attempts,
+        target: Option<&Target>,
+    ) -> Vec<Outcome<Position>> {
+        let none_done = || vec![Outcome::Unavailable; writes.len()];
+        let all_unknown = || vec![Outcome::Unknown; writes.len()];
+        let Some(target) = target else { return none_done() };
+        let timeout_ms = attempts.left_ms() + SETTLE_MS;
+        if target.node == self.node {
+            let written = self.copies.write(shard, Some(target.epoch), writes.to_vec());
+            let until = Instant::now() + Duration::from_millis(timeout_ms);
+            return timeout_at(until, written).await.unwrap_or_else(|_| all_unknown());
+        }
+        let layout = Some(self.peers.layout_hash());
+        let call = WriteCall { layout, epoch: Some(target.epoch), writes: writes.to_vec() };
+        let written = self.peers.write(&target.node, &target.addr, shard, &call, timeout_ms);
+        match self.while_it_leads(shard, target, Abandon::OnceDown, written).await {
+            Some(Ok(outcomes)) if outcomes.len() == writes.len() => outcomes,
+            Some(Err(PeerError::NotReached(_))) => none_done(),
+            Some(Err(PeerError::Status(status))) if is_refusal(status) => none_done(),
+            None | Some(Ok(_) | Err(PeerError::NoAnswer(_) | PeerError::Status(_))) => all_unknown(),
+        }
+    }
+}
+
+/// Returns how many of the first `writes` to send in one batch: at least one, since `writes` is not empty.
+fn count_at_a_time(writes: &[Write]) -> usize {
+    let mut bytes = 0;
+    let fits = |write: &&Write| {
+        let room = bytes < WRITE_BYTES_AT_A_TIME;
+        bytes += write.size_bytes();
+        room
+    };
+    writes.iter().take(WRITES_AT_A_TIME).take_while(fits).count()
+}
+
+/// Returns the total size of keys and values, or an error if one value is too large.
+fn bytes_of(points: &[(Key, Option<Value>)]) -> Result<usize, RequestError> {
+    let mut all = 0;
+    for (key, value) in points {
+        let bytes = key.len() + value.as_ref().map_or(0, Value::len);
+        if bytes > MAX_VALUE_BYTES {
+            let what = format!("the value of {:?}", key.chars().take(SHOWN_CHARS).collect::<String>());
+            return Err(RequestError::TooLarge { what, bytes: bytes as u64, limit_bytes: MAX_VALUE_BYTES });
+        }
+        all += bytes;
+    }
+    Ok(all)
+}
+
+/// Whether the status proves that the request had no effect. A node checks permissions and limits before anything else.
+fn is_refusal(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 401 | 403 | 413 | 429)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A batch of large values must not exceed the receiver's body limit.
+    #[test]
+    fn batches_are_limited_by_count_and_bytes() {
+        let writes = |count: usize, bytes: usize| {
+            let value = Some(Value::from(vec![0; bytes]));
+            vec![Write { position: Position::default(), key: "a".into(), value }; count]
+        };
+        assert_eq!(count_at_a_time(&writes(1_000, 8)), WRITES_AT_A_TIME);
+        assert_eq!(count_at_a_time(&writes(12, 1 << 20)), 2);
+        assert_eq!(count_at_a_time(&writes(12, MAX_VALUE_BYTES - 1)), 1);
+    }
+}

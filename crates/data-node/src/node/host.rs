@@ -1,0 +1,96 @@
+//! The [`ShardHost`] that the node's agent drives. It exposes the node's copies, and which other nodes are unreachable.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use ruvector_cluster_protocol::ids::Incarnation;
+use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, Report, ReportResult, Trouble};
+
+use super::dir::DataDir;
+use super::directory::NodeCopies;
+use super::doors::{self, Doors};
+use super::peers::Peers;
+use super::reach::Reached;
+use super::store::ShardStore;
+use crate::agent::{AssignmentUpdate, HostError, ShardHost};
+
+/// The agent's view of the node.
+pub(super) struct NodeHost<S: ShardStore> {
+    pub(super) copies: Arc<NodeCopies<S>>,
+    pub(super) dir: Arc<DataDir>,
+    pub(super) peers: Peers,
+    pub(super) reached: Reached,
+    pub(super) doors: Doors,
+}
+
+#[async_trait]
+impl<S: ShardStore> ShardHost for NodeHost<S> {
+    fn generation(&self) -> u64 {
+        self.copies.generation()
+    }
+
+    async fn save_generation(&self, generation: u64) -> Result<(), HostError> {
+        self.copies.save_generation(generation).await
+    }
+
+    fn cluster_id(&self) -> Option<String> {
+        self.copies.cluster_id()
+    }
+
+    async fn save_cluster_id(&self, cluster_id: &str) -> Result<(), HostError> {
+        self.copies.save_cluster_id(cluster_id).await?;
+        self.peers.belong_to(cluster_id);
+        Ok(())
+    }
+
+    /// If no other node can take over, this node serves requests for as long as its server runs.
+    async fn finish(&self, is_followed: bool) {
+        if is_followed {
+            doors::finish(self.copies.finish(is_followed)).await;
+        } else {
+            self.doors.close().await;
+        }
+    }
+
+    async fn pause(&self) {
+        self.copies.pause().await;
+    }
+
+    async fn check_copies(&self, checkpoints: &Checkpoints) {
+        self.copies.check_copies(checkpoints).await;
+    }
+
+    async fn store_incarnation(&self, incarnation: Incarnation) -> Result<bool, HostError> {
+        self.copies.store_incarnation(incarnation).await
+    }
+
+    async fn begin(&self, incarnation: Incarnation) {
+        self.copies.begin(incarnation).await;
+    }
+
+    async fn install(&self, update: &AssignmentUpdate) -> Result<(), HostError> {
+        self.copies.install(update).await
+    }
+
+    fn held(&self) -> Vec<HeldShard> {
+        self.copies.held()
+    }
+
+    fn disk_free_bytes(&self) -> Option<u64> {
+        self.copies.disk_free_bytes()
+    }
+
+    fn disk_total_bytes(&self) -> Option<u64> {
+        Some(self.dir.space()?.total_bytes)
+    }
+
+    fn trouble(&self) -> Trouble {
+        let mut trouble = self.copies.trouble();
+        trouble.unreachable = self.reached.unreachable();
+        trouble
+    }
+
+    async fn reported(&self, tag: u64, report: &Report, result: &ReportResult) {
+        self.copies.reported(tag, report, result).await;
+    }
+}

@@ -1,0 +1,426 @@
+//! One shard copy on disk: a write-ahead journal in front of the author's database.
+//!
+//! Every action becomes a journal record, and is durable once its frame is fsynced. Queued actions share a frame. The action is
+//! then applied to the in-memory content, where readers see it. Changes are flushed to the database later, in batches,
+//! concurrently with further actions. A long journal is replaced by a new one that starts with the unflushed rows.
+//!
+//! A copy's directory contains the file `journal` and the database, whose random name is in the journal's base record. Creation
+//! writes the journal last, and deletion renames the directory first, so a copy exists completely or not at all.
+//!
+//! Invariants: everything that a reader sees is durable. A key's row in the database is valid only if the in-memory content says
+//! so.
+//!
+//! System errors (no space, no file descriptors, an I/O error) lose no data, since memory holds everything that is durable but
+//! unflushed. After a failed fsync, the journal's state on disk is unknown, so a new journal is written before the next action. A
+//! database that failed is reopened. Until then the copy reports its fault ([`BlockingStore::failing`]). Only corruption makes
+//! the copy count as lost.
+
+mod copy;
+mod journal;
+mod mending;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::ids::{Epoch, Position};
+use ruvector_cluster_protocol::recurring::Recurring;
+
+use super::content::Record;
+use super::store::ShardStore;
+use crate::copies::{BlockingStore, CopySize, Failing, Idle, group_of};
+use crate::replica::store::{ReplicaStore, StoreAction, StoreError, StoreResult, StoreState};
+use crate::replica::wire::{Alignment, Chunk, Write};
+use crate::replica::{Key, Value};
+
+use copy::{Copy, OpenError, remove_dir, unpoison};
+pub(super) use journal::JOURNAL_SYNCS;
+use mending::Faults;
+
+/// The journaled store of one shard, which holds at most one copy.
+pub struct Kept<S: ShardStore> {
+    dir: PathBuf,
+    options: S::Options,
+    slot: RwLock<Slot<S>>,
+    /// Locked to change the copy.
+    actions: Mutex<()>,
+    /// Locked to change the database, and to create or delete the copy. Taken before `actions`.
+    tending: Mutex<()>,
+    /// The files of a deleted copy still exist, in a renamed directory.
+    has_remains: AtomicBool,
+    faults: Mutex<Faults>,
+    /// Rate-limits the log lines for failed reads and searches.
+    pub(super) unreadable: Recurring,
+}
+
+enum Slot<S> {
+    Absent,
+    Damaged(String),
+    /// A temporary fault prevents opening the copy, so it is unknown whether one exists.
+    Unopened(Failing),
+    Open(Arc<Copy<S>>),
+}
+
+impl<S: ShardStore> Slot<S> {
+    fn new(opened: Result<Option<Copy<S>>, OpenError>) -> Self {
+        match opened {
+            Ok(Some(copy)) => Self::Open(Arc::new(copy)),
+            Ok(None) => Self::Absent,
+            Err(error) => match error.may_pass() {
+                Some(failing) => Self::Unopened(failing),
+                None => Self::Damaged(error.to_string()),
+            },
+        }
+    }
+}
+
+impl<S: ShardStore> Kept<S> {
+    /// Opens the copy in `dir`, which need not exist. If it can't be read, [`ReplicaStore::state`] retries, and returns the error.
+    pub fn open(dir: PathBuf, options: S::Options) -> Self {
+        let slot = Slot::new(Copy::open(&dir, &options));
+        Self {
+            dir,
+            options,
+            slot: RwLock::new(slot),
+            actions: Mutex::default(),
+            tending: Mutex::default(),
+            has_remains: AtomicBool::new(false),
+            faults: Mutex::default(),
+            unreadable: Recurring::default(),
+        }
+    }
+
+    /// Returns the last position, or `None` if there is no copy.
+    pub fn last(&self) -> Option<Position> {
+        Some(self.copy().ok()?.state().tail.last())
+    }
+
+    /// Searches the copy.
+    ///
+    /// # Errors
+    /// [`CopyError`] if there is no readable copy, or it can't be searched.
+    pub fn search(&self, query: &S::Query) -> Result<S::Found, CopyError> {
+        let copy = self.copy()?;
+        let found = copy.view(|view| S::search(view, query));
+        self.note_read(found.and_then(|found| found.map_err(|error| copy.database_failed(error))))
+    }
+
+    /// Returns the last write of `key`.
+    ///
+    /// # Errors
+    /// As [`Kept::search`].
+    pub(super) fn read(&self, key: &Key) -> Result<Option<Write>, CopyError> {
+        Ok(self.note_read(self.copy()?.read_keys(std::slice::from_ref(key)))?.pop())
+    }
+
+    fn copy(&self) -> Result<Arc<Copy<S>>, CopyError> {
+        match &*unpoison(self.slot.read()) {
+            Slot::Absent => Err(CopyError::Missing),
+            Slot::Damaged(why) => Err(CopyError::Damaged(why.clone())),
+            Slot::Unopened(why) => Err(io::Error::other(why.detail()).into()),
+            Slot::Open(copy) if copy.is_lost() => {
+                Err(CopyError::Damaged("an earlier action failed".to_owned()))
+            }
+            Slot::Open(copy) => Ok(copy.clone()),
+        }
+    }
+
+    fn carry_out_group(&self, group: &[StoreAction]) -> Result<Vec<StoreResult>, CopyError> {
+        if let [alone] = group {
+            return Ok(vec![self.carry_out_one(alone)?]);
+        }
+        self.log(group.iter().filter_map(record_of).collect())?;
+        Ok(vec![StoreResult::Done; group.len()])
+    }
+
+    fn carry_out_one(&self, action: &StoreAction) -> Result<StoreResult, CopyError> {
+        match action {
+            StoreAction::Create => self.create_copy()?,
+            StoreAction::Delete => self.delete_copy()?,
+            StoreAction::ReadKeys(keys) => return Ok(StoreResult::Writes(self.copy()?.read_keys(keys)?)),
+            StoreAction::ReadChunk { after, until, max_bytes } => {
+                let chunk = self.copy()?.read_chunk(after.as_ref(), until.as_ref(), *max_bytes)?;
+                return Ok(StoreResult::Chunk(chunk));
+            }
+            StoreAction::Adopt(_)
+            | StoreAction::Append(_)
+            | StoreAction::Align(_)
+            | StoreAction::BeginFill { .. }
+            | StoreAction::FillRange { .. }
+            | StoreAction::EndFill => self.log(record_of(action).into_iter().collect())?,
+        }
+        Ok(StoreResult::Done)
+    }
+
+    /// Makes records durable with one fsync, and then visible to readers.
+    fn log(&self, records: Vec<Record>) -> Result<(), CopyError> {
+        let _changing = unpoison(self.actions.lock());
+        self.copy()?.log(records)
+    }
+
+    fn create_copy(&self) -> Result<(), CopyError> {
+        let (_tending, _changing) = (self.lock_tending(), unpoison(self.actions.lock()));
+        self.clear()?;
+        // The files of the old copy would take the space that the new one needs.
+        self.remove_remains()?;
+        let copy = Copy::make(&self.dir, &self.options)?;
+        *unpoison(self.slot.write()) = Slot::Open(Arc::new(copy));
+        Ok(())
+    }
+
+    fn delete_copy(&self) -> Result<(), CopyError> {
+        let (_tending, _changing) = (self.lock_tending(), unpoison(self.actions.lock()));
+        self.clear()
+    }
+
+    /// Durably deletes the copy. Its files are removed later, while the node is idle, since removing many bytes delays other
+    /// fsyncs.
+    fn clear(&self) -> Result<(), CopyError> {
+        *unpoison(self.slot.write()) = Slot::Absent;
+        self.remove_remains()?;
+        match std::fs::rename(&self.dir, self.remains()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            renamed => renamed?,
+        }
+        self.has_remains.store(true, Ordering::SeqCst);
+        Ok(journal::sync_parent(&self.dir)?)
+    }
+
+    /// Runs the maintenance that is due: journal rotation, compaction or a flush. Returns whether there is more to do.
+    fn maintain(&self, copy: &Copy<S>, idle: Idle) -> Result<bool, CopyError> {
+        let mut waits = false;
+        if copy.is_journal_long() {
+            self.shorten_journal(copy)?;
+        } else if copy.is_mostly_gone(idle) {
+            waits = !self.compact_database(copy)?;
+        }
+        Ok(copy.tend(idle)? || waits)
+    }
+
+    /// Flushes most of the journal's content to the database, and starts a new journal.
+    fn shorten_journal(&self, copy: &Copy<S>) -> Result<(), CopyError> {
+        copy.flush_most()?;
+        let _changing = unpoison(self.actions.lock());
+        copy.rebase()
+    }
+
+    /// Compacts the copy into a new database, since the old one retains the space of deleted rows. Returns false if it has to
+    /// wait for another copy's compaction.
+    fn compact_database(&self, copy: &Copy<S>) -> Result<bool, CopyError> {
+        let Some(_turn) = copy.take_turn() else { return Ok(false) };
+        let begun_ms = SystemClock.boot_ms();
+        let mut moved = Ok(false);
+        if self.has_room_for(copy) {
+            copy.flush_most()?;
+            moved = self.renew(copy);
+        }
+        if !matches!(moved, Ok(true)) {
+            copy.rest(begun_ms);
+        }
+        if let Err(error) = moved {
+            let (dir, error) = (self.dir.display(), mending::with_causes(&error));
+            tracing::warn!(%dir, error, "the space of deleted rows can't be freed for now");
+        }
+        Ok(true)
+    }
+
+    /// Moves the copy into a new database without the deleted rows. Returns whether it did.
+    fn renew(&self, copy: &Copy<S>) -> Result<bool, CopyError> {
+        if !copy.leave_former() {
+            return Ok(false);
+        }
+        let Some(renewed) = copy.renew(&self.options)? else { return Ok(false) };
+        {
+            let _changing = unpoison(self.actions.lock());
+            copy.move_into(renewed)?;
+        }
+        copy.leave_former();
+        Ok(true)
+    }
+
+    /// Locks `tending`, aborting any compaction in progress so that the wait is short.
+    fn lock_tending(&self) -> MutexGuard<'_, ()> {
+        let copy = self.copy().ok();
+        let _awaited = copy.as_deref().map(Copy::awaited);
+        unpoison(self.tending.lock())
+    }
+
+    fn remains(&self) -> PathBuf {
+        self.dir.with_extension("gone")
+    }
+
+    fn remove_remains(&self) -> io::Result<()> {
+        remove_dir(&self.remains())?;
+        self.has_remains.store(false, Ordering::SeqCst);
+        Ok(())
+    }
+}
+
+impl<S: ShardStore> ReplicaStore for Kept<S> {
+    fn state(&self) -> Result<Option<StoreState>, StoreError> {
+        self.open_again();
+        match self.copy() {
+            Ok(copy) => Ok(Some(copy.state())),
+            Err(CopyError::Missing) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn get(&self, key: &str) -> Result<Option<Value>, StoreError> {
+        Ok(self.copy()?.get(key)?)
+    }
+
+    fn create(&self) -> Result<(), StoreError> {
+        Ok(self.create_copy()?)
+    }
+
+    fn adopt(&self, epoch: Epoch) -> Result<(), StoreError> {
+        Ok(self.log(vec![Record::Adopt(epoch)])?)
+    }
+
+    fn append(&self, writes: &[Write]) -> Result<(), StoreError> {
+        Ok(self.log(vec![Record::Append(writes.to_vec())])?)
+    }
+
+    fn align(&self, alignment: &Alignment) -> Result<(), StoreError> {
+        Ok(self.log(vec![Record::Align(alignment.clone())])?)
+    }
+
+    fn begin_fill(&self, base: Position) -> Result<(), StoreError> {
+        Ok(self.log(vec![Record::BeginFill { base }])?)
+    }
+
+    fn fill_range(&self, epoch: Epoch, base: Position, chunk: &Chunk) -> Result<(), StoreError> {
+        Ok(self.log(vec![Record::FillRange { epoch, base, chunk: chunk.clone() }])?)
+    }
+
+    fn end_fill(&self) -> Result<(), StoreError> {
+        Ok(self.log(vec![Record::EndFill])?)
+    }
+
+    fn read_keys(&self, keys: &[Key]) -> Result<Vec<Write>, StoreError> {
+        Ok(self.copy()?.read_keys(keys)?)
+    }
+
+    fn read_chunk(
+        &self,
+        after: Option<&Key>,
+        until: Option<&Key>,
+        max_bytes: u64,
+    ) -> Result<Chunk, StoreError> {
+        Ok(self.copy()?.read_chunk(after, until, max_bytes)?)
+    }
+
+    fn delete(&self) -> Result<(), StoreError> {
+        Ok(self.delete_copy()?)
+    }
+}
+
+impl<S: ShardStore> BlockingStore for Kept<S> {
+    fn size(&self) -> Option<CopySize> {
+        Some(self.copy().ok()?.size())
+    }
+
+    /// Executes actions in groups that share an fsync.
+    fn carry_out_all(&self, actions: &[StoreAction]) -> Vec<StoreResult> {
+        let mut results = Vec::new();
+        while results.len() < actions.len() {
+            let rest = &actions[results.len()..];
+            let group = &rest[..group_of(rest)];
+            let done = self.mend_for(&group[0]).and_then(|()| self.carry_out_group(group));
+            match done {
+                Ok(done) => {
+                    self.note_action(&group[0], None);
+                    results.extend(done);
+                }
+                Err(error) => match mending::may_pass(&error) {
+                    Some(_) if self.frees_space() => {}
+                    Some(failing) => {
+                        self.note_action(&group[0], Some(failing));
+                        break;
+                    }
+                    None => {
+                        tracing::error!(dir = %self.dir.display(), %error, "the copy is damaged, and counts as lost");
+                        results.extend(vec![StoreResult::Failed; group.len()]);
+                    }
+                },
+            }
+        }
+        results
+    }
+
+    fn failing(&self) -> Option<Failing> {
+        self.current_fault()
+    }
+
+    /// Flushes changes to the database, and reopens the database if it failed.
+    fn tend(&self, idle: Idle) -> Result<bool, StoreError> {
+        let _tending = unpoison(self.tending.lock());
+        // Maintain the database even if this removal fails.
+        let is_due = idle == Idle::Yes && self.has_remains.load(Ordering::SeqCst);
+        let removed = if is_due { self.remove_remains() } else { Ok(()) };
+        let is_behind = match self.copy() {
+            Ok(copy) => {
+                let maintained = self.mend_database(&copy).and_then(|()| self.maintain(&copy, idle));
+                self.note_database(maintained.as_ref().err());
+                maintained?
+            }
+            Err(_) => false,
+        };
+        removed.map_err(CopyError::from)?;
+        Ok(is_behind || self.has_remains.load(Ordering::SeqCst))
+    }
+
+    /// Flushes pending rows, so that the next open has little to replay. Deleting many rows can be slow, so the new journal lists
+    /// the remaining deletes instead.
+    fn close(&self) -> Result<(), StoreError> {
+        let (_tending, _changing) = (self.lock_tending(), unpoison(self.actions.lock()));
+        let Ok(copy) = self.copy() else { return Ok(()) };
+        copy.flush_most()?;
+        Ok(copy.rebase()?)
+    }
+}
+
+/// Why a call on a copy failed.
+#[derive(thiserror::Error)]
+pub enum CopyError {
+    /// There is no copy.
+    #[error("the shard has no copy here")]
+    Missing,
+    /// Its files are damaged.
+    #[error("the shard's copy is damaged: {0}")]
+    Damaged(String),
+    /// The system returned an error.
+    #[error("the shard's files can't be written or read")]
+    Io(#[from] io::Error),
+}
+
+impl From<CopyError> for StoreError {
+    fn from(error: CopyError) -> Self {
+        match error {
+            CopyError::Missing => Self::Missing,
+            CopyError::Damaged(why) => Self::Damaged(why),
+            CopyError::Io(error) if error.kind() == io::ErrorKind::StorageFull => Self::Full,
+            CopyError::Io(error) => Self::Unreachable(Box::new(error)),
+        }
+    }
+}
+
+fn record_of(action: &StoreAction) -> Option<Record> {
+    match action.clone() {
+        StoreAction::Adopt(epoch) => Some(Record::Adopt(epoch)),
+        StoreAction::Append(writes) => Some(Record::Append(writes)),
+        StoreAction::Align(alignment) => Some(Record::Align(alignment)),
+        StoreAction::BeginFill { base } => Some(Record::BeginFill { base }),
+        StoreAction::FillRange { epoch, base, chunk } => Some(Record::FillRange { epoch, base, chunk }),
+        StoreAction::EndFill => Some(Record::EndFill),
+        StoreAction::Create
+        | StoreAction::Delete
+        | StoreAction::ReadKeys(_)
+        | StoreAction::ReadChunk { .. } => None,
+    }
+}

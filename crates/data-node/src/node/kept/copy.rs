@@ -1,0 +1,494 @@
+//! An open copy: the journal, the content in memory, and the database behind them.
+
+mod probe;
+mod renewal;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
+
+use ruvector_cluster_protocol::ids::{Epoch, Position};
+
+use crate::copies::{CopySize, Failing, Idle};
+use crate::replica::store::StoreState;
+use crate::replica::tail::Tail;
+use crate::replica::wire::{Chunk, Write};
+use crate::replica::{Key, Value};
+
+use super::CopyError;
+use super::journal::{self, Journal, JournalError, Unappended};
+use crate::node::content::{Base, Content, Record};
+use crate::node::limits::room_for_a_copy;
+use crate::node::row::{Row, StoreFault};
+use crate::node::store::{ShardStore, View};
+use renewal::Former;
+
+/// The prefix of database names.
+const DATABASE: &str = "database-";
+
+/// The maximum bytes read for one message to another node, exceeded by at most one value.
+const MAX_READ_BYTES: usize = 32 << 20;
+/// The number of changed keys at which a flush is due, even if the copy isn't idle.
+const FLUSH_AT: usize = 256;
+/// The maximum number of rows in one flush. Range reads wait for a flush to complete.
+const FLUSH_ROWS: usize = 512;
+/// The maximum number of deletes in one flush. In some databases each delete is a transaction with its own fsync.
+const FLUSH_DELETES: usize = 16;
+/// The journal growth at which a new journal is due, in bytes.
+const JOURNAL_BYTES: u64 = 8 << 20;
+/// The journal growth at which writes wait for a new journal, in bytes. It bounds the replay when the copy is opened.
+const MAX_JOURNAL_BYTES: u64 = 4 * JOURNAL_BYTES;
+/// The maximum unflushed bytes when a new journal starts, exceeded by one flush.
+const MAX_LACKING_BYTES: u64 = JOURNAL_BYTES;
+/// The maximum number of values that the database may reject. They stay in memory and in the journal.
+const MAX_REFUSED: usize = 10_000;
+/// The maximum number of rejected keys that one log line lists.
+const MAX_NAMED: usize = 5;
+/// How long to wait for the readers of a database that is to be closed, in steps of [`READERS_WAIT`].
+const READERS_STEPS: u32 = 400;
+const READERS_WAIT: Duration = Duration::from_millis(5);
+
+/// An open copy.
+pub(super) struct Copy<S> {
+    dir: PathBuf,
+    /// Locked before `content` if both are needed.
+    database: RwLock<Opened<S>>,
+    /// The database from before the last compaction, while it still has readers.
+    former: Mutex<Option<Former<S>>>,
+    /// Rows that were deleted from the database since it was opened.
+    rows_gone: AtomicU64,
+    /// No compaction starts before this time on the boot clock.
+    rests_until_ms: AtomicU64,
+    /// How many calls wait for exclusive use of the database.
+    awaited_by: AtomicUsize,
+    journal: Mutex<Journal>,
+    content: RwLock<Content>,
+    /// Write-locked while the database changes. Read-locked to read several rows consistently.
+    database_changes: RwLock<()>,
+    /// It is unknown how much of the journal's last frame is on disk. Nothing is appended until the journal is replaced.
+    is_journal_spent: AtomicBool,
+    /// The database hit a system error. Databases don't recover from that by themselves, so it has to be reopened.
+    is_database_spent: AtomicBool,
+    /// The copy is lost, because the database rejects writes or was found damaged.
+    is_lost: AtomicBool,
+}
+
+/// A database in use.
+struct Opened<S> {
+    /// The name of its file or directory.
+    name: String,
+    /// `None` after a failure, until it is reopened.
+    store: Option<Arc<S>>,
+}
+
+impl<S> Opened<S> {
+    fn store(&self) -> Result<Arc<S>, CopyError> {
+        let open = self.store.clone();
+        open.ok_or_else(|| io::Error::other("the database failed, and is not open again yet").into())
+    }
+}
+
+pub(super) fn unpoison<T>(result: Result<T, PoisonError<T>>) -> T {
+    // A panic while a copy is changed ends the process, except in tests.
+    result.unwrap_or_else(PoisonError::into_inner)
+}
+
+impl<S: ShardStore> Copy<S> {
+    /// Creates an empty, full copy in `dir`, which does not exist yet.
+    pub(super) fn make(dir: &Path, options: &S::Options) -> Result<Self, CopyError> {
+        std::fs::create_dir_all(dir)?;
+        journal::sync_parent(dir)?;
+        let database = random_name()?;
+        let store = S::open(&dir.join(&database), options).map_err(unopened)?;
+        room_for_a_copy()?;
+        let empty = Base {
+            database: database.clone(),
+            adopted: Epoch(0),
+            full: true,
+            tail: Tail::default(),
+            tombstones: Vec::new(),
+            fresh: Vec::new(),
+            doomed: Vec::new(),
+        };
+        let content = Content::new(empty.clone(), []);
+        let journal = Journal::replace(&dir.join("journal"), &[[Record::Base(empty)]])?;
+        Ok(Self::new(dir, (database, store), journal, content))
+    }
+
+    fn new(dir: &Path, (name, store): (String, S), journal: Journal, content: Content) -> Self {
+        Self {
+            dir: dir.to_owned(),
+            database: RwLock::new(Opened { name, store: Some(Arc::new(store)) }),
+            former: Mutex::default(),
+            rows_gone: AtomicU64::new(0),
+            rests_until_ms: AtomicU64::new(0),
+            awaited_by: AtomicUsize::new(0),
+            journal: Mutex::new(journal),
+            content: RwLock::new(content),
+            database_changes: RwLock::default(),
+            is_journal_spent: AtomicBool::new(false),
+            is_database_spent: AtomicBool::new(false),
+            is_lost: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.is_lost.load(Ordering::SeqCst)
+    }
+
+    /// Whether the journal must be replaced before the next append.
+    pub(super) fn is_journal_spent(&self) -> bool {
+        self.is_journal_spent.load(Ordering::SeqCst)
+    }
+
+    /// Whether the database has to be reopened.
+    pub(super) fn is_database_spent(&self) -> bool {
+        self.is_database_spent.load(Ordering::SeqCst)
+    }
+
+    /// Returns the database, if it is open.
+    pub(super) fn database(&self) -> Result<Arc<S>, CopyError> {
+        unpoison(self.database.read()).store()
+    }
+
+    /// Records and classifies a database error. Only system errors are temporary.
+    pub(super) fn database_failed(&self, error: StoreFault) -> CopyError {
+        if Failing::told_by(&error.to_string()).is_none() {
+            return damaged(error);
+        }
+        self.is_database_spent.store(true, Ordering::SeqCst);
+        io::Error::other(error).into()
+    }
+
+    /// Reopens the database. Any rows that it then lacks are in memory and in the journal.
+    pub(super) fn reopen_database(&self, options: &S::Options) -> Result<(), CopyError> {
+        let _changing = unpoison(self.database_changes.write());
+        let closing = unpoison(self.database.write()).store.take();
+        if let Some(store) = closing {
+            // No new reader can obtain the database. Wait for the existing ones.
+            for _ in 0..READERS_STEPS {
+                if Arc::strong_count(&store) == 1 {
+                    break;
+                }
+                std::thread::sleep(READERS_WAIT);
+            }
+            if Arc::strong_count(&store) > 1 {
+                unpoison(self.database.write()).store = Some(store);
+                return Err(io::Error::other("the database failed, and is still being read").into());
+            }
+        }
+        let path = self.dir.join(&unpoison(self.database.read()).name);
+        let opened = S::open(&path, options).map_err(io::Error::other)?;
+        unpoison(self.database.write()).store = Some(Arc::new(opened));
+        self.is_database_spent.store(false, Ordering::SeqCst);
+        self.probe_database()
+    }
+
+    pub(super) fn state(&self) -> StoreState {
+        unpoison(self.content.read()).state.clone()
+    }
+
+    pub(super) fn size(&self) -> CopySize {
+        let content = unpoison(self.content.read());
+        CopySize { vectors: content.vectors(), bytes: content.bytes() }
+    }
+
+    pub(super) fn get(&self, key: &str) -> Result<Option<Value>, CopyError> {
+        Ok(self.read_keys(&[key.into()])?.pop().and_then(|write| write.value))
+    }
+
+    /// Returns the last writes of `keys`, or fewer if they would exceed the size of a message.
+    pub(super) fn read_keys(&self, keys: &[Key]) -> Result<Vec<Write>, CopyError> {
+        let store = self.database()?;
+        let content = unpoison(self.content.read());
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for key in keys {
+            if bytes > MAX_READ_BYTES {
+                break;
+            }
+            let write = self.write_of(&content, &store, key)?;
+            bytes += write.size_bytes();
+            found.push(write);
+        }
+        Ok(found)
+    }
+
+    pub(super) fn read_chunk(
+        &self,
+        after: Option<&Key>,
+        until: Option<&Key>,
+        max_bytes: u64,
+    ) -> Result<Chunk, CopyError> {
+        // Writes continue, but flushes are blocked, so the selected rows stay in the database until they are read.
+        let _unchanged = unpoison(self.database_changes.read());
+        let store = self.database()?;
+        let (mut chunk, entries) = {
+            let content = unpoison(self.content.read());
+            let (at, total_bytes) = (content.state.tail.last(), Some(content.bytes()));
+            let (entries, upto) = content.range(after, until, max_bytes);
+            (Chunk { after: after.cloned(), upto, at, writes: Vec::new(), total_bytes }, entries)
+        };
+        for (key, entry) in entries {
+            let row = entry.row(&key, |key| store.get(key)).map_err(|error| self.database_failed(error))?;
+            chunk.writes.push(Write { position: entry.position, key, value: row.map(|row| row.value) });
+        }
+        Ok(chunk)
+    }
+
+    /// Runs `look` on a view for a search that starts now.
+    pub(super) fn view<T>(&self, look: impl FnOnce(&View<'_, S>) -> T) -> Result<T, CopyError> {
+        let open = unpoison(self.database.read());
+        let store = open.store()?;
+        let view = View::new(&*store, &self.content);
+        drop(open);
+        Ok(look(&view))
+    }
+
+    pub(super) fn open(dir: &Path, options: &S::Options) -> Result<Option<Self>, OpenError> {
+        let path = dir.join("journal");
+        // If the file can't be accessed, that is an error, and doesn't mean that there is no copy.
+        if !path.try_exists()? {
+            // A crash interrupted the copy's creation. Nothing in it was acknowledged.
+            remove_dir(dir)?;
+            return Ok(None);
+        }
+        journal::sync_parent(dir)?;
+        let (journal, frames) = Journal::open::<Vec<Record>>(&path)?;
+        let mut records = frames.into_iter().flatten();
+        let Some(Record::Base(base)) = records.next() else { return Err(OpenError::NoBase(path)) };
+        let database = dir.join(&base.database);
+        if !database.try_exists()? {
+            return Err(OpenError::NoDatabase(database));
+        }
+        renewal::remove_others(dir, &base.database)?;
+        let store = S::open(&database, options).map_err(OpenError::Database)?;
+        let name = base.database.clone();
+        let mut content = Content::new(base, store.stamps().map_err(OpenError::Database)?);
+        for record in records {
+            content.apply(record);
+        }
+        Ok(Some(Self::new(dir, (name, store), journal, content)))
+    }
+
+    pub(super) fn log(&self, records: Vec<Record>) -> Result<(), CopyError> {
+        if self.is_journal_spent() {
+            // The file may have been unlinked since the caller checked. Anything appended to it would then be lost.
+            return Err(io::Error::other("a new journal has to be begun first").into());
+        }
+        self.check_gapless(&records)?;
+        let frame = journal::frame(&records)?;
+        unpoison(self.journal.lock()).append(&frame).map_err(|unappended| match unappended {
+            Unappended::Nothing(error) => error,
+            Unappended::InDoubt(error) => {
+                self.is_journal_spent.store(true, Ordering::SeqCst);
+                error
+            }
+        })?;
+        let mut content = unpoison(self.content.write());
+        for record in records {
+            content.apply(record);
+        }
+        Ok(())
+    }
+
+    fn check_gapless(&self, records: &[Record]) -> Result<(), CopyError> {
+        let mut last = unpoison(self.content.read()).state.tail.last().n;
+        for record in records {
+            let Record::Append(writes) = record else { continue };
+            for write in writes {
+                if write.position.n != last + 1 {
+                    return Err(CopyError::Damaged(format!("a write at {} after {last}", write.position.n)));
+                }
+                last += 1;
+            }
+        }
+        Ok(())
+    }
+
+    fn write_of(&self, content: &Content, store: &S, key: &str) -> Result<Write, CopyError> {
+        let Some((key, entry)) = content.entry(key) else {
+            return Ok(Write { position: Position::default(), key: key.into(), value: None });
+        };
+        let row = entry.row(key, |key| store.get(key)).map_err(|error| self.database_failed(error))?;
+        Ok(Write { position: entry.position, key: key.clone(), value: row.map(|row| row.value) })
+    }
+
+    /// Flushes changes to the database, if enough are pending or the copy is idle. Calls must not overlap. Returns whether there
+    /// is more to do.
+    pub(super) fn tend(&self, idle: Idle) -> Result<bool, CopyError> {
+        let due = unpoison(self.content.read()).unflushed() >= FLUSH_AT;
+        if due || idle == Idle::Yes {
+            self.flush()?;
+        }
+        Ok(self.is_behind())
+    }
+
+    /// Whether there are unflushed changes.
+    pub(super) fn is_behind(&self) -> bool {
+        unpoison(self.content.read()).unflushed() > 0
+    }
+
+    /// Whether a new journal is due.
+    pub(super) fn is_journal_long(&self) -> bool {
+        unpoison(self.journal.lock()).grown() >= JOURNAL_BYTES
+    }
+
+    /// Whether writes have to wait for a new journal.
+    pub(super) fn is_journal_full(&self) -> bool {
+        unpoison(self.journal.lock()).grown() >= MAX_JOURNAL_BYTES
+    }
+
+    /// Flushes a bounded number of changes. Returns whether there were any.
+    fn flush(&self) -> Result<bool, CopyError> {
+        if !self.leave_former() {
+            return Ok(false);
+        }
+        let (fresh, doomed) = unpoison(self.content.write()).begin_flush(FLUSH_ROWS, FLUSH_DELETES);
+        if fresh.is_empty() && doomed.is_empty() {
+            return Ok(false);
+        }
+        let _changing = unpoison(self.database_changes.write());
+        let store = self.database()?;
+        let (taken, refused) = match store.write(&fresh, &doomed).map_err(|error| self.database_failed(error))
+        {
+            Ok(()) => (fresh, Vec::new()),
+            Err(CopyError::Damaged(why)) => {
+                let apart = self.write_apart(&store, fresh, &doomed, &why);
+                // A retry would be rejected again.
+                let is_lost = matches!(apart, Err(CopyError::Damaged(_)));
+                self.is_lost.fetch_or(is_lost, Ordering::SeqCst);
+                apart?
+            }
+            Err(error) => return Err(error),
+        };
+        let mut content = unpoison(self.content.write());
+        content.end_flush(&taken, &doomed);
+        self.rows_gone.fetch_add(doomed.len() as u64, Ordering::SeqCst);
+        if content.refuse(&refused) > MAX_REFUSED {
+            self.is_lost.store(true, Ordering::SeqCst);
+            return Err(CopyError::Damaged(format!("the database refuses more than {MAX_REFUSED} values")));
+        }
+        Ok(true)
+    }
+
+    /// Writes rows one by one after the database rejected them as a batch. Returns the accepted and the rejected rows.
+    ///
+    /// This distinguishes individual bad values from a database that accepts nothing. Bad values must not make the copy count as
+    /// lost, since all other copies have them too.
+    fn write_apart(
+        &self,
+        store: &S,
+        fresh: Vec<Row>,
+        doomed: &[Key],
+        why: &str,
+    ) -> Result<(Vec<Row>, Vec<Row>), CopyError> {
+        let write = |put: &[Row], remove: &[Key]| {
+            store.write(put, remove).map_err(|error| self.database_failed(error))
+        };
+        write(&[], doomed)?;
+        let (mut taken, mut refused) = (Vec::new(), Vec::new());
+        for row in fresh {
+            match write(std::slice::from_ref(&row), &[]) {
+                Ok(()) => taken.push(row),
+                Err(CopyError::Damaged(_)) => refused.push(row),
+                Err(error) => return Err(error),
+            }
+        }
+        if taken.is_empty() {
+            // A working database accepts a row that it has already.
+            let content = unpoison(self.content.read());
+            let stored = content
+                .keys_in_database()
+                .next()
+                .map(|key| content.row(key, |key| store.get(key)))
+                .transpose();
+            if let Some(row) = stored.map_err(|error| self.database_failed(error))?.flatten() {
+                write(&[row], &[])?;
+            }
+        }
+        let keys: Vec<&str> = refused.iter().map(|row| &*row.key).take(MAX_NAMED).collect();
+        tracing::error!(dir = %self.dir.display(), why, values = refused.len(), ?keys, "the database does not take some values: they stay in the journal, and no search finds them by it");
+        Ok((taken, refused))
+    }
+
+    /// Flushes until few rows are pending. Deletes may stay pending, since each may need an fsync. Writers that outpace the flush
+    /// have to wait when the journal is full.
+    pub(super) fn flush_most(&self) -> Result<(), CopyError> {
+        while self.flush()? && self.lacks_much() {}
+        Ok(())
+    }
+
+    fn lacks_much(&self) -> bool {
+        let content = unpoison(self.content.read());
+        content.lacking() >= FLUSH_AT || content.lacking_bytes() >= MAX_LACKING_BYTES
+    }
+
+    /// Starts a new journal with the unflushed changes. No flush or action may be in progress.
+    pub(super) fn rebase(&self) -> Result<(), CopyError> {
+        let records = {
+            let open = unpoison(self.database.read());
+            let content = unpoison(self.content.read());
+            content.records(content.base(&open.name))
+        };
+        let mut journal = unpoison(self.journal.lock());
+        // A failure up to here leaves the old journal in place, which has the same content.
+        let prepared = Journal::prepare(&self.dir.join("journal"), &records)?;
+        // A failure from here on may leave the open journal unlinked, so that later appends would be lost.
+        let spent = |_: &io::Error| self.is_journal_spent.store(true, Ordering::SeqCst);
+        *journal = prepared.take_place().inspect_err(spent)?;
+        self.is_journal_spent.store(false, Ordering::SeqCst);
+        Ok(())
+    }
+}
+
+/// Why a copy can't be opened.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OpenError {
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    #[error("the database can't be opened: {0}")]
+    Database(#[source] StoreFault),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("{0} does not begin with a base")]
+    NoBase(PathBuf),
+    #[error("{0} is missing")]
+    NoDatabase(PathBuf),
+}
+
+impl OpenError {
+    /// Returns the temporary fault behind the error, or `None` if the copy is damaged.
+    pub(super) fn may_pass(&self) -> Option<Failing> {
+        match self {
+            Self::Journal(JournalError::Io(error)) | Self::Io(error) => Failing::told_by(&error.to_string()),
+            Self::Database(error) => Failing::told_by(&error.to_string()),
+            Self::Journal(JournalError::Damaged { .. }) | Self::NoBase(_) | Self::NoDatabase(_) => None,
+        }
+    }
+}
+
+fn damaged(error: impl std::fmt::Display) -> CopyError {
+    CopyError::Damaged(error.to_string())
+}
+
+/// Classifies the error of a database that could not be created.
+fn unopened(error: StoreFault) -> CopyError {
+    let passes = Failing::told_by(&error.to_string()).is_some();
+    if passes { io::Error::other(error).into() } else { damaged(error) }
+}
+
+/// Returns a name for a new database. Names are never reused.
+fn random_name() -> io::Result<String> {
+    let mut bytes = [0; 8];
+    getrandom::fill(&mut bytes).map_err(io::Error::other)?;
+    Ok(format!("{DATABASE}{:016x}", u64::from_le_bytes(bytes)))
+}
+
+pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
+    match std::fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}

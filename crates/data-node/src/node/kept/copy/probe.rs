@@ -1,0 +1,30 @@
+//! Checks whether a database can be read at all.
+//!
+//! A read may fail because of its query or a single value, and then fails on every copy. That must not take a copy out of
+//! service, so the probe reads other rows.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use super::{Copy, CopyError, unpoison};
+use crate::node::store::ShardStore;
+
+/// The maximum number of rows to try, spread over all keys. A working database returns the first.
+const PROBED_ROWS: usize = 16;
+
+impl<S: ShardStore> Copy<S> {
+    /// Fails if the database has several rows and returns none of the probed ones. It then has to be reopened.
+    pub(in crate::node::kept) fn probe_database(&self) -> Result<(), CopyError> {
+        let store = self.database()?;
+        let content = unpoison(self.content.read());
+        let mut errors = Vec::new();
+        let step = usize::try_from(content.vectors()).unwrap_or(usize::MAX) / PROBED_ROWS;
+        for key in content.keys_in_database().step_by(step.max(1)).take(PROBED_ROWS) {
+            let Err(error) = content.row(key, |key| store.get(key)) else { return Ok(()) };
+            errors.push(error);
+        }
+        let [first, _, ..] = &errors[..] else { return Ok(()) };
+        self.is_database_spent.store(true, Ordering::SeqCst);
+        Err(io::Error::other(format!("the database returns no row: {first}")).into())
+    }
+}

@@ -1,0 +1,212 @@
+//! Compaction: moves a copy into a new database when most rows of the old one are deleted.
+//!
+//! Databases retain the space of deleted rows, on disk and in memory. They also delete slowly, since each row may be a
+//! transaction. So compaction copies the live rows into a new database. The old one does not change meanwhile: new writes go only
+//! to the journal. Then a new journal refers to the new database, and the old one is removed.
+//!
+//! Invariants: whichever journal survives a crash, it and the database that it refers to hold all data. The next open removes any
+//! other database. Nothing is flushed to the new database until the last reader of the old one has finished, so until then both
+//! have the live rows.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, MutexGuard, TryLockError};
+
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
+
+use super::*;
+
+/// A process compacts one copy at a time, since compaction needs extra disk space and memory.
+static TURN: Mutex<()> = Mutex::new(());
+/// A copy waits this many steps of [`READERS_WAIT`] for its turn, and then does other maintenance.
+const TURN_STEPS: u32 = 4;
+/// A failed or aborted compaction is retried after this multiple of its duration, and no sooner than [`REST_MS`].
+const REST_TIMES: u64 = 10;
+const REST_MS: u64 = 5_000;
+
+/// Fewer deleted rows than this are not worth a compaction.
+const MIN_GONE: u64 = 256;
+/// A copy with more rows than this is compacted only while it is idle.
+const MAX_BESIDE_WRITES: u64 = 4_096;
+/// Bytes of values that are copied at a time, exceeded by at most one value.
+const PART_BYTES: usize = 8 << 20;
+
+/// A new database with the live rows of the old one.
+pub(in crate::node::kept) struct Renewed<S> {
+    name: String,
+    store: S,
+    /// Keys that were deleted before the compaction, and so were never in the new database.
+    gone: Vec<Key>,
+}
+
+/// A guard that signals that a call is waiting for exclusive use of the database.
+pub(in crate::node::kept) struct Awaited<'a>(&'a AtomicUsize);
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+/// The database that a compaction replaced.
+pub(super) struct Former<S> {
+    path: PathBuf,
+    store: Arc<S>,
+}
+
+impl<S: ShardStore> Copy<S> {
+    /// Whether the copy should be compacted now.
+    pub(in crate::node::kept) fn is_mostly_gone(&self, idle: Idle) -> bool {
+        let content = unpoison(self.content.read());
+        let gone = self.rows_gone.load(Ordering::SeqCst) + content.doomed_count();
+        let may_now = idle == Idle::Yes || content.vectors() <= MAX_BESIDE_WRITES;
+        let is_worth_it = gone >= MIN_GONE && gone > content.vectors();
+        is_worth_it && may_now && SystemClock.boot_ms() >= self.rests_until_ms.load(Ordering::SeqCst)
+    }
+
+    /// Backs off after a compaction that started at `begun_ms` failed or was aborted.
+    pub(in crate::node::kept) fn rest(&self, begun_ms: u64) {
+        let now_ms = SystemClock.boot_ms();
+        let rest_ms = now_ms.saturating_sub(begun_ms).saturating_mul(REST_TIMES).max(REST_MS);
+        self.rests_until_ms.store(now_ms.saturating_add(rest_ms), Ordering::SeqCst);
+    }
+
+    /// Acquires the process-wide compaction lock. Returns `None` if another copy holds it, or a call is waiting for this copy's
+    /// database.
+    pub(in crate::node::kept) fn take_turn(&self) -> Option<MutexGuard<'static, ()>> {
+        for _ in 0..TURN_STEPS {
+            match TURN.try_lock() {
+                Ok(turn) => return Some(turn),
+                Err(TryLockError::Poisoned(turn)) => return Some(turn.into_inner()),
+                Err(TryLockError::WouldBlock) if self.is_awaited() => return None,
+                Err(TryLockError::WouldBlock) => std::thread::sleep(READERS_WAIT),
+            }
+        }
+        None
+    }
+
+    /// Signals that a call is waiting for the database, until the guard is dropped. This aborts a compaction in progress.
+    pub(in crate::node::kept) fn awaited(&self) -> Awaited<'_> {
+        self.awaited_by.fetch_add(1, Ordering::SeqCst);
+        Awaited(&self.awaited_by)
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.awaited_by.load(Ordering::SeqCst) > 0
+    }
+
+    /// Copies the live rows into a new database. Writes to the copy continue meanwhile, but flushes don't. Returns `None` if it
+    /// aborted because writes would have to wait for it.
+    pub(in crate::node::kept) fn renew(&self, options: &S::Options) -> Result<Option<Renewed<S>>, CopyError> {
+        let name = random_name()?;
+        let path = self.dir.join(&name);
+        let filled = self.fill_new(&path, options);
+        if !matches!(filled, Ok(Some(_))) {
+            remove_database(&path);
+        }
+        Ok(filled?.map(|(store, gone)| Renewed { name, store, gone }))
+    }
+
+    fn fill_new(&self, path: &Path, options: &S::Options) -> Result<Option<(S, Vec<Key>)>, CopyError> {
+        let old = self.database()?;
+        let (stored, gone) = {
+            let content = unpoison(self.content.read());
+            (content.stored(), content.doomed(usize::MAX))
+        };
+        let new = S::open(path, options).map_err(unopened)?;
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut stored = stored.into_iter().peekable();
+        while let Some((key, position)) = stored.next() {
+            let value = old.get(&key).map_err(|error| self.database_failed(error))?;
+            let value = value.ok_or_else(|| damaged(format!("the database's row of {key:?} is missing")))?;
+            bytes += value.len();
+            rows.push(Row { key, position, value });
+            if rows.len() >= FLUSH_ROWS || bytes >= PART_BYTES || stored.peek().is_none() {
+                new.write(&rows, &[]).map_err(unopened)?;
+                (rows, bytes) = (Vec::new(), 0);
+            }
+            if self.is_journal_long() || self.is_awaited() {
+                return Ok(None);
+            }
+        }
+        // The database must be durable before a journal refers to it.
+        journal::sync_parent(path)?;
+        Ok(Some((new, gone)))
+    }
+
+    /// Starts a new journal that refers to the new database. No flush or action may be in progress.
+    pub(in crate::node::kept) fn move_into(&self, renewed: Renewed<S>) -> Result<(), CopyError> {
+        let Renewed { name, store, gone } = renewed;
+        let (records, doomed) = {
+            let content = unpoison(self.content.read());
+            let doomed = content.doomed_besides(gone);
+            let base = Base { doomed: doomed.iter().cloned().collect(), ..content.base(&name) };
+            (content.records(base), doomed)
+        };
+        let prepared = match Journal::prepare(&self.dir.join("journal"), &records) {
+            Ok(prepared) => prepared,
+            Err(error) => {
+                drop(store);
+                remove_database(&self.dir.join(&name));
+                return Err(error.into());
+            }
+        };
+        {
+            let mut journal = unpoison(self.journal.lock());
+            // If this fails, it is unknown which database would be in use after a crash, so both are kept.
+            let spent = |_: &io::Error| self.is_journal_spent.store(true, Ordering::SeqCst);
+            *journal = prepared.take_place().inspect_err(spent)?;
+            self.is_journal_spent.store(false, Ordering::SeqCst);
+        }
+        // New readers get the new database together with its pending deletes.
+        let mut open = unpoison(self.database.write());
+        unpoison(self.content.write()).set_doomed(doomed);
+        let former = std::mem::replace(&mut *open, Opened { name, store: Some(Arc::new(store)) });
+        drop(open);
+        let path = self.dir.join(former.name);
+        *unpoison(self.former.lock()) = former.store.map(|store| Former { path, store });
+        self.rows_gone.store(0, Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// Removes the database that the last compaction replaced. Returns false if a long search is still reading it.
+    pub(in crate::node::kept) fn leave_former(&self) -> bool {
+        let mut held = unpoison(self.former.lock());
+        let Some(Former { path, store }) = held.take() else { return true };
+        for _ in 0..READERS_STEPS {
+            if Arc::strong_count(&store) == 1 {
+                drop(store);
+                remove_database(&path);
+                return true;
+            }
+            std::thread::sleep(READERS_WAIT);
+        }
+        *held = Some(Former { path, store });
+        false
+    }
+}
+
+/// Removes the databases in `dir` that the journal doesn't refer to, which a crash during compaction left behind. Keeps files
+/// whose names start with the current database's name, such as SQLite's `-wal`.
+pub(super) fn remove_others(dir: &Path, named: &str) -> io::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let is_other =
+            name.to_str().is_some_and(|name| name.starts_with(DATABASE) && !name.starts_with(named));
+        if is_other {
+            remove_database(&entry.path());
+        }
+    }
+    Ok(())
+}
+
+/// Removes a database. If that fails, the next open removes it.
+fn remove_database(path: &Path) {
+    let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
+    if let Err(error) = removed
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(path = %path.display(), %error, "a database that is not used any more can't be removed");
+    }
+}

@@ -1,0 +1,204 @@
+//! Tests of a whole data node whose searches block until the test releases them.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Condvar, Mutex};
+
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position};
+use tempfile::TempDir;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::*;
+use crate::node::gateway::{HOLD_MS, MAX_VALUE_BYTES};
+use crate::node::{DataNode, GatewayError, NodeConfig, NodeError, Row, ShardStore, Stamp, StoreFault, View};
+use crate::replica::{Key, Value};
+use crate::testing::{Coordinator, CoordinatorOptions};
+
+/// Blocks searches until it is opened, and counts those that have started.
+#[derive(Clone, Default)]
+struct Gate(Arc<(Mutex<Passing>, Condvar)>);
+
+#[derive(Default)]
+struct Passing {
+    open: bool,
+    begun: usize,
+}
+
+impl Gate {
+    fn pass(&self) {
+        let mut passing = self.0.0.lock().unwrap();
+        passing.begun += 1;
+        drop(self.0.1.wait_while(passing, |passing| !passing.open).unwrap());
+    }
+
+    fn open(&self) {
+        self.0.0.lock().unwrap().open = true;
+        self.0.1.notify_all();
+    }
+
+    fn begun(&self) -> usize {
+        self.0.0.lock().unwrap().begun
+    }
+}
+
+struct Slow {
+    rows: Mutex<BTreeMap<Key, (Position, Value)>>,
+    gate: Gate,
+}
+
+impl ShardStore for Slow {
+    type Options = Gate;
+    type Query = ();
+    type Found = usize;
+
+    fn open(_: &Path, gate: &Gate) -> Result<Self, StoreFault> {
+        Ok(Self { rows: Mutex::default(), gate: gate.clone() })
+    }
+
+    fn stamps(&self) -> Result<Vec<Stamp>, StoreFault> {
+        Ok(Vec::new())
+    }
+
+    fn get(&self, key: &str) -> Result<Option<Value>, StoreFault> {
+        Ok(self.rows.lock().unwrap().get(key).map(|(_, value)| value.clone()))
+    }
+
+    fn write(&self, put: &[Row], remove: &[Key]) -> Result<(), StoreFault> {
+        let mut rows = self.rows.lock().unwrap();
+        rows.extend(put.iter().map(|row| (row.key.clone(), (row.position, row.value.clone()))));
+        rows.retain(|key, _| !remove.contains(key));
+        Ok(())
+    }
+
+    fn search(view: &View<'_, Self>, (): &()) -> Result<usize, StoreFault> {
+        view.store().gate.pass();
+        Ok(view.rows().count())
+    }
+}
+
+struct Running {
+    node: DataNode<Slow>,
+    gate: Gate,
+    coordinator: Coordinator,
+    _task: AbortOnDropHandle<Result<(), NodeError>>,
+    _dir: TempDir,
+}
+
+impl Running {
+    async fn start() -> Self {
+        Self::with_shards(CoordinatorOptions::default().num_shards).await
+    }
+
+    async fn with_shards(num_shards: u32) -> Self {
+        let options =
+            CoordinatorOptions { num_shards, replication_factor: 1, ..CoordinatorOptions::default() };
+        let (coordinator, dir) = (Coordinator::new(options), tempfile::tempdir().unwrap());
+        let (id, gate) = (NodeId::new("d1").unwrap(), Gate::default());
+        let mut config = NodeConfig::new(id.clone(), "127.0.0.1:1", ["coordinator.test:7000"], dir.path());
+        config.gossip = None;
+        let (node, task) =
+            DataNode::open_under(coordinator.client().unwrap(), config, gate.clone()).await.unwrap();
+        let running = task.run(CancellationToken::new(), std::future::pending());
+        let task = AbortOnDropHandle::new(tokio::spawn(running));
+        coordinator.until("a registration", |coordinator| coordinator.node(&id).is_some()).await;
+        coordinator.found();
+        coordinator.until_opened().await;
+        Self { node, gate, coordinator, _task: task, _dir: dir }
+    }
+
+    /// Returns the node's incarnation and the epochs of its shards.
+    fn standing(&self) -> (Incarnation, Vec<Epoch>) {
+        let node = self.coordinator.node(&NodeId::new("d1").unwrap()).unwrap();
+        let epochs = node.shards.iter().map(|shard| self.coordinator.shard(*shard).unwrap().epoch);
+        (node.incarnation, epochs.collect())
+    }
+
+    async fn write(&self, key: &str, bytes: usize) -> Result<(), RequestError> {
+        self.node.try_write(vec![(key.into(), Some(vec![b'x'; bytes].into()))], None).await.map(drop)
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // Release the search threads, since shutdown waits for them.
+        self.gate.open();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn excess_searches_are_rejected_and_block_nothing() {
+    let running = Running::start().await;
+    let (cores, before) = (cores(), running.standing());
+    let searches = (0..HELD_SEARCHES_PER_CORE * cores + 8).map(|_| {
+        let node = running.node.clone();
+        tokio::spawn(async move { node.try_search(()).await })
+    });
+    let mut searches: Vec<_> = searches.collect();
+    let (mut refused, mut rest) = (0, Vec::new());
+    // Searches that hold a permit keep waiting for the database. All others are eventually rejected.
+    while searches.len() + rest.len() > SEARCHES_PER_CORE * cores {
+        for search in std::mem::take(&mut searches) {
+            if search.is_finished() {
+                assert_eq!(search.await.unwrap().unwrap_err(), RequestError::Overloaded("searches"));
+                refused += 1;
+            } else {
+                rest.push(search);
+            }
+        }
+        std::mem::swap(&mut searches, &mut rest);
+        running.write("a", 1).await.unwrap();
+        assert!(running.node.try_read(&"a".into(), None).await.unwrap().1.is_some());
+    }
+    assert!(refused > 0);
+    assert!(running.gate.begun() <= cores, "more searches run than there are cores");
+    assert_eq!(running.standing(), before, "its lease ran out");
+    running.gate.open();
+    for search in searches.into_iter().chain(rest) {
+        assert_eq!(search.await.unwrap().unwrap().into_iter().sum::<usize>(), 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn oversized_value_is_rejected_without_effect() {
+    let running = Running::start().await;
+    for bytes in [MAX_VALUE_BYTES, 50 * MIB] {
+        let refused = running.write("file", bytes).await.unwrap_err();
+        assert_eq!(refused.status(), StatusCode::PAYLOAD_TOO_LARGE);
+        assert!(refused.to_string().contains(&MAX_VALUE_BYTES.to_string()), "{refused}");
+        assert!(refused.to_string().contains("file"), "{refused}");
+        let value = Some(Value::from(vec![0; bytes]));
+        let refused =
+            running.node.write(vec![("a".into(), Some("1".into())), ("b".into(), value)], None).await;
+        let Err(GatewayError::Unavailable(text)) = refused else { panic!("{refused:?}") };
+        assert!(text.contains(&MAX_VALUE_BYTES.to_string()), "{text}");
+        assert_eq!(running.node.read(&"a".into(), None).await.unwrap().1, None, "nothing of it was done");
+    }
+    running.write("file", MAX_VALUE_BYTES - "file".len()).await.unwrap();
+    running.write("late", 1).await.unwrap();
+    let read = running.node.read(&"file".into(), None).await.unwrap().1.unwrap();
+    assert_eq!(read.len(), MAX_VALUE_BYTES - "file".len());
+}
+
+/// The wait must not grow with the number of shards. The clock is paused once the node is running.
+#[tokio::test]
+async fn requests_without_lease_share_one_deadline() {
+    // More shards than a request works on concurrently.
+    let running = Running::with_shards(70).await;
+    running.coordinator.until("a map", |_| running.node.router().cache().get().is_some()).await;
+    running.coordinator.fault(|faults| faults.unavailable = true);
+    running.coordinator.until("the end of the lease", |_| !running.node.inner.lease.runs()).await;
+    tokio::time::pause();
+    let (node, begun) = (&running.node, tokio::time::Instant::now());
+    let keys: Vec<Key> = (0..1_000).map(|n| n.to_string().into()).collect();
+    let (search, read) = tokio::join!(node.try_search(()), node.try_read(&keys[0], None));
+    assert_eq!(search.unwrap_err().status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(read.unwrap_err().status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(begun.elapsed().as_secs(), HOLD_MS / 1_000);
+
+    let begun = tokio::time::Instant::now();
+    let failed =
+        node.try_write_batch(keys.iter().map(|key| (key.clone(), None)).collect(), None).await.unwrap_err();
+    assert_eq!(failed.not_written.len() + failed.unknown.len(), keys.len());
+    assert!((HOLD_MS / 1_000..=12).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
+}

@@ -1,0 +1,108 @@
+//! The thread pools for client reads and searches.
+//!
+//! Searches use all the CPU time that they get. So they have one thread per core, at a lower priority than everything else on the
+//! machine: heartbeats, replication and health checks go first. Reads are short and have their own pool, so that they neither
+//! wait for searches nor delay replication.
+
+use std::future::{Future, poll_fn};
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::Semaphore;
+
+/// Read threads per core. Some of them wait for the disk.
+const READS_PER_CORE: usize = 4;
+/// The nice increment of search threads. Under contention, a search gets a third of another thread's CPU time.
+#[cfg(target_os = "linux")]
+const SEARCH_NICENESS: i32 = 5;
+
+/// A runtime with a bounded number of blocking threads.
+struct Pool(Option<Runtime>);
+
+impl Pool {
+    fn start(name: &str, threads: usize, prepare: fn()) -> io::Result<Self> {
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(1).max_blocking_threads(threads).thread_name(name);
+        Ok(Self(Some(builder.on_thread_start(prepare).enable_all().build()?)))
+    }
+
+    /// Polls `work` on the caller's runtime, but runs its blocking calls on the pool's threads.
+    async fn run<T>(&self, work: impl Future<Output = T>) -> T {
+        within(self.0.as_ref().map(Runtime::handle), work).await
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        // Dropping a runtime waits for its threads, which is not allowed on a thread of another runtime.
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+async fn within<T>(pool: Option<&Handle>, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    poll_fn(|context| {
+        let _inside = pool.map(Handle::enter);
+        work.as_mut().poll(context)
+    })
+    .await
+}
+
+/// A node's thread pools.
+pub(in crate::node) struct StoreThreads {
+    /// The runtime that polls searches.
+    own: Handle,
+    searching: Arc<Pool>,
+    /// One permit per thread. A search whose client has disconnected leaves the queue.
+    search_turns: Arc<Semaphore>,
+    reading: Pool,
+}
+
+impl StoreThreads {
+    /// Starts the pools for a machine with `cores` cores.
+    ///
+    /// # Errors
+    /// If the system can't start the threads.
+    pub(in crate::node) fn start(cores: usize) -> io::Result<Self> {
+        Ok(Self {
+            own: Handle::current(),
+            searching: Arc::new(Pool::start("searches", cores, lower_share)?),
+            search_turns: Arc::new(Semaphore::new(cores)),
+            reading: Pool::start("reads", cores * READS_PER_CORE, || {})?,
+        })
+    }
+
+    /// Runs the search of one shard once a thread is free. The search is skipped if the caller has cancelled by then, and
+    /// otherwise runs to completion. Returns `None` if it panicked.
+    pub(in crate::node) async fn search<T, F>(&self, search: F) -> Option<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let turn = self.search_turns.clone().acquire_owned().await.ok()?;
+        let pool = self.searching.clone();
+        let searching = async move {
+            let found = pool.run(search).await;
+            drop(turn);
+            found
+        };
+        self.own.spawn(searching).await.ok()
+    }
+
+    /// Runs a read.
+    pub(in crate::node) async fn read<T>(&self, read: impl Future<Output = T>) -> T {
+        self.reading.run(read).await
+    }
+}
+
+/// Lowers the priority of this thread. Only on Linux, since elsewhere the priority is the whole process's.
+fn lower_share() {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::process::nice(SEARCH_NICENESS) {
+        tracing::debug!(%error, "searches have the same priority as everything else");
+    }
+}

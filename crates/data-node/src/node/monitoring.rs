@@ -1,0 +1,73 @@
+//! A data node's metrics, readiness check, and report for `ruvector-cluster debug bundle`.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use http::{HeaderMap, Response};
+use prometheus_client::metrics::histogram::Histogram;
+use ruvector_cluster_protocol::map::NodeView;
+use ruvector_cluster_protocol::metrics::{Scrape, response};
+use ruvector_cluster_protocol::wire::operator::DebugReport;
+
+use super::kept::JOURNAL_SYNCS;
+use super::store::ShardStore;
+use super::{DataNode, HeldCopy};
+use crate::agent::ShardHost;
+
+impl<S: ShardStore> DataNode<S> {
+    /// Returns the response to `GET /metrics` (docs/operating/monitoring.md).
+    pub fn metrics(&self, request: &HeaderMap) -> Response<Bytes> {
+        let (inner, held) = (&self.inner, self.held());
+        let trouble = inner.for_agent.trouble();
+        let mut scrape = Scrape::new("data", inner.for_agent.dir.space());
+        scrape.gauge(
+            "node_has_lease",
+            "1 while this data node may serve as a primary",
+            inner.lease.runs().into(),
+        );
+        let fails =
+            |copy: &&HeldCopy| trouble.failing.binary_search_by_key(&copy.shard, |one| one.shard).is_ok();
+        let working = held.iter().filter(|copy| copy.status.held && !fails(copy));
+        let filling = working.clone().filter(|copy| copy.status.filling).count();
+        let counts =
+            [("ready", working.count() - filling), ("filling", filling), ("failing", trouble.failing.len())];
+        let counts = counts.map(|(state, count)| ([state], count as f64));
+        scrape.gauges("node_copies", "Copies on this data node, by state", ["state"], counts);
+        scrape.gauge(
+            "node_vectors",
+            "Vectors in these copies",
+            held.iter().map(|copy| copy.size.vectors).sum(),
+        );
+        scrape.gauge(
+            "node_stored_bytes",
+            "Size of these copies",
+            held.iter().map(|copy| copy.size.bytes).sum(),
+        );
+        let unreachable = trouble.unreachable.len() as u64;
+        scrape.gauge("node_unreachable_peers", "Data nodes that this one can't reach", unreachable);
+        let help = "Time from a client's write to its acknowledgement";
+        scrape.add("node_write_duration_seconds", help, inner.write_seconds.clone());
+        let help = "Time of one sync of a copy's journal";
+        scrape.add("node_sync_duration_seconds", help, Histogram::clone(&JOURNAL_SYNCS));
+        response(request, scrape.text() + "# EOF\n")
+    }
+
+    /// Whether the node holds its lease, and every copy that its map assigns to it is open, in sync and working.
+    pub fn is_ready(&self) -> bool {
+        let Some(map) = self.router().cache().get().filter(|_| self.inner.lease.runs()) else { return false };
+        let statuses: BTreeMap<_, _> = self.inner.copies.statuses().into_iter().collect();
+        let is_own = |node: NodeView<'_>| *node.id == self.inner.node_id;
+        let works = |shard| {
+            statuses.get(&shard).is_some_and(|copy| copy.role.is_some() && copy.held && !copy.filling)
+        };
+        let mut own =
+            map.shards().filter(|shard| shard.primary().into_iter().chain(shard.replicas()).any(is_own));
+        own.all(|shard| shard.in_sync().any(is_own) && works(shard.id))
+            && self.inner.for_agent.trouble().failing.is_empty()
+    }
+
+    /// Returns the response to `GET /v1/debug`, with the last lines of the process's log. Serve it only to admins.
+    pub fn debug_report(&self, log: Vec<String>) -> DebugReport {
+        DebugReport::new(&self.inner.settings, log)
+    }
+}

@@ -1,0 +1,163 @@
+//! Opens a data node's directory, security state and copies, and wires the parts together.
+
+use std::sync::{Arc, Mutex};
+
+use futures::FutureExt;
+use ruvector_cluster_protocol::clock::{Clock, SystemClock};
+use ruvector_cluster_protocol::control::{ControlClient, ControlOptions};
+use ruvector_cluster_protocol::metrics::latencies;
+use ruvector_cluster_protocol::origin::host_of;
+use ruvector_cluster_protocol::router::Router;
+use ruvector_cluster_security::SecurityError;
+use tokio_util::sync::CancellationToken;
+
+use super::directory::Directory;
+use super::doors::Doors;
+use super::gateway::Gateway;
+use super::host::NodeHost;
+use super::peers::Peers;
+use super::reach::{Reached, check_others};
+use super::{DataDir, DataNode, Inner, NodeConfig, NodeError, NodeTask, ShardStore, raise_open_files};
+use crate::agent::{Agent, AgentConfig, HostError, LeaseWatch, Outbox};
+use crate::copies::{Copies, Parts, TokioSpawn};
+use crate::security::{NodeSecurity, SecurityConfig};
+
+/// Why [`DataNode::open_secure`] has failed.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenError {
+    /// An error that can also occur without security.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    /// An access file, a key or a certificate can't be used.
+    #[error(transparent)]
+    Security(#[from] SecurityError),
+}
+
+ruvector_cluster_protocol::debug_with_causes!(OpenError);
+
+impl<S: ShardStore> DataNode<S> {
+    /// Opens the node's directory and its copies, and starts following the shard map. The node serves nothing until
+    /// [`NodeTask::run`] is called.
+    ///
+    /// # Errors
+    /// [`NodeError`], whose message suggests a fix.
+    pub async fn open(config: NodeConfig, options: S::Options) -> Result<(Self, NodeTask<S>), NodeError> {
+        let control = ControlClient::new(ControlOptions::new(config.coordinators.clone()))?;
+        Self::open_under(control, config, options).await
+    }
+
+    /// Like [`DataNode::open`], but uses the caller's control client. Meant for tests over another transport.
+    ///
+    /// # Errors
+    /// [`NodeError`].
+    pub async fn open_under(
+        control: ControlClient,
+        config: NodeConfig,
+        options: S::Options,
+    ) -> Result<(Self, NodeTask<S>), NodeError> {
+        let dir = DataDir::open(&config.data_dir, &config.node_id, &S::layout(&options))?;
+        NodeSecurity::check_open(&config.data_dir)
+            .map_err(|error| NodeError::Copies(HostError(error.to_string())))?;
+        Self::assemble(Arc::new(dir), control, None, config, options).await
+    }
+
+    /// Like [`DataNode::open`], for a secure cluster. On the node's first start, waits until its key is signed. A node that has
+    /// no access file and has never joined runs without security. If `config.coordinators` is empty, the access file's are used.
+    ///
+    /// Serve it with [`DataNode::credentials`], and pass each request to [`DataNode::receive`].
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    pub async fn open_secure(
+        mut config: NodeConfig,
+        security: SecurityConfig,
+        options: S::Options,
+    ) -> Result<(Self, NodeTask<S>), OpenError> {
+        let dir = DataDir::open(&config.data_dir, &config.node_id, &S::layout(&options))
+            .map_err(NodeError::from)?;
+        let security = NodeSecurity::open(security, &config.node_id, &config.data_dir, &config.coordinators)?;
+        let control = match &security {
+            Some(security) => {
+                let control = security.control();
+                config.coordinators = (0..control.coordinators()).map(|at| control.url_of(at)).collect();
+                dir.cluster_id().iter().for_each(|cluster_id| control.rebind(cluster_id));
+                security.join().await;
+                control.clone()
+            }
+            None => ControlClient::new(ControlOptions::new(config.coordinators.clone()))
+                .map_err(NodeError::from)?,
+        };
+        Ok(Self::assemble(Arc::new(dir), control, security.map(Arc::new), config, options).await?)
+    }
+
+    async fn assemble(
+        dir: Arc<DataDir>,
+        control: ControlClient,
+        security: Option<Arc<NodeSecurity>>,
+        config: NodeConfig,
+        options: S::Options,
+    ) -> Result<(Self, NodeTask<S>), NodeError> {
+        raise_open_files();
+        let store_id = dir.identity().store_id;
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        let lease = LeaseWatch::new(clock.clone());
+        let (reporter, outbox) = Outbox::new();
+        let peers = Peers::new(&S::layout(&options)).map_err(NodeError::Http)?;
+        let peers = peers.secured(security.as_deref().map(NodeSecurity::credentials));
+        if let Some(cluster_id) = dir.cluster_id() {
+            control.rebind(&cluster_id);
+            peers.belong_to(&cluster_id);
+        }
+        let parts = Parts {
+            node: config.node_id.clone(),
+            clock: clock.clone(),
+            lease: lease.clone(),
+            reporter,
+            messenger: Arc::new(peers.clone()),
+            spawn: Arc::new(TokioSpawn),
+        };
+        let copies =
+            Copies::open(parts, Directory::new(dir.clone(), options)).await.map_err(NodeError::Copies)?;
+        let stop = CancellationToken::new();
+        let router = Router::start(control.clone(), stop.clone());
+        peers.follow(control.clone(), router.cache().clone());
+        // Use separate connections, so that replication messages never queue behind client requests.
+        let for_clients = peers.with_own_connections().map_err(NodeError::Http)?;
+        let (node_id, reached, doors) = (config.node_id.clone(), Reached::default(), Doors::default());
+        let gateway =
+            Gateway::new(node_id.clone(), router.clone(), copies.clone(), for_clients, doors.clone());
+        let no_threads = |error| NodeError::Copies(HostError(format!("no threads to read them: {error}")));
+        let gateway = gateway.map_err(no_threads)?;
+        let for_agent = Arc::new(NodeHost {
+            dir,
+            copies: copies.clone(),
+            peers: peers.clone(),
+            reached: reached.clone(),
+            doors: doors.clone(),
+        });
+        let (gossip, settings) = (config.gossip_config(&store_id), format!("{config:#?}"));
+        let host = host_of(&format!("http://{}", config.addr)).unwrap_or_default();
+        let agent_config = AgentConfig::new(node_id.clone(), config.registration(store_id));
+        let agent =
+            Agent::new(agent_config, control.clone(), for_agent.clone(), clock, lease.clone(), outbox)
+                .remembering_in(for_agent.dir.path());
+        let reach_checks =
+            check_others(node_id.clone(), router.cache().clone(), peers.clone(), reached, lease.clone());
+        let inner = Inner {
+            node_id,
+            host,
+            copies,
+            gateway,
+            router,
+            peers,
+            security,
+            for_agent,
+            lease,
+            write_seconds: latencies(),
+            settings,
+        };
+        let (node, reach_checks) = (Self { inner: Arc::new(inner) }, Mutex::new(reach_checks.boxed()));
+        Ok((node.clone(), NodeTask { node, agent, doors, reach_checks, control, gossip, stop }))
+    }
+}

@@ -1,0 +1,366 @@
+//! The calls between data nodes, and the HTTP client for them.
+//!
+//! There are two kinds: replication messages between the copies of a shard (docs/reference/protocol.md), and client requests that
+//! are forwarded one hop to the primary. Every call has a timeout, and its caller decides what a failure means.
+//!
+//! Each call names its target cluster and node, since addresses outlive nodes ([`Addressing`]). If a different node rejects it,
+//! the target counts as not reached. A message times out when it makes no progress for a while, not because a link is slow.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use ruvector_cluster_protocol::control::{Call, ControlClient};
+use ruvector_cluster_protocol::hashing::hash_of_key;
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::map::MapCache;
+use ruvector_cluster_protocol::wire::{Node, NodeAddr};
+
+use super::addressing::{Addressing, Way};
+use super::moving::Moving;
+use super::peer_error::{Cause, PeerError};
+use crate::copies::{Messenger, Outcome};
+use crate::replica::Key;
+use crate::replica::wire::{Answer, Request, Write};
+use async_trait::async_trait;
+use http::{StatusCode, header};
+use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// The idle timeout of a replication message, in milliseconds. It is longer than the 1 s after which a primary drops an
+/// unresponsive copy, so that few duplicates are in flight.
+const MESSAGE_IDLE_MS: u64 = 3_000;
+/// The total timeout of a message, in milliseconds. A transfer of 1 MiB takes this long at 17 kB/s.
+const MESSAGE_TIMEOUT_MS: u64 = 60_000;
+/// Timeout for connecting, in milliseconds. It usually takes far less.
+const CONNECT_TIMEOUT_MS: u64 = 500;
+/// The timeout for looking up a node in the control cluster, in milliseconds. It is below the 1 s after which a primary drops an
+/// unresponsive copy.
+const LOOK_UP_TIMEOUT_MS: u64 = 500;
+
+/// `POST /peer/v1/shards/{id}/messages`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Message {
+    /// The node that sends it.
+    pub(super) from: NodeId,
+    /// The layout of its databases; `None` from older builds.
+    #[serde(default)]
+    pub(super) layout: Option<LayoutHash>,
+    /// The request to the copy.
+    pub(super) request: Request,
+}
+
+/// `POST /peer/v1/shards/{id}/writes`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct WriteCall {
+    /// The database layout of the forwarding node; `None` from older builds.
+    #[serde(default)]
+    pub(super) layout: Option<LayoutHash>,
+    /// The epoch that the writes were routed by.
+    pub(super) epoch: Option<Epoch>,
+    /// The writes, in order. Their positions are ignored.
+    pub(super) writes: Vec<Write>,
+}
+
+/// Outcomes of writes, in their order.
+pub(super) type WriteOutcomes = Vec<Outcome<Position>>;
+
+/// `POST /peer/v1/shards/{id}/reads`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct ReadCall {
+    /// The epoch that the read was routed by.
+    pub(super) epoch: Option<Epoch>,
+    /// The key to read.
+    pub(super) key: Key,
+}
+
+/// `POST /peer/v1/search`, for shards whose primary is the called node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct SearchCall<Q> {
+    /// The query.
+    pub(super) query: Q,
+    /// The shards, and the epochs that they were routed by.
+    pub(super) shards: Vec<(ShardId, Option<Epoch>)>,
+}
+
+/// The response to `POST /peer/v1/hello`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Hello {
+    /// The node's name.
+    pub(super) node: NodeId,
+    /// The layout of its databases, such as "vectors of 64 dimensions"; `None` from older builds.
+    #[serde(default)]
+    pub(super) layout: Option<String>,
+}
+
+/// The hash of a layout. Nodes with different layouts accept no writes from each other, since their databases would refuse the
+/// values.
+pub(super) type LayoutHash = u64;
+
+/// The timeouts of a call.
+#[derive(Clone, Copy, Debug)]
+struct Timeouts {
+    /// Without progress.
+    idle_ms: u64,
+    /// For the whole call.
+    total_ms: u64,
+}
+
+impl Timeouts {
+    fn total(total_ms: u64) -> Self {
+        Self { idle_ms: total_ms, total_ms }
+    }
+}
+
+/// The client to other data nodes; cloning is cheap.
+#[derive(Clone)]
+pub(super) struct Peers {
+    http: reqwest::Client,
+    tls: Option<Https>,
+    addressing: Arc<Addressing>,
+    /// Set by [`Peers::follow`].
+    cluster: Arc<OnceLock<(ControlClient, MapCache)>>,
+    layout: Arc<str>,
+}
+
+impl Peers {
+    /// Creates a client for a node with this database layout. It connects on first use, and detects dead connections.
+    ///
+    /// # Errors
+    /// If HTTP can't be set up.
+    pub(super) fn new(layout: &str) -> Result<Self, reqwest::Error> {
+        let (addressing, cluster) = Default::default();
+        Ok(Self { http: Self::connections()?, tls: None, addressing, cluster, layout: layout.into() })
+    }
+
+    /// Gives this client and its clones the control cluster and its map, by which they recognize a downgraded node.
+    pub(super) fn follow(&self, control: ControlClient, map: MapCache) {
+        self.cluster.get_or_init(|| (control, map));
+    }
+
+    fn map_revision(&self) -> Revision {
+        let version = self.cluster.get().and_then(|(_, map)| map.version());
+        version.map_or(Revision(0), |version| version.revision)
+    }
+
+    async fn look_up(&self, node: &NodeId) -> Option<Node> {
+        let (control, _) = self.cluster.get()?;
+        let call = Call::get(format!("/v1/nodes/{node}")).query("consistency", "stale");
+        let read = control.send(&call.within(LOOK_UP_TIMEOUT_MS, LOOK_UP_TIMEOUT_MS)).await;
+        read.inspect_err(|error| tracing::debug!(%node, %error, "the node could not be looked up"))
+            .ok()
+            .map(|answered| answered.body)
+    }
+
+    /// Returns a clone with a separate connection pool.
+    ///
+    /// # Errors
+    /// If HTTP can't be set up.
+    pub(super) fn with_own_connections(&self) -> Result<Self, reqwest::Error> {
+        Ok(Self {
+            http: Self::connections()?,
+            tls: self.tls.clone().map(Self::tls_connections),
+            ..self.clone()
+        })
+    }
+
+    /// Enables TLS, if there are credentials.
+    pub(super) fn secured(self, credentials: Option<&Credentials>) -> Self {
+        let tls = credentials.map(|credentials| Https::new(credentials, NodeKind::Data));
+        Self { tls: tls.map(Self::tls_connections), ..self }
+    }
+
+    fn tls_connections(tls: Https) -> Https {
+        tls.between_nodes().connecting(
+            ruvector_cluster_protocol::resolve::shared(),
+            Duration::from_millis(CONNECT_TIMEOUT_MS),
+        )
+    }
+
+    fn connections() -> Result<reqwest::Client, reqwest::Error> {
+        reqwest::Client::builder()
+            .no_proxy()
+            .dns_resolver(ruvector_cluster_protocol::resolve::shared())
+            .http2_prior_knowledge()
+            .http2_keep_alive_interval(Duration::from_secs(2))
+            .http2_keep_alive_timeout(Duration::from_secs(2))
+            .http2_adaptive_window(true)
+            .connect_timeout(Duration::from_millis(CONNECT_TIMEOUT_MS))
+            .build()
+    }
+
+    /// Sets the cluster that this node belongs to. From then on all calls name it.
+    pub(super) fn belong_to(&self, cluster_id: &str) {
+        self.addressing.belong_to(cluster_id);
+    }
+
+    /// Whether a call to `node` in `cluster_id` is addressed to this node, `own`.
+    pub(super) fn is_for(&self, own: &NodeId, cluster_id: &str, node: &str) -> bool {
+        own.as_str() == node && self.cluster().is_some_and(|ours| *ours == *cluster_id)
+    }
+
+    /// Returns the cluster that this node belongs to, once it is known.
+    pub(super) fn cluster(&self) -> Option<Arc<str>> {
+        self.addressing.cluster()
+    }
+
+    /// Returns the layout of this node's databases.
+    pub(super) fn layout(&self) -> &str {
+        &self.layout
+    }
+
+    /// Returns the hash of this node's layout.
+    pub(super) fn layout_hash(&self) -> LayoutHash {
+        hash_of_key(&self.layout)
+    }
+
+    /// Forwards writes to the primary.
+    ///
+    /// # Errors
+    /// [`PeerError`].
+    pub(super) async fn write(
+        &self,
+        to: &NodeId,
+        addr: &str,
+        shard: ShardId,
+        call: &WriteCall,
+        timeout_ms: u64,
+    ) -> Result<WriteOutcomes, PeerError> {
+        self.post(to, addr, &format!("shards/{shard}/writes"), call, Timeouts::total(timeout_ms)).await
+    }
+
+    /// Forwards a read to the primary.
+    ///
+    /// # Errors
+    /// [`PeerError`].
+    pub(super) async fn read(
+        &self,
+        to: &NodeId,
+        addr: &str,
+        shard: ShardId,
+        call: &ReadCall,
+        timeout_ms: u64,
+    ) -> Result<Outcome<Write>, PeerError> {
+        self.post(to, addr, &format!("shards/{shard}/reads"), call, Timeouts::total(timeout_ms)).await
+    }
+
+    /// Asks the primary of some shards to search them. Returns their outcomes in order.
+    ///
+    /// # Errors
+    /// [`PeerError`].
+    pub(super) async fn search<Q: Serialize, F: DeserializeOwned>(
+        &self,
+        to: &NodeId,
+        addr: &str,
+        call: &SearchCall<Q>,
+        timeout_ms: u64,
+    ) -> Result<Vec<Outcome<F>>, PeerError> {
+        self.post(to, addr, "search", call, Timeouts::total(timeout_ms)).await
+    }
+
+    /// Checks that the node responds at its address. 404 (an older build) and 429 (a busy node) count as success. Other error
+    /// statuses may come from a proxy with no node behind it.
+    ///
+    /// # Errors
+    /// [`PeerError`].
+    pub(super) async fn greet(&self, to: &NodeId, addr: &str, timeout_ms: u64) -> Result<(), PeerError> {
+        match self.post::<Hello>(to, addr, "hello", &(), Timeouts::total(timeout_ms)).await {
+            Ok(Hello { node, .. }) if node != *to => Err(PeerError::NotReached(Cause::Misdirected)),
+            Ok(Hello { layout: Some(theirs), .. }) if *theirs != *self.layout => {
+                let ours = self.layout.clone();
+                Err(PeerError::NotReached(Cause::OtherLayout { theirs, ours }))
+            }
+            Ok(_) | Err(PeerError::Status(StatusCode::NOT_FOUND | StatusCode::TOO_MANY_REQUESTS)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Sends a call to the node `to`, and reads its response.
+    async fn post<T: DeserializeOwned>(
+        &self,
+        to: &NodeId,
+        addr: &str,
+        path: &str,
+        body: &impl Serialize,
+        timeouts: Timeouts,
+    ) -> Result<T, PeerError> {
+        let body = serde_json::to_vec(body).map_err(|error| PeerError::NotReached(error.into()))?;
+        let body = bytes::Bytes::from(body);
+        let response = async {
+            let (mut way, revision) = (self.addressing.way_to(to, addr), self.map_revision());
+            let mut answer = self.send(&way, addr, path, &body, timeouts).await?;
+            if way != Way::Plain && answer.status() == StatusCode::NOT_FOUND {
+                // The call had no effect: it went to an older build, or to another server at that address.
+                if !self.addressing.is_older(to, addr, Box::pin(self.look_up(to))).await {
+                    return Err(PeerError::NotReached(Cause::Misdirected));
+                }
+                way = Way::Plain;
+                answer = self.send(&way, addr, path, &body, timeouts).await?;
+            }
+            match answer.status() {
+                StatusCode::MISDIRECTED_REQUEST => Err(PeerError::NotReached(Cause::Misdirected)),
+                status if status.is_success() => {
+                    if way != Way::Plain {
+                        self.addressing.answered_named(to, revision);
+                    }
+                    Ok(answer)
+                }
+                status => Err(PeerError::Status(status)),
+            }
+        };
+        let failed = |error: Cause| PeerError::NoAnswer(error);
+        let answered = async {
+            let answer = response.await?;
+            let moving = Moving::new(timeouts.idle_ms);
+            moving.read(answer).await.map_err(failed)
+        };
+        let total = tokio::time::timeout(Duration::from_millis(timeouts.total_ms), answered).await;
+        let body = total.map_err(|_| failed(Cause::Idle))??;
+        serde_json::from_slice(&body).map_err(|error| failed(error.into()))
+    }
+
+    /// Sends a call once. Returns when the response headers have arrived.
+    async fn send(
+        &self,
+        way: &Way,
+        addr: &str,
+        path: &str,
+        body: &bytes::Bytes,
+        timeouts: Timeouts,
+    ) -> Result<reqwest::Response, PeerError> {
+        let moving = Moving::new(timeouts.idle_ms);
+        let request = self
+            .http
+            .post(format!("http://{addr}/peer/v1/{way}{path}"))
+            .header(header::CONTENT_TYPE, "application/json")
+            .header(header::CONTENT_LENGTH, body.len())
+            .body(moving.body(body.clone()));
+        match moving.wait_for(send(self.tls.as_ref(), request)).await {
+            Some(Ok(answer)) => Ok(answer),
+            Some(Err(error)) if !error.may_be_delivered() => Err(PeerError::NotReached(error.into())),
+            Some(Err(error)) => Err(PeerError::NoAnswer(error.into())),
+            None => Err(PeerError::NoAnswer(Cause::Idle)),
+        }
+    }
+}
+
+#[async_trait]
+impl Messenger for Peers {
+    async fn message(
+        &self,
+        to: &NodeAddr,
+        shard: ShardId,
+        from: &NodeId,
+        request: Request,
+    ) -> Option<Answer> {
+        let message = Message { from: from.clone(), layout: Some(self.layout_hash()), request };
+        let path = format!("shards/{shard}/messages");
+        let timeouts = Timeouts { idle_ms: MESSAGE_IDLE_MS, total_ms: MESSAGE_TIMEOUT_MS };
+        let answer = self.post(&to.node, &to.addr, &path, &message, timeouts).await;
+        answer
+            .inspect_err(|error: &PeerError| {
+                tracing::debug!(%shard, to = %to.node, %error, "a message came to nothing");
+            })
+            .ok()
+    }
+}

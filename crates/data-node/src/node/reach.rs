@@ -1,0 +1,158 @@
+//! Checks whether other data nodes can be reached at the addresses that they registered.
+//!
+//! A node whose heartbeats arrive may still be unreachable for other nodes, because of a firewall, a mistyped address or a
+//! reassigned address. So every second, each node checks its successors in a ring ordered by name. Each node is checked by
+//! [`CHECKED`] others, whether or not it has copies. Heartbeats report unreachable nodes, and the leader decides what to do.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::future::join_all;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::map::MapCache;
+use ruvector_cluster_protocol::wire::{NodeStatus, UnreachableNode};
+
+use super::peer_error::{Cause, PeerError};
+use super::peers::Peers;
+use crate::agent::LeaseWatch;
+
+/// How many successors in the ring each node checks. With three, a node that is itself partitioned is outvoted.
+const CHECKED: usize = 3;
+/// The interval of the checks.
+const EVERY: Duration = Duration::from_secs(1);
+/// The timeout of a check, in milliseconds. Even a busy node responds sooner.
+const TIMEOUT_MS: u64 = 1_500;
+/// Consecutive failures before a node counts as unreachable.
+const FAILURES: u32 = 2;
+
+/// The results of the checks. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reached(Arc<Mutex<BTreeMap<NodeId, Finding>>>);
+
+#[derive(Clone, Debug)]
+struct Finding {
+    addr: String,
+    failures: u32,
+    detail: String,
+}
+
+impl Reached {
+    fn findings(&self) -> MutexGuard<'_, BTreeMap<NodeId, Finding>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the nodes that count as unreachable, in ascending order.
+    pub(super) fn unreachable(&self) -> Vec<UnreachableNode> {
+        let findings = self.findings();
+        let lasting = findings.iter().filter(|(_, finding)| finding.failures >= FAILURES);
+        let report = |(node, finding): (&NodeId, &Finding)| UnreachableNode {
+            node: node.clone(),
+            addr: finding.addr.clone(),
+            detail: finding.detail.clone(),
+        };
+        lasting.map(report).collect()
+    }
+
+    /// Records one round of results: node, address, and the error if the check failed. Returns whether the set of unreachable
+    /// nodes has changed.
+    fn note(&self, round: Vec<(NodeId, String, Option<String>)>) -> bool {
+        let before = self.unreachable();
+        let mut findings = self.findings();
+        let known = std::mem::take(&mut *findings);
+        for (node, addr, failed) in round {
+            let Some(detail) = failed else { continue };
+            let earlier = known.get(&node).filter(|finding| finding.addr == addr);
+            let failures = earlier.map_or(0, |finding| finding.failures).saturating_add(1);
+            findings.insert(node, Finding { addr, failures, detail });
+        }
+        drop(findings);
+        before != self.unreachable()
+    }
+}
+
+/// Returns the successors of `own` in the ring, with their addresses.
+fn next_in_ring(own: &NodeId, nodes: &BTreeMap<NodeId, String>) -> Vec<(NodeId, String)> {
+    let after = nodes.range::<NodeId, _>((std::ops::Bound::Excluded(own), std::ops::Bound::Unbounded));
+    let before = nodes.range::<NodeId, _>(..own);
+    after.chain(before).take(CHECKED).map(|(node, addr)| (node.clone(), addr.clone())).collect()
+}
+
+/// Checks other nodes periodically, until it is dropped. Triggers a heartbeat when the set of unreachable nodes changes.
+pub(super) async fn check_others(
+    own: NodeId,
+    map: MapCache,
+    peers: Peers,
+    reached: Reached,
+    lease: LeaseWatch,
+) {
+    let mut ticks = tokio::time::interval(EVERY);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let nodes = match map.load() {
+            Some(map) => {
+                let alive = map.nodes().filter(|node| node.status() != Some(NodeStatus::Down));
+                let wire = alive.filter_map(|node| node.to_wire());
+                wire.map(|node| (node.id, node.addr)).collect::<BTreeMap<_, _>>()
+            }
+            None => continue,
+        };
+        let checks = next_in_ring(&own, &nodes).into_iter().map(|(node, addr)| async {
+            let failed = peers.greet(&node, &addr, TIMEOUT_MS).await.err().map(|error| detail(&error));
+            (node, addr, failed)
+        });
+        if reached.note(join_all(checks).await) {
+            lease.renew_soon();
+        }
+    }
+}
+
+fn detail(error: &PeerError) -> String {
+    match error {
+        PeerError::NotReached(cause @ Cause::OtherLayout { .. }) => cause.to_string(),
+        PeerError::NotReached(Cause::Misdirected) => "another node answers there".to_owned(),
+        PeerError::NotReached(_) => "no connection".to_owned(),
+        PeerError::NoAnswer(_) => "no answer".to_owned(),
+        PeerError::Status(status) => format!("something answers {status} there"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(name: &str) -> NodeId {
+        NodeId::new(name).unwrap()
+    }
+
+    #[test]
+    fn every_node_is_checked_equally_often() {
+        let nodes: BTreeMap<NodeId, String> =
+            (0..9).map(|n| (id(&format!("d{n}")), format!("h:{n}"))).collect();
+        let mut by: BTreeMap<NodeId, usize> = BTreeMap::new();
+        for own in nodes.keys() {
+            for (other, _) in next_in_ring(own, &nodes) {
+                assert_ne!(other, *own);
+                *by.entry(other).or_default() += 1;
+            }
+        }
+        assert!(by.len() == 9 && by.values().all(|count| *count == CHECKED), "{by:?}");
+        let two: BTreeMap<NodeId, String> = nodes.into_iter().take(2).collect();
+        assert_eq!(next_in_ring(&id("d0"), &two), [(id("d1"), "h:1".to_owned())]);
+    }
+
+    #[test]
+    fn unreachable_after_two_failures_until_one_success() {
+        let reached = Reached::default();
+        let round = |failed: Option<&str>| vec![(id("d1"), "h:1".to_owned(), failed.map(str::to_owned))];
+        assert!(!reached.note(round(Some("no answer"))));
+        assert!(reached.note(round(Some("no answer"))));
+        assert_eq!(reached.unreachable()[0].node, id("d1"));
+        assert!(!reached.note(round(Some("no answer"))));
+        assert!(reached.note(round(None)));
+        assert!(reached.unreachable().is_empty());
+        reached.note(round(Some("no answer")));
+        assert!(!reached.note(vec![(id("d1"), "h:2".to_owned(), Some("no answer".to_owned()))]), "it moved");
+    }
+}

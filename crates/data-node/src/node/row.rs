@@ -1,0 +1,30 @@
+//! The rows that shard databases store.
+
+use ruvector_cluster_protocol::ids::Position;
+
+use crate::replica::{Key, Value};
+
+/// A database error of any type. docs/operating/data-nodes.md lists the consequences of each kind.
+pub type StoreFault = Box<dyn std::error::Error + Send + Sync>;
+
+/// A value and its stamp.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Row {
+    /// Its key.
+    pub key: Key,
+    /// The position of the write that produced it. The database stores it with the value.
+    pub position: Position,
+    /// The value that a client wrote. Only the author's code interprets it.
+    pub value: Value,
+}
+
+/// A row without its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    /// Its key.
+    pub key: Key,
+    /// The position that it was written with.
+    pub position: Position,
+    /// Size of the value, in bytes.
+    pub bytes: u64,
+}

@@ -1,0 +1,129 @@
+//! Handles other data nodes' requests: paths under `/peer/v1/`, with JSON bodies.
+
+use bytes::Bytes;
+use http::{Response, StatusCode, header};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_security::Identity;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::directory;
+use super::peers::{Hello, LayoutHash, Message, ReadCall, SearchCall, WriteCall};
+use super::store::ShardStore;
+use super::{Inner, PEER_PATH};
+
+/// The response to a request that can't be handled.
+struct BadRequest {
+    status: StatusCode,
+    why: String,
+}
+
+impl<S: ShardStore> Inner<S> {
+    /// Handles `POST path` with `body`.
+    pub(super) async fn answer(&self, sender: Option<&Identity>, path: &str, body: &[u8]) -> Response<Bytes> {
+        match self.handle(sender, path, body).await {
+            Ok(json) => respond(StatusCode::OK, "application/json", json),
+            Err(BadRequest { status, why }) => {
+                tracing::debug!(path, why, "another node's request can't be handled");
+                respond(status, "text/plain; charset=utf-8", why.into_bytes())
+            }
+        }
+    }
+
+    async fn handle(
+        &self,
+        sender: Option<&Identity>,
+        path: &str,
+        body: &[u8],
+    ) -> Result<Vec<u8>, BadRequest> {
+        let unknown = || BadRequest { status: StatusCode::NOT_FOUND, why: format!("no {path} here") };
+        let rest = path.trim_start_matches('/');
+        let rest = rest.strip_prefix(PEER_PATH.trim_start_matches('/')).unwrap_or(rest);
+        let words: Vec<&str> = rest.split('/').filter(|word| !word.is_empty()).collect();
+        let words = match words[..] {
+            ["at", cluster, node, ..] if self.peers.is_for(&self.node_id, cluster, node) => &words[3..],
+            ["at", cluster, node, ..] => return Err(self.misdirected(cluster, node)),
+            _ => &words[..],
+        };
+        match *words {
+            ["hello"] => {
+                let layout = Some(self.peers.layout().to_owned());
+                to_json(&Hello { node: self.node_id.clone(), layout })
+            }
+            ["shards", shard, what] => {
+                let shard = ShardId(shard.parse().map_err(|_| unknown())?);
+                match what {
+                    "messages" => {
+                        let Message { from, layout, request } = read(body)?;
+                        check_sender(sender, &from)?;
+                        self.check_layout(layout)?;
+                        to_json(&self.copies.message(shard, from, request).await)
+                    }
+                    "writes" => {
+                        let WriteCall { layout, epoch, writes } = read(body)?;
+                        self.check_layout(layout)?;
+                        to_json(&self.gateway.write_here(shard, epoch, writes).await)
+                    }
+                    "reads" => {
+                        let ReadCall { epoch, key } = read(body)?;
+                        to_json(&directory::read(&self.copies, shard, epoch, key).await)
+                    }
+                    _ => Err(unknown()),
+                }
+            }
+            ["search"] => {
+                let SearchCall { query, shards } = read::<SearchCall<S::Query>>(body)?;
+                to_json(&self.gateway.search_here(shards, query.into()).await)
+            }
+            _ => Err(unknown()),
+        }
+    }
+}
+
+impl<S: ShardStore> Inner<S> {
+    fn check_layout(&self, theirs: Option<LayoutHash>) -> Result<(), BadRequest> {
+        if theirs.is_none_or(|theirs| theirs == self.peers.layout_hash()) {
+            return Ok(());
+        }
+        let why = format!("this node holds {}, and the one that asks something else", self.peers.layout());
+        Err(BadRequest { status: StatusCode::MISDIRECTED_REQUEST, why })
+    }
+
+    /// Builds the error for a request that is addressed to another node.
+    fn misdirected(&self, cluster: &str, node: &str) -> BadRequest {
+        let own = self.peers.cluster().map_or("no cluster yet".to_owned(), |own| format!("cluster {own}"));
+        let why =
+            format!("this is data node {} of {own}, and the call is for {node} of {cluster}", self.node_id);
+        BadRequest { status: StatusCode::MISDIRECTED_REQUEST, why }
+    }
+}
+
+/// Checks that a message's sender matches the certificate. A copy trusts the named sender, so nodes must not impersonate others.
+fn check_sender(sender: Option<&Identity>, named: &NodeId) -> Result<(), BadRequest> {
+    match sender {
+        Some(Identity::Node(name)) if name != named.as_str() => {
+            let why =
+                format!("the message names {named} as its sender, and the certificate is that of {name}");
+            tracing::warn!(target: "audit", who = format!("node:{name}"), why, "refused");
+            Err(BadRequest { status: StatusCode::FORBIDDEN, why })
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, BadRequest> {
+    serde_json::from_slice(body)
+        .map_err(|error| BadRequest { status: StatusCode::BAD_REQUEST, why: error.to_string() })
+}
+
+fn to_json(answer: &impl Serialize) -> Result<Vec<u8>, BadRequest> {
+    serde_json::to_vec(answer)
+        .map_err(|error| BadRequest { status: StatusCode::INTERNAL_SERVER_ERROR, why: error.to_string() })
+}
+
+fn respond(status: StatusCode, content_type: &'static str, body: Vec<u8>) -> Response<Bytes> {
+    let mut response = Response::new(Bytes::from(body));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(content_type));
+    response
+}

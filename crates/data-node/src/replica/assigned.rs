@@ -1,0 +1,196 @@
+//! Applies assignments, and reconciles the other copies with a new primary.
+
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position};
+use ruvector_cluster_protocol::wire::{Assignment, Phase, Role};
+
+use super::lead::Lead;
+use super::peer::{Learned, PeerState};
+use super::seat::Seat;
+use super::store::StoreAction;
+use super::tail::TailEntry;
+use super::wire::{Alignment, Answer};
+use super::{CallId, Key, OpId, Replica, Then};
+
+impl Replica {
+    pub(super) fn on_assigned(&mut self, assignment: Assignment) {
+        let seat = Seat::new(assignment);
+        if self.seat.as_ref().is_some_and(|held| held.epoch > seat.epoch) {
+            return;
+        }
+        let same_epoch = self.seat.as_ref().is_some_and(|held| held.epoch == seat.epoch);
+        let (epoch, role, founding) = (seat.epoch, seat.role, seat.founding);
+        let in_sync = seat.in_sync.contains(&self.node);
+        let prepares = seat.migration_to(&self.node, &[Phase::Preparing]).is_some();
+        self.frozen_until_ms = match (seat.hand_over_from(&self.node), self.frozen_until_ms) {
+            (Some(_), Some(frozen)) if same_epoch => Some(frozen),
+            (Some(_), _) => Some(self.granted_until_ms),
+            (None, _) => None,
+        };
+        if role == Role::Primary && self.seat.as_ref().is_some_and(|held| !held.in_sync.contains(&self.node))
+        {
+            self.on_promoted_from_outside();
+        }
+        self.seat = Some(seat);
+        if founding || !in_sync {
+            self.forget_checkpoint();
+        }
+        if role == Role::Retiring {
+            return self.retire(epoch);
+        }
+        if self.is_set_back() {
+            return;
+        }
+        // After a loss, the assignment may predate a commit that admitted the lost copy. The phase `preparing` rules that out,
+        // because a copy is admitted only after it has reported that it is full.
+        let is_news = epoch > self.lost_upto;
+        let fills = role == Role::Learner && !in_sync && (is_news || prepares);
+        if self.copy.is_none() && !self.is_unread() && ((founding && is_news) || fills) {
+            self.store(StoreAction::Create, Then::Nothing);
+        }
+        if let Some(before) = self.copy.as_ref().map(|copy| copy.adopted).filter(|adopted| *adopted < epoch) {
+            self.step_down();
+            self.fill = None;
+            // Only a newly adopted epoch may be led. Otherwise some of its positions may have been assigned already.
+            // Reconciliation starts immediately only if the whole log is durable: after a crash, the log must not be shorter than
+            // what was sent to other copies.
+            let is_at_rest = self.ops.is_empty();
+            let then = if role == Role::Primary { Then::Lead { epoch, before } } else { Then::Nothing };
+            self.store(StoreAction::Adopt(epoch), then);
+            if role == Role::Primary && is_at_rest {
+                self.begin_to_lead(before);
+            }
+        }
+        if let (Some(lead), Some(seat)) = (&mut self.lead, &self.seat) {
+            lead.in_sync.learn(seat);
+            lead.follow(seat, &self.node, self.out.now_ms);
+        }
+    }
+
+    /// Deletes the copy, unless it has adopted a later epoch than the assignment's.
+    fn retire(&mut self, epoch: Epoch) {
+        if self.copy.as_ref().is_some_and(|copy| copy.adopted <= epoch) {
+            self.step_down();
+            self.fill = None;
+            self.dismiss_waiting();
+            self.store(StoreAction::Delete, Then::Nothing);
+        }
+    }
+
+    pub(super) fn on_unassigned(&mut self) {
+        self.step_down();
+        self.fill = None;
+        self.seat = None;
+        self.forget_checkpoint();
+        self.frozen_until_ms = None;
+    }
+
+    /// Starts reconciliation. The new epoch may not be durable yet. `before` is the previously adopted epoch.
+    fn begin_to_lead(&mut self, before: Epoch) {
+        let (Some(seat), Some(copy)) = (&self.seat, &self.copy) else { return };
+        let mut lead = Lead::new(seat, before, copy.last(), &self.limits);
+        lead.follow(seat, &self.node, self.out.now_ms);
+        self.lead = Some(lead);
+        if !copy.full {
+            // Only an operator who accepts data loss promotes a partly filled copy. Its content becomes the shard's content.
+            self.store(StoreAction::EndFill, Then::Nothing);
+        }
+    }
+
+    /// Continues once the adopted epoch is durable.
+    pub(super) fn on_adopted(&mut self, epoch: Epoch, before: Epoch) {
+        let still = |seat: &&Seat| seat.epoch == epoch && seat.role == Role::Primary;
+        if self.seat.as_ref().filter(still).is_none()
+            || self.copy.as_ref().is_none_or(|copy| copy.adopted != epoch)
+            || self.is_set_back()
+        {
+            return;
+        }
+        if self.lead.is_none() {
+            self.begin_to_lead(before);
+        }
+        if let Some(lead) = &mut self.lead {
+            lead.on_adopted(self.out.now_ms);
+        }
+    }
+
+    pub(super) fn on_call_failed(&mut self, call: CallId) {
+        if self.is_fill_call(call) {
+            return self.on_fill_failed();
+        }
+        let peers = self.lead.iter_mut().flat_map(|lead| lead.peers.values_mut());
+        for peer in peers.filter(|peer| peer.call.is_some_and(|(waiting, _)| waiting == call)) {
+            peer.failed(self.out.now_ms, &self.limits);
+        }
+    }
+
+    pub(super) fn on_answer(&mut self, call: CallId, answer: Answer) {
+        if self.is_fill_call(call) {
+            return self.on_fill_answer(answer);
+        }
+        let Some(lead) = &mut self.lead else { return };
+        let waits = |node: &&NodeId| {
+            let peer = lead.peers.get(*node);
+            peer.and_then(|peer| peer.call).is_some_and(|(waiting, _)| waiting == call)
+        };
+        let Some(node) = lead.peers.keys().find(waits).cloned() else { return };
+        if let Answer::Adopted { last, .. } = &answer
+            && lead.shows_a_loss(&node, *last)
+        {
+            return self.mark_set_back();
+        }
+        self.yield_if_ahead(&node, &answer);
+        let Some(lead) = &mut self.lead else { return };
+        let Some(mut peer) = lead.peers.remove(&node) else { return };
+        let learned =
+            peer.learn(lead.epoch, answer, self.out.now_ms, &self.limits, |position| lead.reaches(position));
+        lead.peers.insert(node.clone(), peer);
+        match learned {
+            Learned::Progress => {}
+            Learned::Deposed => self.step_down(),
+            Learned::Differs { last, common, tail } => self.on_differs(&node, last, common, &tail),
+        }
+    }
+
+    /// Handles a peer whose log diverges after `common`, by reading the current values of the affected keys.
+    fn on_differs(&mut self, node: &NodeId, expect: Position, common: Position, theirs: &[TailEntry]) {
+        let (Some(lead), Some(copy)) = (&mut self.lead, &self.copy) else { return };
+        let Some(peer) = lead.peers.get_mut(node) else { return };
+        if common.n < copy.tail.floor.n || common.n > copy.last().n {
+            if common.n < copy.tail.floor.n {
+                (peer.unfit, peer.ask_again) = (true, false);
+            }
+            return peer.probe(self.out.now_ms, self.limits.retry_ms);
+        }
+        let ours = copy.tail.entries_after(common);
+        let mut keys: Vec<Key> = ours.chain(theirs).map(|entry| entry.key.clone()).collect();
+        keys.sort();
+        keys.dedup();
+        let then = Then::Align { node: node.clone(), expect, common, keys: keys.len() };
+        let home = copy.last();
+        let op = self.store(StoreAction::ReadKeys(keys), then);
+        if let Some(peer) = self.lead.as_mut().and_then(|lead| lead.peers.get_mut(node)) {
+            // Later writes are buffered for this peer.
+            peer.acked = home;
+            peer.state = PeerState::Reading(op);
+        }
+    }
+
+    /// Sends the keys that were read to the peer, to make it equal to this copy. If they exceed one message, or the transfer size
+    /// of its link, the peer is filled instead.
+    pub(super) fn align_peer(&mut self, op: OpId, node: &NodeId, mut alignment: Alignment, is_whole: bool) {
+        let (Some(lead), Some(copy)) = (&mut self.lead, &self.copy) else { return };
+        let reading = lead.peers.get_mut(node).filter(|peer| peer.state == PeerState::Reading(op));
+        let Some(peer) = reading else { return };
+        let bytes: u64 = alignment.writes.iter().map(|write| write.size_bytes() as u64).sum();
+        if !is_whole || (bytes > peer.pace.at_once() && !lead.in_sync.requires(node)) {
+            (peer.unfit, peer.ask_again) = (true, false);
+            return peer.probe(self.out.now_ms, 0);
+        }
+        if copy.tail.floor.n > alignment.common.n {
+            return peer.probe(self.out.now_ms, self.limits.retry_ms);
+        }
+        let until = |entry: &&TailEntry| entry.position.n <= alignment.last.n;
+        alignment.tail = copy.tail.entries_after(alignment.common).take_while(until).cloned().collect();
+        peer.state = PeerState::Align(Box::new(alignment));
+    }
+}

@@ -1,0 +1,154 @@
+//! Client requests. Each waits in a queue until it starts, is refused, or times out.
+
+use ruvector_cluster_protocol::ids::{Epoch, Position};
+use ruvector_cluster_protocol::wire::{Phase, Role};
+
+use super::event::{Effect, Operation, Refusal, Reply};
+use super::limits::MAX_WRITE_BYTES;
+use super::{Key, Replica, Ticket, Value};
+
+/// A queued request that has not started yet.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Held {
+    ticket: Ticket,
+    epoch: Option<Epoch>,
+    operation: Operation,
+    until_ms: u64,
+}
+
+fn size_of(key: &Key, value: Option<&Value>) -> usize {
+    key.len() + value.map_or(0, Value::len)
+}
+
+/// How the replica currently treats requests.
+enum Stance {
+    Serve,
+    Wait,
+    Refuse(Refusal),
+}
+
+impl Replica {
+    pub(super) fn on_client(&mut self, ticket: Ticket, epoch: Option<Epoch>, operation: Operation) {
+        let known = self.known_epoch();
+        let is_too_large = matches!(&operation, Operation::Write { key, value } if size_of(key, value.as_ref()) > MAX_WRITE_BYTES);
+        let refusal = match epoch {
+            Some(epoch) if epoch < known => Refusal::StaleEpoch(known),
+            // The write would not fit into a replication message.
+            _ if is_too_large => Refusal::Unavailable,
+            _ if self.held.len() >= self.room_for(&operation) => Refusal::Unavailable,
+            _ => {
+                let until_ms = self.out.now_ms.saturating_add(self.limits.hold_ms);
+                self.held.push_back(Held { ticket, epoch, operation, until_ms });
+                return;
+            }
+        };
+        self.out.reply(ticket, Reply::Refused(refusal));
+    }
+
+    /// Returns the queue limit for this operation. While the store is failing, writes leave half of the queue to reads.
+    fn room_for(&self, operation: &Operation) -> usize {
+        let is_stuck = self.store_is_failing() && *operation != Operation::Read;
+        if is_stuck { self.limits.held / 2 } else { self.limits.held }
+    }
+
+    pub(super) fn on_client_gone(&mut self, ticket: Ticket) {
+        self.held.retain(|held| held.ticket != ticket);
+        let pending = self.lead.iter_mut().flat_map(|lead| &mut lead.pending);
+        pending.filter(|p| p.ticket == Some(ticket)).for_each(|pending| pending.ticket = None);
+    }
+
+    /// The highest epoch that this copy knows of.
+    pub(super) fn known_epoch(&self) -> Epoch {
+        let assigned = self.seat.as_ref().map_or(Epoch(0), |seat| seat.epoch);
+        self.copy.as_ref().map_or(assigned, |copy| copy.adopted.max(assigned))
+    }
+
+    /// Whether this copy may serve as primary now.
+    pub(super) fn has_authority(&self) -> bool {
+        let lead =
+            self.lead.as_ref().filter(|lead| lead.opened && !lead.handed && lead.yielding.to.is_none());
+        lead.is_some_and(|lead| lead.epoch == self.known_epoch()) && self.has_lease(self.out.now_ms)
+    }
+
+    fn stance(&self) -> Stance {
+        let Some(seat) = &self.seat else {
+            let epoch = self.known_epoch();
+            return Stance::Refuse(Refusal::NotPrimary { epoch, primary: None });
+        };
+        if seat.role == Role::Primary {
+            let serves = self.has_authority() && !self.finishes && seat.hand_over_from(&self.node).is_none();
+            return if serves { Stance::Serve } else { Stance::Wait };
+        }
+        let awaited = seat.migration_to(&self.node, &[Phase::HandingOver]).is_some();
+        if awaited || self.known_epoch() > seat.epoch {
+            // This node is about to become primary, or another node has a newer assignment that this node will receive soon.
+            return Stance::Wait;
+        }
+        Stance::Refuse(Refusal::NotPrimary { epoch: seat.epoch, primary: seat.primary().cloned() })
+    }
+
+    /// Starts or refuses each queued request, or leaves it in the queue.
+    pub(super) fn release_held(&mut self) {
+        let (stance, known, now_ms) = (self.stance(), self.known_epoch(), self.out.now_ms);
+        for held in std::mem::take(&mut self.held) {
+            let ahead = held.epoch.is_some_and(|epoch| epoch > known);
+            match &stance {
+                Stance::Refuse(refusal) if !ahead => {
+                    self.out.reply(held.ticket, Reply::Refused(refusal.clone()));
+                }
+                Stance::Serve if !ahead && self.begin(&held) => {}
+                _ if now_ms >= held.until_ms => {
+                    self.out.reply(held.ticket, Reply::Refused(Refusal::Unavailable));
+                }
+                _ => self.held.push_back(held),
+            }
+        }
+    }
+
+    /// Starts a request. Returns false if it has to wait.
+    fn begin(&mut self, held: &Held) -> bool {
+        if self.store_is_failing() && held.operation != Operation::Read {
+            // The write stays in the queue, or goes to the next primary.
+            return false;
+        }
+        let Some(lead) = &mut self.lead else { return false };
+        match &held.operation {
+            Operation::Read => self.out.reply(held.ticket, Reply::ReadAt { epoch: lead.epoch }),
+            Operation::Write { key, value } if lead.has_room(&self.limits) => {
+                let until_ms = self.out.now_ms.saturating_add(self.limits.hold_ms);
+                lead.assign(held.ticket, key.clone(), value.clone(), until_ms);
+            }
+            Operation::Write { .. } => return false,
+        }
+        true
+    }
+
+    /// Acknowledges the writes that are durable on all required copies, and times out overdue ones. If this copy is no longer the
+    /// primary, it replies that the outcome is unknown.
+    pub(super) fn answer_writes(&mut self) {
+        let authority = self.has_authority();
+        let durable = self.copy.as_ref().map_or(Position::default(), |copy| copy.durable);
+        let Some(lead) = &mut self.lead else { return };
+        for done in lead.take_stored(durable, &self.node) {
+            let unknown = Reply::Refused(Refusal::OutcomeUnknown);
+            let reply = if authority { Reply::Written { position: done.position } } else { unknown };
+            if let Some(ticket) = done.ticket {
+                self.out.push(Effect::Reply { ticket, reply });
+            }
+        }
+        let now_ms = self.out.now_ms;
+        for late in lead.pending.iter_mut().filter(|pending| now_ms >= pending.until_ms) {
+            if let Some(ticket) = late.ticket.take() {
+                self.out.reply(ticket, Reply::Refused(Refusal::OutcomeUnknown));
+            }
+        }
+    }
+
+    /// Steps down as primary. The outcome of writes in flight is unknown.
+    pub(super) fn step_down(&mut self) {
+        let pending = self.lead.take().map(|lead| lead.pending).unwrap_or_default();
+        for ticket in pending.into_iter().filter_map(|pending| pending.ticket) {
+            self.out.reply(ticket, Reply::Refused(Refusal::OutcomeUnknown));
+        }
+    }
+}

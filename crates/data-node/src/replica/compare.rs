@@ -1,0 +1,220 @@
+//! Compares key ranges, so that a copy that is being filled receives only the entries that it lacks.
+//!
+//! The copy reads its next range ([`Own`]) and sends one digest of all its entries. The source reads the same range, up to the
+//! chunk size, and responds `same` if the digests match. Otherwise it responds `differs`, and the copy sends a digest for each
+//! entry. The source then returns the entries that the copy lacks, and lists those that both have. So scattered changes cost
+//! about their own size, plus 11 characters for each entry of a differing range.
+//!
+//! Stores take no part in the comparison. Each range between unchanged entries becomes a separate chunk ([`Own::parts`]).
+//!
+//! `fill` explains why an entry that matched when it was read may be kept, even though writes are forwarded concurrently.
+
+use std::collections::BTreeMap;
+
+use ruvector_cluster_protocol::ids::Epoch;
+
+use super::digest::Digest;
+use super::wire::{Answer, Chunk, OwnRange, SameRun, Write};
+use super::{Key, OpId};
+
+/// The maximum number of entries compared at a time: 44 KiB of digests in a request.
+const MAX_ENTRIES: usize = 4_096;
+
+/// An entry of the copy that is being filled.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct OwnEntry {
+    key: Key,
+    digest: Digest,
+    bytes: u64,
+}
+
+/// What is known about the local copy beyond the completed ranges.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Own {
+    /// The next range has not been read yet.
+    Unread,
+    /// The next range is being read.
+    Reading(OpId),
+    /// The entries of the next range.
+    Read(OwnEntries),
+    /// No entries remain, except those forwarded in this stream.
+    Nothing,
+}
+
+/// Entries of a range, ascending by key.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct OwnEntries {
+    upto: Option<Key>,
+    /// Never empty.
+    entries: Vec<OwnEntry>,
+    /// The source responded that its range differs, so the next request carries a digest for each entry.
+    differs: bool,
+}
+
+/// A response that doesn't match the request, or was corrupted in transit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Damaged;
+
+impl Own {
+    /// Builds the state from a chunk of the local copy that was read without an end key.
+    pub(super) fn read(chunk: Chunk) -> Self {
+        let cut = chunk.writes.get(MAX_ENTRIES).is_some();
+        let entry = |write: &Write| OwnEntry {
+            key: write.key.clone(),
+            digest: Digest::of_write(write),
+            bytes: write.size_bytes() as u64,
+        };
+        let entries: Vec<OwnEntry> = chunk.writes.iter().take(MAX_ENTRIES).map(entry).collect();
+        let upto = if cut { entries.last().map(|entry| entry.key.clone()) } else { chunk.upto };
+        if entries.is_empty() {
+            Self::Nothing
+        } else {
+            Self::Read(OwnEntries { upto, entries, differs: false })
+        }
+    }
+
+    /// Describes the local range for the request to the source.
+    pub(super) fn range(&self) -> Option<Box<OwnRange>> {
+        let Self::Read(own) = self else { return None };
+        let digests = || own.entries.iter().map(|entry| entry.digest);
+        let entries = own.differs.then(|| digests().collect());
+        Some(Box::new(OwnRange { upto: own.upto.clone(), digest: Digest::of_entries(digests()), entries }))
+    }
+
+    /// Records that the source's range differs.
+    pub(super) fn differs(&mut self) -> Result<(), Damaged> {
+        match self {
+            Self::Read(own) if !own.differs => {
+                own.differs = true;
+                Ok(())
+            }
+            Self::Read(_) | Self::Unread | Self::Reading(_) | Self::Nothing => Err(Damaged),
+        }
+    }
+
+    /// Checks that a `same` response up to `upto` matches the local range, and returns the range's size in bytes.
+    pub(super) fn same(&self, upto: Option<&Key>) -> Result<u64, Damaged> {
+        match self {
+            Self::Read(own) if own.upto.as_ref() == upto => {
+                Ok(own.entries.iter().map(|entry| entry.bytes).sum())
+            }
+            Self::Read(_) | Self::Unread | Self::Reading(_) | Self::Nothing => Err(Damaged),
+        }
+    }
+
+    /// Returns the chunks to store to make the range of `chunk` equal to the source's, and the whole range's size in bytes.
+    pub(super) fn parts(&self, chunk: Chunk, same: &[SameRun]) -> Result<(Vec<Chunk>, u64), Damaged> {
+        let sent = chunk.size_bytes();
+        if same.is_empty() {
+            return Ok((vec![chunk], sent));
+        }
+        let Self::Read(own) = self else { return Err(Damaged) };
+        if !own.differs || ends_before(own.upto.as_ref(), chunk.upto.as_ref()) {
+            return Err(Damaged);
+        }
+        // Each key on either side is kept, deleted or set.
+        let in_range = |entry: &&OwnEntry| chunk.upto.as_ref().is_none_or(|upto| entry.key <= *upto);
+        let mut keys: BTreeMap<&Key, Fate> =
+            own.entries.iter().take_while(in_range).map(|entry| (&entry.key, Fate::Goes)).collect();
+        let mut stay = 0;
+        for entry in kept(own, same)? {
+            if keys.insert(&entry.key, Fate::Stays) != Some(Fate::Goes) {
+                return Err(Damaged);
+            }
+            stay += entry.bytes;
+        }
+        for write in &chunk.writes {
+            keys.insert(&write.key, Fate::Set(write));
+        }
+        let part = |after: Option<&Key>| Chunk {
+            after: after.cloned(),
+            upto: None,
+            writes: Vec::new(),
+            at: chunk.at,
+            total_bytes: None,
+        };
+        let mut parts = Vec::new();
+        let mut after = chunk.after.as_ref();
+        let mut open: Option<Chunk> = None;
+        for (key, fate) in keys {
+            if fate == Fate::Stays {
+                parts.extend(open.take());
+                after = Some(key);
+                continue;
+            }
+            let open = open.get_or_insert_with(|| part(after));
+            open.upto = Some(key.clone());
+            if let Fate::Set(write) = fate {
+                open.writes.push(write.clone());
+            }
+        }
+        parts.extend(open);
+        Ok((parts, sent + stay))
+    }
+
+    /// Records that the range up to `upto` is complete.
+    pub(super) fn done(&mut self, upto: Option<&Key>) {
+        let Self::Read(own) = self else { return };
+        // The remaining entries could serve the next request, but full-size ranges need fewer requests.
+        let is_last = own.upto.is_none() && own.entries.last().map(|entry| &entry.key) <= upto;
+        *self = if is_last { Self::Nothing } else { Self::Unread };
+    }
+}
+
+/// Whether one range ends before another with the same start.
+fn ends_before(this: Option<&Key>, that: Option<&Key>) -> bool {
+    this.is_some_and(|this| that.is_none_or(|that| this < that))
+}
+
+/// Returns the entries that the runs refer to.
+fn kept<'a>(own: &'a OwnEntries, same: &[SameRun]) -> Result<Vec<&'a OwnEntry>, Damaged> {
+    let mut kept = Vec::new();
+    for run in same {
+        let first = usize::try_from(run.first).map_err(|_| Damaged)?;
+        let count = usize::try_from(run.count).map_err(|_| Damaged)?;
+        let end = first.checked_add(count).filter(|end| *end <= own.entries.len()).ok_or(Damaged)?;
+        kept.extend(&own.entries[first..end]);
+    }
+    Ok(kept)
+}
+
+/// What happens to a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate<'a> {
+    Stays,
+    Goes,
+    Set(&'a Write),
+}
+
+/// Builds the source's response. `chunk` is the source's content of the range, and `have` describes the requester's.
+pub(super) fn answer(epoch: Epoch, have: Option<&OwnRange>, mut chunk: Chunk) -> Answer {
+    let mut same = Vec::new();
+    if let Some(have) = have {
+        let digests: Vec<Digest> = chunk.writes.iter().map(Digest::of_write).collect();
+        let is_same = || Digest::of_entries(digests.iter().copied()) == have.digest;
+        if chunk.upto == have.upto && is_same() {
+            let Chunk { upto, at, total_bytes, .. } = chunk;
+            return Answer::Same { epoch, upto, at, total_bytes };
+        }
+        let Some(entries) = &have.entries else { return Answer::Differs { epoch } };
+        let theirs: BTreeMap<Digest, u32> = entries.iter().copied().zip(0..).collect();
+        let places: Vec<Option<u32>> = digests.iter().map(|digest| theirs.get(digest).copied()).collect();
+        let mut is_missing = places.iter().map(Option::is_none);
+        chunk.writes.retain(|_| is_missing.next().unwrap_or(true));
+        same = runs(places.into_iter().flatten());
+    }
+    let digest = Some(Digest::of_chunk(&chunk, &same));
+    Answer::Chunk { epoch, chunk, same, digest }
+}
+
+/// Combines consecutive indices into runs.
+fn runs(places: impl Iterator<Item = u32>) -> Vec<SameRun> {
+    let mut runs: Vec<SameRun> = Vec::new();
+    for place in places {
+        match runs.last_mut() {
+            Some(run) if run.first + run.count == place => run.count += 1,
+            _ => runs.push(SameRun { first: place, count: 1 }),
+        }
+    }
+    runs
+}

@@ -1,0 +1,178 @@
+//! Handles a copy whose store is failing temporarily, or could not be opened yet.
+//!
+//! The shell retries the store actions in order until they succeed. Meanwhile the copy responds to other nodes that it isn't
+//! full, so that its primary continues without it. Every build understands that response. Only the first such response in an
+//! epoch is sent immediately. Later ones are delayed, to keep the primary from polling in a tight loop.
+//!
+//! A primary whose store is failing starts no writes, and hands over without waiting for those in flight. It still serves reads
+//! under its lease.
+
+use std::collections::VecDeque;
+
+use ruvector_cluster_protocol::ids::{Epoch, Position};
+use ruvector_cluster_protocol::wire::MigrationKind;
+
+use super::copy::CopyState;
+use super::event::Effect;
+use super::seat::Seat;
+use super::store::StoreState;
+use super::wire::{Answer, Request};
+use super::{Replica, Then, Ticket};
+
+/// Whether the store works.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) enum Health {
+    #[default]
+    Works,
+    Fails(Failure),
+}
+
+/// The state of a copy whose store fails.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Failure {
+    /// The store was never opened, so it is unknown whether there is a copy.
+    is_unread: bool,
+    /// The highest epoch in which a request got an immediate response.
+    answered_under: Epoch,
+    /// Delayed responses, each with its due time.
+    delayed: VecDeque<(u64, Ticket, Answer)>,
+}
+
+impl Replica {
+    /// Marks the store as temporarily impossible to open. Call [`Replica::store_found`] once it is open.
+    #[must_use]
+    pub fn unread(mut self) -> Self {
+        self.health = Health::Fails(Failure { is_unread: true, ..Failure::default() });
+        self
+    }
+
+    /// Records that the store is temporarily unable to execute its actions. The shell retries them.
+    pub fn store_fails(&mut self, now_ms: u64) -> Vec<Effect> {
+        if self.health == Health::Works {
+            self.health = Health::Fails(Failure::default());
+            self.answer_waiting();
+        }
+        self.step(now_ms, super::event::Event::Tick)
+    }
+
+    /// Records that the store has recovered and executes its actions again.
+    pub fn store_works(&mut self, now_ms: u64) -> Vec<Effect> {
+        if let Health::Fails(failure) = std::mem::take(&mut self.health) {
+            for (_, ticket, answer) in failure.delayed {
+                self.out.push(Effect::Answer { ticket, answer });
+            }
+        }
+        self.step(now_ms, super::event::Event::Tick)
+    }
+
+    /// Supplies the state of a store that could not be opened earlier. The shell must then repeat the last assignment, which has
+    /// had no effect yet.
+    pub fn store_found(&mut self, now_ms: u64, found: Option<StoreState>) -> Vec<Effect> {
+        if self.is_unread() {
+            self.found(found.map(CopyState::new));
+        }
+        self.store_works(now_ms)
+    }
+
+    pub(super) fn store_is_failing(&self) -> bool {
+        self.health != Health::Works
+    }
+
+    /// Whether it is unknown if there is a copy.
+    pub(super) fn is_unread(&self) -> bool {
+        matches!(&self.health, Health::Fails(failure) if failure.is_unread)
+    }
+
+    /// Responds to the requests that wait for the store, reporting only durable state.
+    fn answer_waiting(&mut self) {
+        let durable = self.copy.as_ref().map_or(Position::default(), |copy| copy.durable);
+        for op in &mut self.ops {
+            for (ticket, answer) in op.answers.drain(..) {
+                let answer = match answer {
+                    Answer::Adopted { epoch, .. } => adopted_unfit(epoch, durable),
+                    Answer::Have { epoch, full: true, .. } => {
+                        Answer::Have { epoch, last: durable, full: false }
+                    }
+                    Answer::Have { epoch, full: false, .. } => Answer::NotYet { epoch },
+                    other => other,
+                };
+                self.out.push(Effect::Answer { ticket, answer });
+            }
+            if let Then::GiveChunk { ticket, epoch, .. } = op.then {
+                self.out.push(Effect::Answer { ticket, answer: Answer::NotYet { epoch } });
+                op.then = Then::Nothing;
+            }
+        }
+    }
+
+    /// Responds `NoCopy` to the requests that wait for a copy that is about to be deleted.
+    pub(super) fn dismiss_waiting(&mut self) {
+        for op in &mut self.ops {
+            let chunk = match op.then {
+                Then::GiveChunk { ticket, .. } => Some(ticket),
+                Then::Nothing
+                | Then::Lead { .. }
+                | Then::Align { .. }
+                | Then::CompareOwn
+                | Then::RangeFilled => None,
+            };
+            op.then = Then::Nothing;
+            for ticket in op.answers.drain(..).map(|(ticket, _)| ticket).chain(chunk) {
+                self.out.push(Effect::Answer { ticket, answer: Answer::NoCopy });
+            }
+        }
+    }
+
+    /// Responds to another node's request while the store is failing.
+    pub(super) fn answer_while_failing(&mut self, ticket: Ticket, request: &Request) {
+        let epoch = request.epoch();
+        let known = self.copy.as_ref().map_or(Epoch(0), |copy| copy.adopted);
+        let durable = self.copy.as_ref().map_or(Position::default(), |copy| copy.durable);
+        let is_full = self.copy.as_ref().is_some_and(|copy| copy.full && copy.adopted == epoch);
+        let answer = match request {
+            // Correct even if the higher epoch is not on disk yet.
+            _ if epoch < known => Answer::StaleEpoch { epoch: known },
+            Request::Adopt { .. } => {
+                self.adopt(epoch);
+                adopted_unfit(epoch, durable)
+            }
+            Request::Forward { .. } if is_full && self.lead.is_none() => {
+                Answer::Have { epoch, last: durable, full: false }
+            }
+            Request::Forward { .. }
+            | Request::Align { .. }
+            | Request::Open { .. }
+            | Request::Chunk { .. } => Answer::NotYet { epoch },
+        };
+        let due_ms = self.out.now_ms.saturating_add(self.limits.poll_ms);
+        let Health::Fails(failure) = &mut self.health else { return };
+        if epoch > failure.answered_under {
+            failure.answered_under = epoch;
+            self.out.push(Effect::Answer { ticket, answer });
+        } else {
+            failure.delayed.push_back((due_ms, ticket, answer));
+        }
+    }
+
+    /// Sends the delayed responses that are due.
+    pub(super) fn send_delayed_answers(&mut self) {
+        let now_ms = self.out.now_ms;
+        let Health::Fails(failure) = &mut self.health else { return };
+        while let Some((_, ticket, answer)) = failure.delayed.pop_front_if(|(due_ms, ..)| *due_ms <= now_ms) {
+            self.out.push(Effect::Answer { ticket, answer });
+        }
+    }
+
+    /// Whether this node may hand over a primary role that it never assumed, because its store can't adopt the epoch. This
+    /// applies only to promotions: a move would also delete this copy, based on a report that no durable state backs.
+    pub(super) fn gives_up_unbegun(&self, seat: &Seat) -> bool {
+        let promotion = seat.hand_over_from(&self.node).filter(|m| m.kind == MigrationKind::Promote);
+        let has_begun = self.lead.as_ref().is_some_and(|lead| lead.adopted);
+        self.store_is_failing() && promotion.is_some() && !has_begun
+    }
+}
+
+/// Builds the response of a copy that adopts the epoch but does not count as full.
+fn adopted_unfit(epoch: Epoch, last: Position) -> Answer {
+    Answer::Adopted { epoch, last, full: false, common: None, tail: Vec::new() }
+}

@@ -1,0 +1,133 @@
+//! The in-sync set as its primary sees it: the committed set, sets that may have been committed, and the next proposal.
+//!
+//! Invariant: [`InSync::required`] contains every set that the coordinator may have committed. So a write that is on all required
+//! copies is on every in-sync copy. A proposal with an unknown outcome stays in doubt until the committed set's version has
+//! passed it.
+
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::ids::NodeId;
+
+use super::ReportId;
+use super::seat::Seat;
+
+/// A proposal whose outcome is not known yet.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Proposal {
+    members: BTreeSet<NodeId>,
+    report: ReportId,
+}
+
+/// The sets of one primary in one epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct InSync {
+    set: BTreeSet<NodeId>,
+    version: u64,
+    /// Nothing is proposed before an assignment with this version arrives.
+    awaited: u64,
+    /// Members of earlier proposals for `version` whose outcome is unknown: they may still be committed.
+    doubtful: BTreeSet<NodeId>,
+    proposal: Option<Proposal>,
+    /// Copies that are about to be proposed. Writes already wait for them.
+    pub(super) joining: BTreeSet<NodeId>,
+    /// The shard is still being initialized, and is not open yet.
+    pub(super) founding: bool,
+    not_before_ms: u64,
+}
+
+impl InSync {
+    pub(super) fn new(seat: &Seat) -> Self {
+        Self {
+            set: seat.in_sync.clone(),
+            version: seat.version,
+            awaited: seat.version,
+            doubtful: BTreeSet::new(),
+            proposal: None,
+            joining: BTreeSet::new(),
+            founding: seat.founding,
+            not_before_ms: 0,
+        }
+    }
+
+    /// Takes the committed set from an assignment of the same epoch, unless that is older than the known one.
+    pub(super) fn learn(&mut self, seat: &Seat) {
+        self.founding &= seat.founding;
+        if seat.version <= self.version {
+            return;
+        }
+        self.set.clone_from(&seat.in_sync);
+        self.version = seat.version;
+        self.awaited = seat.version;
+        // Proposals for an older version can't be committed any more, so nothing is in doubt.
+        self.doubtful.clear();
+        self.proposal = None;
+    }
+
+    pub(super) fn set(&self) -> &BTreeSet<NodeId> {
+        &self.set
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// All copies that must have a write before it is acknowledged, the primary included.
+    pub(super) fn required(&self) -> BTreeSet<NodeId> {
+        let proposed = self.proposal.iter().flat_map(|proposal| &proposal.members);
+        self.set.iter().chain(&self.doubtful).chain(proposed).chain(&self.joining).cloned().collect()
+    }
+
+    pub(super) fn requires(&self, node: &NodeId) -> bool {
+        let proposed = self.proposal.as_ref().is_some_and(|proposal| proposal.members.contains(node));
+        self.set.contains(node) || self.doubtful.contains(node) || proposed || self.joining.contains(node)
+    }
+
+    /// Whether `desired` should be proposed now.
+    pub(super) fn wants(&self, desired: &BTreeSet<NodeId>, now_ms: u64) -> bool {
+        let differs = *desired != self.set || !self.doubtful.is_subset(desired) || self.founding;
+        let free = self.proposal.is_none() && self.version >= self.awaited && now_ms >= self.not_before_ms;
+        differs && free
+    }
+
+    /// Records a proposal before it is sent. From now on, writes also require its members.
+    pub(super) fn propose(&mut self, members: BTreeSet<NodeId>, report: ReportId) {
+        self.proposal = Some(Proposal { members, report });
+    }
+
+    /// Records that the coordinator committed the proposal of `report`. Returns false if that is not the current proposal.
+    pub(super) fn accepted(&mut self, report: ReportId, retry_at_ms: u64) -> bool {
+        let Some(proposal) = self.proposal.take_if(|proposal| proposal.report == report) else {
+            return false;
+        };
+        self.founding = false;
+        if proposal.members == self.set {
+            // The next assignment shows whether this raised the version. Until then earlier proposals stay in doubt.
+            if !self.doubtful.is_empty() {
+                self.not_before_ms = retry_at_ms;
+            }
+            return true;
+        }
+        self.set = proposal.members;
+        self.doubtful.clear();
+        self.awaited = self.version + 1;
+        true
+    }
+
+    /// Records that the coordinator rejected the proposal of `report`.
+    pub(super) fn refused(&mut self, report: ReportId, code: &str, retry_at_ms: u64) {
+        if self.proposal.take_if(|proposal| proposal.report == report).is_some() {
+            self.not_before_ms = retry_at_ms;
+            if code == "stale_version" {
+                self.awaited = self.version + 1;
+            }
+        }
+    }
+
+    /// Records that the proposal of `report` has an unknown outcome. Writes require its members until the version rises.
+    pub(super) fn unknown(&mut self, report: ReportId, retry_at_ms: u64) {
+        if let Some(proposal) = self.proposal.take_if(|proposal| proposal.report == report) {
+            self.doubtful.extend(proposal.members);
+            self.not_before_ms = retry_at_ms;
+        }
+    }
+}

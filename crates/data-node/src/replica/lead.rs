@@ -1,0 +1,328 @@
+//! The primary of one epoch. It reconciles the in-sync copies with its own, then orders writes and forwards them.
+//!
+//! In identifiers, `home` is the primary's local copy.
+//!
+//! Invariants:
+//! - The primary serves nothing until every required copy is equal (`opened`).
+//! - It stores a write locally only once the write is durable on every required copy.
+//! - Each position is assigned once. So a process never leads an epoch that it did not start, and assigns no position before the
+//!   epoch is durable (`adopted`).
+//! - Until the epoch is durable, no copy is aligned or opened for filling. Other copies are only asked to adopt the epoch,
+//!   against a log that is durable locally. If the local adoption fails, the next attempt sends the same request.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use mutants::{Mutant, is_on};
+use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Position};
+use ruvector_cluster_protocol::wire::{Phase, Role};
+
+use super::copy::CopyState;
+use super::in_sync::InSync;
+use super::pace::Pace;
+use super::peer::{Peer, PeerState};
+use super::seat::Seat;
+use super::set_back::Yielding;
+use super::tail::Tail;
+use super::wire::{Request, Write};
+use super::{Key, Limits, Ticket, Value};
+
+/// A write's timeout is extended by the bytes in flight, at this rate in bytes per millisecond.
+const PATIENT_BYTES_PER_MS: u64 = 1 << 10;
+
+/// A write in flight.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Pending {
+    pub(super) position: Position,
+    pub(super) size_bytes: usize,
+    /// `None` once the client has disconnected.
+    pub(super) ticket: Option<Ticket>,
+    pub(super) until_ms: u64,
+}
+
+/// The state of a primary in one epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Lead {
+    pub(super) epoch: Epoch,
+    /// The adopted epoch is durable, so this node can't start it again after a restart.
+    pub(super) adopted: bool,
+    /// All required copies have become equal to the local one, so requests are served.
+    pub(super) opened: bool,
+    /// The primary role was handed over, so no more requests are served.
+    pub(super) handed: bool,
+    pub(super) yielding: Yielding,
+    /// The epoch that the local copy had adopted before.
+    before: Epoch,
+    /// The local copy's position when the epoch began.
+    base: Position,
+    /// The last position assigned to a write.
+    pub(super) assigned: Position,
+    /// Writes of this epoch, gapless up to `assigned`: those not yet stored locally, and older ones for slower copies.
+    buffer: VecDeque<Write>,
+    buffer_bytes: usize,
+    /// Unacknowledged writes, in ascending order.
+    pub(super) pending: VecDeque<Pending>,
+    pending_bytes: usize,
+    pub(super) peers: BTreeMap<NodeId, Peer>,
+    /// The migration in `preparing` whose target was last reset.
+    prepared: Option<MigrationId>,
+    pub(super) in_sync: InSync,
+    /// The initial pace of the stream to each copy.
+    pace: Pace,
+}
+
+impl Lead {
+    pub(super) fn new(seat: &Seat, before: Epoch, home: Position, limits: &Limits) -> Self {
+        Self {
+            epoch: seat.epoch,
+            adopted: false,
+            opened: false,
+            handed: false,
+            yielding: Yielding::default(),
+            before,
+            base: home,
+            assigned: home,
+            buffer: VecDeque::new(),
+            buffer_bytes: 0,
+            pending: VecDeque::new(),
+            pending_bytes: 0,
+            peers: BTreeMap::new(),
+            prepared: None,
+            in_sync: InSync::new(seat),
+            pace: Pace::full(limits.batch_bytes as u64),
+        }
+    }
+
+    /// Updates the peers: required copies, replicas that could join the in-sync set, and a migration's target.
+    pub(super) fn follow(&mut self, seat: &Seat, node: &NodeId, now_ms: u64) {
+        let phases = [Phase::Preparing, Phase::Copying, Phase::Admitting];
+        let preparing = seat.migration.as_ref().filter(|migration| migration.phase == Phase::Preparing);
+        let preparing = preparing.map(|migration| migration.id);
+        // The target then recreates its copy, so its earlier peer state is dropped.
+        let begins_anew = preparing.is_some() && preparing != self.prepared;
+        self.prepared = preparing;
+        let mut peers = BTreeMap::new();
+        for (other, member) in seat.copies.iter().filter(|(other, _)| *other != node) {
+            let required = self.in_sync.requires(other);
+            let target = seat.migration_to(other, &phases).is_some();
+            let replica = matches!(member.role, Role::Replica | Role::Primary);
+            if !(required || (!member.down && (replica || target))) {
+                continue;
+            }
+            let is_known = |peer: &Peer| peer.incarnation == member.incarnation && !(target && begins_anew);
+            let known = self.peers.remove(other).filter(is_known);
+            let fresh = || Peer::new(member.at.clone(), member.incarnation, now_ms, self.pace);
+            let mut peer = known.unwrap_or_else(fresh);
+            peer.at.clone_from(&member.at);
+            peer.down = member.down;
+            peer.learner = member.role == Role::Learner;
+            peers.insert(other.clone(), peer);
+        }
+        self.peers = peers;
+    }
+
+    /// Whether an in-sync peer's last position proves that the local copy has lost data, for example because its directory was
+    /// restored from a backup.
+    ///
+    /// No position is assigned in an epoch until every in-sync copy has persisted that epoch. So the local copy, being in sync,
+    /// must have adopted the epoch of every write on another in-sync copy. If it has not, aligning the others with it would undo
+    /// acknowledged writes.
+    pub(super) fn shows_a_loss(&self, node: &NodeId, last: Position) -> bool {
+        self.in_sync.set().contains(node) && last.epoch > self.before && last.epoch < self.epoch
+    }
+
+    /// Records that the epoch is durable. The time until then does not count against the peers' timeouts.
+    pub(super) fn on_adopted(&mut self, now_ms: u64) {
+        self.adopted = true;
+        for peer in self.peers.values_mut() {
+            peer.unsettled_since_ms = now_ms;
+        }
+    }
+
+    /// Opens the epoch once it is adopted on disk and every required copy is equal to this one.
+    pub(super) fn try_open(&mut self, node: &NodeId) {
+        if self.adopted && !self.opened && !self.in_sync.founding {
+            let required = self.in_sync.required();
+            let all_equal = required.iter().filter(|n| *n != node).all(|n| self.is_equal(n));
+            self.opened = all_equal || is_on(Mutant::NoReconciliation);
+        }
+    }
+
+    fn is_equal(&self, node: &NodeId) -> bool {
+        self.peers.get(node).is_some_and(|peer| peer.is_settled() && peer.acked.n >= self.base.n)
+    }
+
+    /// Whether the window allows another write in flight.
+    pub(super) fn has_room(&self, limits: &Limits) -> bool {
+        self.pending.len() < limits.window && self.pending_bytes < limits.window_bytes
+    }
+
+    /// Assigns the next position to a client's write. It times out at `until_ms`, or later if many bytes are in flight.
+    pub(super) fn assign(&mut self, ticket: Ticket, key: Key, value: Option<Value>, until_ms: u64) {
+        let position = Position { epoch: self.epoch, n: self.assigned.n + 1 };
+        let write = Write { position, key, value };
+        let size_bytes = write.size_bytes();
+        self.assigned = position;
+        self.buffer_bytes += size_bytes;
+        self.pending_bytes += size_bytes;
+        self.buffer.push_back(write);
+        let until_ms = until_ms.saturating_add(self.pending_bytes as u64 / PATIENT_BYTES_PER_MS);
+        self.pending.push_back(Pending { position, size_bytes, ticket: Some(ticket), until_ms });
+    }
+
+    /// Returns the writes after `stored` that every required copy has, to be stored locally.
+    pub(super) fn committed_after(&self, stored: Position, node: &NodeId) -> Vec<Write> {
+        let is_hasty = is_on(Mutant::AckBeforeReplicas) || is_on(Mutant::ReadableBeforeReplicas);
+        let upto = if is_hasty { self.assigned.n } else { self.replicated_upto(node) };
+        let is_next = |write: &&Write| write.position.n > stored.n && write.position.n <= upto;
+        self.buffer.iter().filter(is_next).cloned().collect()
+    }
+
+    /// Returns the highest write number up to which every required peer has all writes.
+    fn replicated_upto(&self, node: &NodeId) -> u64 {
+        let acked =
+            |other: &NodeId| self.peers.get(other).filter(|peer| peer.is_settled()).map(|p| p.acked.n);
+        let required = self.in_sync.required();
+        let others = required.iter().filter(|other| *other != node);
+        others.map(|other| acked(other).unwrap_or(0)).min().unwrap_or(self.assigned.n)
+    }
+
+    /// Removes and returns the pending writes that are durable locally, and therefore on all required copies.
+    pub(super) fn take_stored(&mut self, durable: Position, node: &NodeId) -> Vec<Pending> {
+        let is_early = is_on(Mutant::ReadableBeforeReplicas);
+        let upto = if is_early { durable.n.min(self.replicated_upto(node)) } else { durable.n };
+        let done = self.pending.partition_point(|pending| pending.position.n <= upto);
+        let done: Vec<Pending> = self.pending.drain(..done).collect();
+        self.pending_bytes -= done.iter().map(|pending| pending.size_bytes).sum::<usize>();
+        done
+    }
+
+    /// Drops buffered writes that every streaming peer has. Also drops the oldest ones if slow peers hold back too many.
+    pub(super) fn trim(&mut self, stored: Position, limits: &Limits) {
+        let joined = self.peers.values().filter(|peer| peer.state != PeerState::Probe);
+        let acked = joined.map(|peer| peer.acked.n).min().unwrap_or(u64::MAX);
+        while let Some(oldest) = self.buffer.front() {
+            let many = self.buffer.len() > 2 * limits.window || self.buffer_bytes > 2 * limits.window_bytes;
+            if oldest.position.n > stored.n || !(many || oldest.position.n <= acked) {
+                break;
+            }
+            self.buffer_bytes -= oldest.size_bytes();
+            self.buffer.pop_front();
+        }
+    }
+
+    /// Whether the buffer has all writes after `position`.
+    pub(super) fn reaches(&self, position: Position) -> bool {
+        let kept = self.buffer.front().map_or(self.assigned.n, |oldest| oldest.position.n - 1);
+        (kept..=self.assigned.n).contains(&position.n)
+    }
+
+    /// Returns the next writes after `position`: as many bytes as `pace` allows, exceeded by at most one write.
+    fn batch_after(&self, position: Position, pace: Pace, limits: &Limits) -> Vec<Write> {
+        let mut bytes = 0;
+        let fits = |write: &&Write| {
+            let room = bytes < pace.bytes();
+            bytes += write.size_bytes() as u64;
+            room
+        };
+        let next = self.buffer.partition_point(|write| write.position.n <= position.n);
+        self.buffer.range(next..).take(limits.batch).take_while(fits).cloned().collect()
+    }
+
+    /// Returns the bytes of buffered keys and values after `position`.
+    fn bytes_after(&self, position: Position) -> u64 {
+        let next = self.buffer.partition_point(|write| write.position.n <= position.n);
+        self.buffer.range(next..).map(|write| write.size_bytes() as u64).sum()
+    }
+
+    /// Returns the next request to `node`, if one is due. `home` is the local copy.
+    pub(super) fn next_request(
+        &mut self,
+        node: &NodeId,
+        home: &CopyState,
+        now_ms: u64,
+        limits: &Limits,
+    ) -> Option<Request> {
+        let required = self.in_sync.requires(node);
+        let peer = self.peers.get(node)?;
+        if peer.call.is_some() || peer.down || now_ms < peer.quiet_until_ms {
+            return None;
+        }
+        let (request, state) = match &peer.state {
+            PeerState::Reading(_) => return None,
+            PeerState::Stream if !self.reaches(peer.acked) => (None, Some(PeerState::Probe)),
+            PeerState::Stream => {
+                let writes = self.batch_after(peer.acked, peer.pace, limits);
+                let poll = !peer.full && now_ms >= peer.sent_ms.saturating_add(limits.poll_ms);
+                let is_due = poll || !writes.is_empty();
+                (is_due.then(|| Request::forward(self.epoch, peer.acked, writes)), None)
+            }
+            PeerState::Align(alignment) => (Some(Request::align(self.epoch, (**alignment).clone())), None),
+            PeerState::Probe | PeerState::Opening(_) if peer.is_to_fill(required) => {
+                if !self.adopted {
+                    return None;
+                }
+                let base = self.assigned;
+                (Some(Request::Open { epoch: self.epoch, base }), Some(PeerState::Opening(base)))
+            }
+            PeerState::Probe | PeerState::Opening(_) if peer.unfit && required => return None,
+            PeerState::Probe | PeerState::Opening(_) => {
+                let marks = self.marks(&home.tail);
+                (Some(Request::Adopt { epoch: self.epoch, marks }), Some(PeerState::Probe))
+            }
+        };
+        if let (Some(state), Some(peer)) = (state, self.peers.get_mut(node)) {
+            if let PeerState::Opening(base) = state {
+                peer.acked = base;
+            }
+            peer.state = state;
+        }
+        request
+    }
+
+    /// Returns the marks of this log, including the writes in flight.
+    fn marks(&self, home: &Tail) -> Vec<Position> {
+        let mut marks = home.marks();
+        if self.assigned != home.last() {
+            if marks.len() > 1 && marks.last().is_some_and(|mark| mark.epoch == self.epoch) {
+                marks.pop();
+            }
+            marks.push(self.assigned);
+        }
+        marks
+    }
+
+    /// Returns the in-sync set that this primary wants. `stored` is the last position that the local copy has or is storing.
+    pub(super) fn desired(
+        &self,
+        node: &NodeId,
+        stored: Position,
+        now_ms: u64,
+        limits: &Limits,
+    ) -> BTreeSet<NodeId> {
+        let fit = |other: &NodeId| self.peers.get(other).is_some_and(|peer| peer.is_fit(now_ms, limits));
+        let caught_up = |other: &NodeId| self.peers.get(other).is_some_and(|peer| peer.acked.n >= stored.n);
+        let stay = self.in_sync.set().iter().filter(|other| *other == node || fit(other));
+        stay.chain(self.in_sync.joining.iter().filter(|other| caught_up(other))).cloned().collect()
+    }
+
+    /// Whether all copies in `desired` exist and are equal, as required to initialize the shard.
+    pub(super) fn is_founded_by(&self, desired: &BTreeSet<NodeId>, node: &NodeId) -> bool {
+        desired.iter().all(|other| other == node || self.is_equal(other))
+    }
+
+    /// Chooses the copies that are about to join the in-sync set. Writes already wait for them.
+    pub(super) fn choose_joining(&mut self, seat: &Seat, now_ms: u64, limits: &Limits) {
+        let admits = |node: &NodeId| match seat.copies.get(node).map(|member| member.role) {
+            Some(Role::Replica) => true,
+            Some(Role::Learner) => seat.migration_to(node, &[Phase::Admitting]).is_some(),
+            Some(Role::Primary | Role::Retiring) | None => false,
+        };
+        let fits = |peer: &Peer| peer.is_settled() && peer.is_fit(now_ms, limits);
+        let outside = self.peers.iter().filter(|(node, _)| !self.in_sync.set().contains(*node));
+        // A copy that lags by more than its link's transfer size would delay all writes.
+        let is_near = |peer: &Peer| self.bytes_after(peer.acked) <= peer.pace.bytes();
+        let joining =
+            outside.filter(|(node, peer)| self.opened && fits(peer) && admits(node) && is_near(peer));
+        self.in_sync.joining = joining.map(|(node, _)| node.clone()).collect();
+    }
+}

@@ -1,0 +1,141 @@
+//! Handles a copy whose disk was rolled back to an earlier state, such as a machine snapshot or a copied directory.
+//!
+//! Such a copy looks intact, and the in-sync set may still name it. Two rules keep it from discarding acknowledged writes:
+//!
+//! 1. A copy is *set back* (rolled back) if it is below its shard's checkpoint, which the node receives at registration. It
+//!    reports itself as lost, and neither leads nor serves until an assignment shows that it has left the in-sync set. It keeps
+//!    its content for the operator.
+//! 2. Checkpoints lag behind writes. So a primary that has accepted no write since its process started never truncates a longer
+//!    log. It stops serving, and *yields* the primary role to that copy. This is also safe if no disk was rolled back, since the
+//!    longer log then only adds writes with an unknown outcome.
+//!
+//! Caveat: once the primary has accepted a write, it can't distinguish a longer log from an unacknowledged tail, and truncates
+//! it.
+
+use std::collections::BTreeSet;
+
+use mutants::{Mutant, is_on};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position};
+use ruvector_cluster_protocol::wire::{InSyncMember, InSyncProposal, PEER_AHEAD, Report, Role};
+
+use super::Replica;
+use super::copy::CopyState;
+use super::wire::Answer;
+
+/// A checkpoint that no copy reaches.
+const UNREACHABLE: Position = Position { epoch: Epoch(u64::MAX), n: u64::MAX };
+
+/// What a replica knows about the age of its copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Age {
+    /// A checkpoint that the copy is below, or that it can't be compared with until its store opens.
+    unmet: Option<Position>,
+    /// The last position of the full copy that the process found on disk, or that was promoted from outside the in-sync set.
+    found_at: Option<Position>,
+    /// The incarnations that this copy has yielded to. It yields to each only once, since the control cluster may decline.
+    yielded_to: Vec<InSyncMember>,
+}
+
+/// A primary's state for yielding, in one epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Yielding {
+    /// The copy that should lead instead. While this is set, the primary serves nothing and sends nothing.
+    pub(super) to: Option<InSyncMember>,
+    /// Copies that were sent an `align` or an `open`. That request may still arrive, so their responses don't prove their state.
+    pub(super) altered: BTreeSet<NodeId>,
+}
+
+impl Replica {
+    /// Records that every in-sync copy must have the writes up to `checkpoint`. Call this after a registration that lists this
+    /// copy as in sync, and before the first assignment of that session.
+    pub fn require(&mut self, checkpoint: Position) {
+        if !is_on(Mutant::CheckpointIgnored) {
+            self.age.unmet = self.age.unmet.max(Some(checkpoint));
+        }
+        if !self.is_unread() {
+            self.compare_with_checkpoint();
+        }
+    }
+
+    /// Whether the copy is older than its shard's acknowledged writes, and still in the in-sync set.
+    pub fn is_set_back(&self) -> bool {
+        self.age.unmet.is_some() && self.copy.is_some()
+    }
+
+    /// Marks the copy as rolled back, regardless of its position.
+    pub(crate) fn mark_set_back(&mut self) {
+        self.require(UNREACHABLE);
+    }
+
+    /// Whether the copy is rolled back, or may turn out to be once its store opens.
+    pub fn may_be_set_back(&self) -> bool {
+        self.age.unmet.is_some()
+    }
+
+    /// Installs the copy that the process found on disk.
+    pub(super) fn found(&mut self, copy: Option<CopyState>) {
+        self.age.found_at = copy.as_ref().filter(|copy| copy.full).map(CopyState::last);
+        self.copy = copy;
+        self.compare_with_checkpoint();
+    }
+
+    fn compare_with_checkpoint(&mut self) {
+        let Some(checkpoint) = self.age.unmet else { return };
+        if self.copy.as_ref().is_none_or(|copy| copy.full && copy.last() >= checkpoint) {
+            self.age.unmet = None;
+        } else {
+            self.step_down();
+            self.fill = None;
+        }
+    }
+
+    /// Clears the checkpoint, once the copy has left the in-sync set or an operator has accepted the loss.
+    pub(super) fn forget_checkpoint(&mut self) {
+        self.age.unmet = None;
+    }
+
+    /// Records that this copy was promoted from outside the in-sync set. The primary that yielded chose the first longer log,
+    /// which need not be the longest, so this copy may have to yield in turn.
+    pub(super) fn on_promoted_from_outside(&mut self) {
+        self.age.found_at = self.copy.as_ref().filter(|copy| copy.full).map(CopyState::last);
+    }
+
+    /// Starts yielding if the response of `node` shows a longer log, and this copy has had no write since the process started.
+    pub(super) fn yield_if_ahead(&mut self, node: &NodeId, answer: &Answer) {
+        let (Some(lead), Some(seat)) = (&mut self.lead, &self.seat) else { return };
+        let Answer::Adopted { epoch, last, full: true, .. } = answer else { return };
+        let Some(member) = seat.copies.get(node) else { return };
+        let is_ahead = *epoch == lead.epoch && *last > lead.assigned && last.epoch < lead.epoch;
+        let is_unchanged = self.age.found_at == Some(lead.assigned);
+        if !is_ahead || !is_unchanged || lead.in_sync.founding || lead.yielding.to.is_some() {
+            return;
+        }
+        let can_lead = member.role == Role::Replica || seat.in_sync.contains(node);
+        let to = InSyncMember { node: node.clone(), incarnation: member.incarnation };
+        if can_lead && !lead.yielding.altered.contains(node) && !self.age.yielded_to.contains(&to) {
+            self.age.yielded_to.retain(|earlier| earlier.node != *node);
+            self.age.yielded_to.push(to.clone());
+            lead.yielding.to = Some(to);
+        }
+    }
+
+    /// Returns the report by which a primary yields. If it is accepted, the epoch ends.
+    pub(super) fn yield_report(&self) -> Option<Report> {
+        // Wait until the adoption is durable. Otherwise its completion could start the epoch again, without this state.
+        let lead = self.lead.as_ref().filter(|lead| lead.adopted)?;
+        let members = vec![lead.yielding.to.clone()?];
+        Some(Report {
+            error: Some(PEER_AHEAD.to_owned()),
+            in_sync_set: Some(InSyncProposal { if_version: lead.in_sync.version(), members }),
+            ..Report::new(self.shard, lead.epoch)
+        })
+    }
+
+    /// Resumes serving after a rejected yield, as with older control nodes. `stale_epoch` is the exception, since it may be the
+    /// response to a repeat of an accepted report.
+    pub(super) fn on_yield_refused(&mut self, code: &str) {
+        if let Some(lead) = self.lead.as_mut().filter(|_| code != "stale_epoch") {
+            lead.yielding.to = None;
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! A data node's part in a secure cluster: it joins, renews its certificate, caches the roster and authorizes its own clients.
+//!
+//! [`DataNode::open_secure`](crate::node::DataNode::open_secure) uses this module. A node that is built directly on
+//! [`agent`](crate::agent) calls [`NodeSecurity::open`] and [`NodeSecurity::join`], passes [`NodeSecurity::control`] to its
+//! agent, and keeps [`NodeSecurity::run`] running.
+//!
+//! Invariants: a key is persisted before it is sent for signing. A key that the cluster has forgotten is never signed again.
+//!
+//! Caveat: a node that can't reach a control node keeps using its cached roster.
+
+mod former;
+mod keeper;
+mod stored;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use http::HeaderValue;
+use ruvector_cluster_protocol::control::{
+    Backoff, Body, ControlClient, ControlOptions, Exchange, ExchangeError, Http,
+};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::security::SECURITY_VERSION;
+use ruvector_cluster_security::{
+    Credentials, Denied, Identity, Need, OwnCertificate, Proof, REREAD_EVERY, SecurityError, now_ms,
+};
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use keeper::{Keeper, Round};
+use stored::Stored;
+
+/// How long a request with an unknown token or key waits for a newer roster.
+const CATCH_UP: Duration = Duration::from_secs(2);
+/// The maximum number of requests that wait for a newer roster.
+const MAX_WAITING: usize = 128;
+/// The minimum interval between roster fetches, since any caller can trigger one.
+const MIN_PAUSE: Duration = Duration::from_millis(100);
+/// The report interval while nothing changes. Until security is enforced, the node reports every second, for `security status`.
+const REPORT_EVERY: Duration = Duration::from_secs(10);
+
+/// A data node's security files.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct SecurityConfig {
+    /// An access file with a join token. A node that has joined needs none.
+    pub access: Option<PathBuf>,
+    /// The certificate for clients that request a server name other than the cluster's.
+    pub own_certificate: Option<OwnCertificate>,
+}
+
+impl SecurityConfig {
+    /// Creates a configuration with this access file.
+    pub fn new(access: impl Into<PathBuf>) -> Self {
+        Self { access: Some(access.into()), own_certificate: None }
+    }
+}
+
+/// The security state of one data node.
+pub struct NodeSecurity {
+    credentials: Credentials,
+    control: ControlClient,
+    keeper: tokio::sync::Mutex<Keeper>,
+    /// Signals that a newer roster is needed.
+    wanted: Arc<Notify>,
+    /// When the last successful roster fetch started.
+    asked_at: watch::Sender<Instant>,
+    waiting: Semaphore,
+}
+
+impl NodeSecurity {
+    /// Reads the access file and the node's stored state in the existing directory `dir`. Returns `None` if there is neither: the
+    /// node then runs without security. If `coordinators` is empty, the access file's are used.
+    ///
+    /// # Errors
+    /// If a file can't be used.
+    pub fn open(
+        config: SecurityConfig,
+        node: &NodeId,
+        dir: &Path,
+        coordinators: &[String],
+    ) -> Result<Option<Self>, SecurityError> {
+        let mut stored = Stored::read(dir)?;
+        let Some(credentials) = stored.credentials(config.access.as_deref())? else {
+            let needs_access = |own: OwnCertificate| {
+                Err(SecurityError::of_file(
+                    &own.certificate,
+                    "only a node of a secure cluster shows it: give --access",
+                ))
+            };
+            return config.own_certificate.map_or(Ok(None), needs_access);
+        };
+        config.own_certificate.iter().try_for_each(|own| credentials.load_own(own))?;
+        let options =
+            ControlOptions::new(if coordinators.is_empty() { &stored.urls } else { coordinators }.to_vec());
+        let http = Http::new(options.attempt_timeout_ms).map_err(SecurityError::new)?.secured(&credentials);
+        let wanted = Arc::new(Notify::new());
+        let noticing = Noticing { http, version: Mutex::default(), wanted: wanted.clone() };
+        let control = ControlClient::over(options, Arc::new(noticing)).map_err(SecurityError::new)?;
+        let keeper = Keeper::new(node.clone(), config, stored, credentials.clone(), control.clone()).into();
+        Ok(Some(Self {
+            credentials,
+            control,
+            keeper,
+            wanted,
+            asked_at: watch::Sender::new(Instant::now()),
+            waiting: Semaphore::new(MAX_WAITING),
+        }))
+    }
+
+    /// Rejects the directory of a node that has joined a secure cluster, since it must not serve its copies without
+    /// authentication.
+    pub(crate) fn check_open(dir: &Path) -> Result<(), SecurityError> {
+        let why = "belongs to a secure cluster: open it with `DataNode::open_secure`";
+        Stored::read(dir)?.current.map_or(Ok(()), |_| Err(SecurityError::of_file(dir, why)))
+    }
+
+    /// Returns the node's credentials, for its listener and its gossip.
+    pub fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// Returns the control client, which presents the node's certificate.
+    pub fn control(&self) -> &ControlClient {
+        &self.control
+    }
+
+    /// Returns once the node has a certificate and a roster. On the node's first start, logs each failure and retries
+    /// indefinitely.
+    pub async fn join(&self) {
+        let (mut keeper, mut backoff) = (self.keeper.lock().await, Backoff::new(100, 2_000));
+        // Update once even if the node has both: security may have been enforced while it was offline.
+        while keeper.update().await == Round::Failed && !keeper.has_joined() {
+            sleep(Duration::from_millis(backoff.next_ms())).await;
+        }
+    }
+
+    /// Keeps certificate and roster up to date. Never returns.
+    pub async fn run(&self) {
+        loop {
+            let begun = Instant::now();
+            let round = self.keeper.lock().await.update().await;
+            if round != Round::Failed {
+                self.asked_at.send_replace(begun);
+            }
+            sleep(MIN_PAUSE).await;
+            let pause = if round == Round::Unchanged && self.credentials.roster().enforced {
+                REPORT_EVERY
+            } else {
+                REREAD_EVERY
+            };
+            timeout(pause, self.wanted.notified()).await.unwrap_or_default();
+        }
+    }
+
+    /// Triggers a roster fetch, and returns whether the roster is now at least as new as this call.
+    async fn catch_up(&self) -> bool {
+        let Ok(_place) = self.waiting.try_acquire() else { return false };
+        let (now, mut asked_at) = (Instant::now(), self.asked_at.subscribe());
+        self.wanted.notify_one();
+        timeout(CATCH_UP, asked_at.wait_for(|at| *at >= now)).await.is_ok()
+    }
+
+    /// Authorizes a request to this node, and returns the caller's identity. Returns `None` if the request needs no identity, or
+    /// is served only because security is not enforced.
+    ///
+    /// # Errors
+    /// [`Denied`].
+    pub async fn admit(&self, proof: &Proof, need: Need) -> Result<Option<Identity>, Denied> {
+        let request = match need {
+            Need::Anyone => return Ok(None),
+            Need::Reader => "a read",
+            Need::Writer => "a write",
+            Need::DataNode => "a call between data nodes",
+            _ => "a request",
+        };
+        let judge = || self.credentials.roster().judge(proof, need, None, now_ms());
+        let mut verdict = judge();
+        if verdict.as_ref().is_err_and(Denied::may_be_outdated) {
+            verdict = if self.catch_up().await { judge() } else { judge().map_err(Denied::undecided) };
+        }
+        match verdict {
+            Ok(identity) => Ok(Some(identity)),
+            Err(denied) if self.credentials.roster().enforced => {
+                self.credentials.audit().refused(proof, request, &denied);
+                Err(denied)
+            }
+            Err(denied) => {
+                self.credentials.audit().tolerated(proof, request, &denied);
+                Ok(None)
+            }
+        }
+    }
+}
+
+/// The transport to the control nodes. It triggers a security update when their heartbeat responses call for one.
+struct Noticing {
+    http: Http,
+    version: Mutex<Option<HeaderValue>>,
+    wanted: Arc<Notify>,
+}
+
+#[async_trait]
+impl Exchange for Noticing {
+    fn is_tls(&self) -> bool {
+        true
+    }
+
+    async fn exchange(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, ExchangeError> {
+        let is_heartbeat = request.uri().path().ends_with("/heartbeat");
+        let answer = self.http.exchange(request).await?;
+        let is_new = answer.headers().get(SECURITY_VERSION).is_some_and(|version| {
+            self.version.lock().unwrap_or_else(PoisonError::into_inner).replace(version.clone()).as_ref()
+                != Some(version)
+        });
+        if is_new || (is_heartbeat && answer.status() == http::StatusCode::UNAUTHORIZED) {
+            self.wanted.notify_one();
+        }
+        Ok(answer)
+    }
+}

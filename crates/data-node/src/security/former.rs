@@ -1,0 +1,31 @@
+//! Reports to a restored cluster which of its tokens and keys had been revoked before the restore.
+
+use ruvector_cluster_protocol::control::{ControlClient, ControlError};
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::{FormerRoster, Lineage, NodeHistory};
+use ruvector_cluster_security::{Digest, Roster};
+
+/// Reports the entries of the new roster that the current one lacks, if a restore happened between the two.
+///
+/// # Errors
+/// If the report did not reach the leader. The node then keeps its current roster.
+pub(super) async fn report(
+    control: &ControlClient,
+    node: &NodeId,
+    held: &Roster,
+    new: &Roster,
+) -> Result<(), ControlError> {
+    let start = control.cluster_id().map_or(0, |id| Lineage::of(&id).start);
+    if start == 0 || held.revision == 0 || (start..=new.revision).contains(&held.revision) {
+        return Ok(());
+    }
+    let had: Vec<Digest> = hashes(held).collect();
+    let lacked = hashes(new).filter(|hash| !had.contains(hash)).collect();
+    let mut history = NodeHistory::default();
+    history.roster = Some(FormerRoster::new(Revision(held.revision), lacked));
+    control.send_history(node, &history).await.map(drop)
+}
+
+fn hashes(roster: &Roster) -> impl Iterator<Item = Digest> {
+    roster.tokens.iter().map(|token| token.sha256).chain(roster.keys.values().copied())
+}

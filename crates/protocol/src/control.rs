@@ -1,0 +1,484 @@
+//! The HTTP client for the control nodes.
+//!
+//! Any control node serves any request. If one is unreachable, times out or has no leader, the client tries the next. The client
+//! starts with the configured seeds and learns the other members from responses. Members known only from gossip are tried last. A
+//! server that is not a control node, such as a data node given as a seed, counts as unreachable. Writes go to the leader first,
+//! if it is known.
+//!
+//! Every wait is bounded: an attempt by `attempt_timeout_ms`, and a call with all its attempts by `deadline_ms`. All calls share
+//! a retry budget, so that many clients don't overload a recovering cluster. After each round over all control nodes, the client
+//! backs off exponentially with full jitter, and waits at least as long as `Retry-After` says.
+//!
+//! Invariants:
+//! - Every attempt of a write carries the same `Idempotency-Key`, so the write takes effect once, even after a 504
+//!   (`outcome_unknown`).
+//! - A non-retryable error is returned immediately, as a [`Problem`].
+//! - The calls that a lease depends on (registration, heartbeats, assignments) are [urgent](Call::urgent) and exempt from the
+//!   retry budget. Their rate is already bounded, and without them the cluster would declare the data node down.
+//!
+//! Caveats: a call that fails with [`ControlError::Unavailable`] or [`ControlError::RetriesExhausted`] may have taken effect. The
+//! index of a control node may change with the membership; it only selects the node to try first.
+
+mod allegiance;
+mod attempt;
+mod backoff;
+mod budget;
+mod call;
+mod calls;
+mod endpoints;
+mod exchange;
+mod history;
+mod http_client;
+mod packed;
+#[cfg(any(test, feature = "mock"))]
+#[doc(hidden)]
+pub mod scripted;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{StatusCode, header};
+use ruvector_cluster_security::{Access, Credentials, SecurityError};
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use crate::ids::NodeId;
+use crate::wire::Problem;
+
+use allegiance::Allegiance;
+pub use allegiance::{CLUSTER_ID, NODE_ID, RESTORED_FROM, Stranger};
+use attempt::{Attempt, Raw, classify};
+pub use backoff::Backoff;
+pub use budget::RetryBudget;
+use budget::Tokens;
+pub use call::Call;
+pub use calls::{Changed, StaleReads};
+use endpoints::Endpoints;
+#[doc(hidden)]
+pub use exchange::read_body;
+pub use exchange::{Body, Exchange, ExchangeError};
+pub use history::CONTROL_NODES;
+pub use http_client::Http;
+
+/// Maximum size of a response, in bytes after decompression. A map of a million shards takes about 90 MB.
+const MAX_ANSWER_BYTES: u64 = 256 << 20;
+
+/// The control nodes of a [`ControlClient`], and its timeouts and retries.
+#[derive(Clone, Debug)]
+pub struct ControlOptions {
+    /// `host:port` of control nodes, at least one. The client learns the others from them.
+    pub coordinators: Vec<String>,
+    /// Timeout of an attempt at one control node.
+    pub attempt_timeout_ms: u64,
+    /// Timeout of a call with all its attempts.
+    pub deadline_ms: u64,
+    /// The retry budget that all calls share.
+    pub retries: RetryBudget,
+}
+
+impl ControlOptions {
+    /// Returns the default options for these control nodes: 2 s per attempt, 15 s per call.
+    pub fn new(coordinators: Vec<String>) -> Self {
+        let retries = RetryBudget::default();
+        Self { coordinators, attempt_timeout_ms: 2_000, deadline_ms: 15_000, retries }
+    }
+}
+
+/// Why a call failed.
+#[derive(thiserror::Error)]
+pub enum ControlError {
+    /// No control node was configured.
+    #[error("no address of a control node is known")]
+    NoCoordinators,
+    /// The HTTP client could not be set up.
+    #[error("the HTTP client could not be set up")]
+    Setup(#[source] reqwest::Error),
+    /// A control node rejected the request. A retry would be rejected too.
+    #[error("refused with {} {}: {}", .0.status, .0.code, .0.detail)]
+    Refused(Box<Problem>),
+    /// A response could not be parsed.
+    #[error("{url} sent an answer that could not be read: {why}")]
+    Malformed {
+        /// The control node that sent it.
+        url: String,
+        /// The error of the parser.
+        why: String,
+    },
+    /// No control node responded in time. The request may have taken effect.
+    #[error("no control node answered within {waited_ms} ms; the last attempt: {last}")]
+    Unavailable {
+        /// How long the client tried, in milliseconds.
+        waited_ms: u64,
+        /// The error of the last attempt.
+        last: String,
+    },
+    /// The retry budget is exhausted. The request may have taken effect.
+    #[error(
+        "not tried again after {tries} attempts, as the budget for repeating is used up; the last attempt: {last}"
+    )]
+    RetriesExhausted {
+        /// Attempts made.
+        tries: u32,
+        /// The error of the last attempt.
+        last: String,
+    },
+}
+
+impl ControlError {
+    /// Returns the HTTP status if a control node rejected the request.
+    pub fn status(&self) -> Option<u16> {
+        match self {
+            Self::Refused(problem) => Some(problem.status),
+            Self::NoCoordinators
+            | Self::Setup(_)
+            | Self::Malformed { .. }
+            | Self::Unavailable { .. }
+            | Self::RetriesExhausted { .. } => None,
+        }
+    }
+
+    /// Returns the stable error code if a control node rejected the request.
+    pub fn code(&self) -> Option<&str> {
+        match self {
+            Self::Refused(problem) => Some(&problem.code),
+            Self::NoCoordinators
+            | Self::Setup(_)
+            | Self::Malformed { .. }
+            | Self::Unavailable { .. }
+            | Self::RetriesExhausted { .. } => None,
+        }
+    }
+}
+
+/// A response, and the control node that sent it.
+#[derive(Clone, Debug)]
+pub struct Answered<T> {
+    /// The response body.
+    pub body: T,
+    /// Index of the control node that responded, for [`Call::at`].
+    pub by: usize,
+}
+
+/// A client for the control nodes. Clones are cheap and share connections.
+#[derive(Clone)]
+pub struct ControlClient {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    http: Arc<dyn Exchange>,
+    options: ControlOptions,
+    endpoints: Endpoints,
+    allegiance: Allegiance,
+    retries: Tokens,
+}
+
+impl ControlClient {
+    /// Creates a client for `options.coordinators`. It connects on first use.
+    ///
+    /// # Errors
+    /// [`ControlError::NoCoordinators`] and [`ControlError::Setup`].
+    pub fn new(options: ControlOptions) -> Result<Self, ControlError> {
+        let http = Http::new(options.attempt_timeout_ms)?;
+        Self::over(options, Arc::new(http))
+    }
+
+    /// Creates a TLS-only client from an access file. The client picks up later changes to the file.
+    ///
+    /// # Errors
+    /// If `access` has no certificate or no control node.
+    pub fn with_access(access: &Access) -> Result<Self, SecurityError> {
+        Self::secure(ControlOptions::new(access.urls.clone()), &Credentials::of_client(access)?)
+            .map_err(SecurityError::new)
+    }
+
+    /// Like [`ControlClient::new`], but over TLS.
+    ///
+    /// # Errors
+    /// The same as `new`.
+    pub fn secure(options: ControlOptions, credentials: &Credentials) -> Result<Self, ControlError> {
+        let http = Http::new(options.attempt_timeout_ms)?.secured(credentials);
+        Self::over(options, Arc::new(http))
+    }
+
+    /// Like [`ControlClient::new`], but over a custom transport.
+    ///
+    /// # Errors
+    /// [`ControlError::NoCoordinators`].
+    pub fn over(options: ControlOptions, http: Arc<dyn Exchange>) -> Result<Self, ControlError> {
+        let endpoints = Endpoints::new(&options.coordinators).ok_or(ControlError::NoCoordinators)?;
+        let endpoints = if http.is_tls() { endpoints.over_tls() } else { endpoints };
+        let retries = Tokens::new(options.retries);
+        let allegiance = Allegiance::default();
+        Ok(Self { inner: Arc::new(Inner { http, options, endpoints, allegiance, retries }) })
+    }
+
+    /// Returns the base URL of the control node at this index, modulo the number of known nodes.
+    pub fn url_of(&self, coordinator: usize) -> String {
+        self.inner.endpoints.url_of(coordinator)
+    }
+
+    /// Returns the number of known control nodes, including the seeds.
+    pub fn coordinators(&self) -> usize {
+        self.inner.endpoints.count()
+    }
+
+    /// Returns the index of the control node that responded last.
+    pub fn preferred(&self) -> usize {
+        self.inner.endpoints.preferred()
+    }
+
+    /// Makes the next calls start with the control node at this index, instead of a random one.
+    pub fn prefer(&self, coordinator: usize) {
+        self.inner.endpoints.note_answer(coordinator % self.coordinators());
+    }
+
+    /// Sets the base URLs of control nodes from an unauthenticated source, such as gossip, replacing the previous list. They are
+    /// tried only if no seed or known member responds. An empty list is ignored.
+    pub fn hear_of(&self, urls: &[String]) {
+        self.inner.endpoints.set_from_gossip(urls);
+    }
+
+    /// Returns the base URL of the leader, if it is known.
+    pub fn leader(&self) -> Option<String> {
+        self.inner.endpoints.leader_url()
+    }
+
+    /// Returns the cluster that this client is [bound](ControlClient::bind) to, or else the cluster of the first response.
+    pub fn cluster_id(&self) -> Option<Arc<str>> {
+        self.inner.allegiance.cluster()
+    }
+
+    /// Binds the client to a cluster, so that it accepts responses only from that cluster. Returns false if the client is already
+    /// bound to another cluster.
+    pub fn bind(&self, cluster_id: &str) -> bool {
+        self.inner.allegiance.bind(cluster_id)
+    }
+
+    /// Binds the client to the cluster of a data node's copies, even if earlier requests have bound it to another one.
+    #[doc(hidden)]
+    pub fn rebind(&self, cluster_id: &str) {
+        self.inner.allegiance.rebind(cluster_id);
+    }
+
+    /// Adds the data node's id to all further requests, so that a control node that rejects them can report the sender.
+    pub fn introduce(&self, node: &NodeId) {
+        self.inner.allegiance.introduce(node);
+    }
+
+    /// Returns the last foreign control node that responded, unless a node of the client's own cluster has responded since.
+    pub fn stranger(&self) -> Option<Stranger> {
+        self.inner.allegiance.stranger()
+    }
+
+    /// Sends `call`, retrying until a control node returns a final response, and parses that response as JSON.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub async fn send<T: DeserializeOwned>(&self, call: &Call) -> Result<Answered<T>, ControlError> {
+        let (raw, by) = self.send_raw(call).await?;
+        Ok(Answered { body: self.parse(&raw.body, by)?, by })
+    }
+
+    fn parse<T: DeserializeOwned>(&self, body: &[u8], by: usize) -> Result<T, ControlError> {
+        serde_json::from_slice(body)
+            .map_err(|e| ControlError::Malformed { url: self.url_of(by), why: e.to_string() })
+    }
+
+    async fn send_raw(&self, call: &Call) -> Result<(Raw, usize), ControlError> {
+        let inner = &self.inner;
+        let deadline_ms = call.deadline_ms.unwrap_or(inner.options.deadline_ms);
+        let begun = Instant::now();
+        let deadline = begun + Duration::from_millis(deadline_ms);
+        let mut backoff = Backoff::new(50, 2_000);
+        let mut last = String::from("none was made");
+        let (mut tries, mut rounds) = (0_u32, 0_u32);
+        while Instant::now() < deadline {
+            let attempt_ms = call.attempt_ms(inner.options.attempt_timeout_ms, rounds);
+            let (mut retry_after_ms, mut responsive) = (0_u64, None);
+            let mut round = inner.endpoints.round(call);
+            while let Some(by) = round.next().filter(|_| Instant::now() < deadline) {
+                if !call.urgent && !if tries == 0 { inner.retries.first() } else { inner.retries.again() } {
+                    return Err(ControlError::RetriesExhausted { tries, last });
+                }
+                tries += 1;
+                let until = deadline.min(Instant::now() + Duration::from_millis(attempt_ms));
+                match self.attempt(call, by, until).await {
+                    Attempt::Answer(raw) => {
+                        inner.endpoints.note_answer(by);
+                        return Ok((raw, by));
+                    }
+                    Attempt::Refused(problem) => return Err(ControlError::Refused(problem)),
+                    Attempt::Elsewhere { why, retry_after_ms: wait, leader_url } => {
+                        last = format!("{}: {why}", self.url_of(by));
+                        tracing::debug!(last, path = call.path, "trying the next control node");
+                        retry_after_ms = retry_after_ms.max(wait);
+                        inner.endpoints.note_failure(by);
+                        if let Some(leader) = leader_url.and_then(|url| inner.endpoints.set_leader(&url)) {
+                            round.redirect(leader);
+                        }
+                        responsive = responsive.or(Some(by));
+                    }
+                    Attempt::Silent { why } => {
+                        // An attempt that the deadline cut short must not hide why the one before it failed.
+                        let is_cut_short = tries > 1 && Instant::now() >= deadline;
+                        let failure = format!("{}: {why}", self.url_of(by));
+                        last = if is_cut_short && failure != last {
+                            format!("{last}; then {failure}")
+                        } else {
+                            failure
+                        };
+                        tracing::debug!(last, path = call.path, "trying the next control node");
+                        inner.endpoints.note_failure(by);
+                    }
+                }
+            }
+            if let Some(by) = responsive.filter(|_| !call.urgent) {
+                // A control node that is reachable but can't serve the request may know members that can.
+                self.refresh_members(by, deadline).await;
+            }
+            rounds = rounds.saturating_add(1);
+            let wait = Duration::from_millis(backoff.next_ms().saturating_add(retry_after_ms));
+            tokio::time::sleep_until(deadline.min(Instant::now() + wait)).await;
+        }
+        Err(ControlError::Unavailable { waited_ms: millis(begun.elapsed()), last })
+    }
+
+    async fn attempt(&self, call: &Call, by: usize, until: Instant) -> Attempt {
+        let url = self.url_of(by);
+        let exchange = async {
+            self.verify_cluster(&url).await?;
+            self.exchange(call, &url).await
+        };
+        match tokio::time::timeout_at(until, exchange).await {
+            Ok(Ok(attempt)) => attempt,
+            Ok(Err(error)) => {
+                self.inner.allegiance.drop_proof(&url);
+                Attempt::Silent { why: error.to_string() }
+            }
+            Err(_) => {
+                self.inner.allegiance.drop_proof_of_older_build(&url);
+                Attempt::Silent { why: "no answer in time".to_owned() }
+            }
+        }
+    }
+
+    /// Checks that the control node at `url` belongs to the client's cluster. Requests its cluster id unless it is already
+    /// verified.
+    async fn verify_cluster(&self, url: &str) -> Result<(), ExchangeError> {
+        // Every version that supports TLS rejects requests for another cluster on its own.
+        if self.inner.http.is_tls() || !self.inner.allegiance.is_unverified(url) {
+            return Ok(());
+        }
+        let question = Call::get("/v1/cluster").query("consistency", "stale");
+        match self.exchange(&question, url).await? {
+            Attempt::Answer(raw) => {
+                let view: ClusterName =
+                    serde_json::from_slice(&raw.body).map_err(|error| ExchangeError(error.to_string()))?;
+                let checked = self.inner.allegiance.check_cluster_id(url, &view.cluster_id);
+                checked.map_err(|stranger| ExchangeError(stranger.to_string()))
+            }
+            Attempt::Elsewhere { why, .. } | Attempt::Silent { why } => Err(ExchangeError(why)),
+            // The client lacks permission, but the error response still named the cluster.
+            Attempt::Refused(_) if !self.inner.allegiance.is_unverified(url) => Ok(()),
+            Attempt::Refused(problem) => Err(ExchangeError(problem.detail)),
+        }
+    }
+
+    async fn exchange(&self, call: &Call, url: &str) -> Result<Attempt, ExchangeError> {
+        let mut request =
+            http::Request::builder().method(call.method.clone()).uri(format!("{url}{}", call.target()));
+        if call.body.is_some() {
+            request = request.header(header::CONTENT_TYPE, "application/json");
+        }
+        if let Some(key) = &call.key {
+            request = request.header("Idempotency-Key", key);
+        }
+        if let Some(token) = &call.token {
+            request = request.header(header::AUTHORIZATION, token.header());
+        }
+        if let Some(tag) = &call.if_none_match {
+            request = request.header(header::IF_NONE_MATCH, tag);
+        }
+        if let Some(revision) = call.if_match {
+            request = request.header(header::IF_MATCH, format!("\"{revision}\""));
+        }
+        request = request.header(header::ACCEPT, "application/json");
+        let (parts, body) =
+            self.open(url, request, call.body.clone().unwrap_or_default()).await?.into_parts();
+        let body = read_body(body, MAX_ANSWER_BYTES).await?;
+        if parts.status.is_success() || parts.status == StatusCode::NOT_MODIFIED {
+            return Ok(Attempt::Answer(Raw::new(&parts, body)));
+        }
+        Ok(classify(parts.status, &parts.headers, &body))
+    }
+
+    /// Sends a request to the control node at `url`. A response from another cluster is an error.
+    async fn open(
+        &self,
+        url: &str,
+        request: http::request::Builder,
+        body: bytes::Bytes,
+    ) -> Result<http::Response<Body>, ExchangeError> {
+        let request = self
+            .inner
+            .allegiance
+            .add_headers(request)
+            .body(body)
+            .map_err(|error| ExchangeError(error.to_string()))?;
+        let answer = self.inner.http.exchange(request).await?;
+        let checked = self.inner.allegiance.check(url, answer.status(), answer.headers());
+        checked.map_err(|stranger| ExchangeError(stranger.to_string()))?;
+        if let Some(members) = answer.headers().get(CONTROL_NODES) {
+            self.inner.endpoints.note_header(members);
+        }
+        Ok(answer)
+    }
+
+    /// Opens a stream to the control node that [`Call::at`] selects, or else to the preferred one. Does not retry, since the
+    /// reader must be able to resume a stream anyway. The headers must arrive within the attempt timeout.
+    ///
+    /// # Errors
+    /// [`ControlError::Refused`] or [`ControlError::Unavailable`].
+    pub async fn open_stream(&self, call: &Call) -> Result<Answered<Body>, ControlError> {
+        let by = call.first.unwrap_or_else(|| self.preferred()) % self.coordinators();
+        let attempt_ms = call.attempt_ms(self.inner.options.attempt_timeout_ms, 0);
+        let (base, wait) = (self.url_of(by), Duration::from_millis(attempt_ms));
+        let url = format!("{base}{}", call.target());
+        let unavailable = |last: String| ControlError::Unavailable { waited_ms: attempt_ms, last };
+        let request = http::Request::get(&url).header(header::ACCEPT, "text/event-stream");
+        let opening = async {
+            self.verify_cluster(&base).await?;
+            self.open(&base, request, bytes::Bytes::new()).await
+        };
+        let (parts, body) = match tokio::time::timeout(wait, opening).await {
+            Err(_) => return Err(unavailable(format!("{url}: no answer in time"))),
+            Ok(Err(error)) => return Err(unavailable(format!("{url}: {error}"))),
+            Ok(Ok(answer)) => answer.into_parts(),
+        };
+        if parts.status.is_success() {
+            return Ok(Answered { body, by });
+        }
+        let reading = tokio::time::timeout(wait, read_body(body, MAX_ANSWER_BYTES));
+        let body = reading.await.ok().and_then(Result::ok).unwrap_or_default();
+        match classify(parts.status, &parts.headers, &body) {
+            Attempt::Refused(problem) => Err(ControlError::Refused(problem)),
+            Attempt::Elsewhere { why, .. } | Attempt::Silent { why } => {
+                Err(unavailable(format!("{url}: {why}")))
+            }
+            Attempt::Answer(..) => Err(unavailable(format!("{url}: {}", parts.status))),
+        }
+    }
+}
+
+/// The part of `GET /v1/cluster` that names the cluster.
+#[derive(serde::Deserialize)]
+struct ClusterName {
+    cluster_id: String,
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

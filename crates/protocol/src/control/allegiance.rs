@@ -1,0 +1,268 @@
+//! Binds a client to one cluster, so that it accepts no response from the control nodes of another.
+//!
+//! Addresses outlive clusters: containers and DHCP reuse them, and a control node that lost its disk bootstraps a new cluster at
+//! its old address. So each request carries the client's cluster id, and each response the control node's. Older control nodes
+//! neither check nor send the id. The client requests their cluster id before it sends anything else, and again after each
+//! failure.
+//!
+//! A restored cluster has a new id. If it is a successor of the client's cluster, its responses say so, and the client switches
+//! to it.
+//!
+//! Invariant: a bound client without TLS sends only `GET /v1/cluster` to a URL until it has verified the URL's cluster.
+//!
+//! Caveat: the client doesn't notice if another cluster takes over an older control node's address without any request failing.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use http::{HeaderMap, HeaderName, StatusCode};
+
+use crate::ids::NodeId;
+
+/// The header with the sender's cluster id, in both requests and responses.
+pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-cluster-id");
+
+/// A response header of a restored cluster. Names the request's cluster if that is a predecessor, or else the backup's cluster.
+pub const RESTORED_FROM: HeaderName = HeaderName::from_static("x-cluster-restored-from");
+
+/// The request header with the id of the sending data node.
+pub const NODE_ID: HeaderName = HeaderName::from_static("x-node-id");
+
+/// The client's cluster binding, and the URLs that are verified to belong to that cluster.
+#[derive(Debug, Default)]
+pub(super) struct Allegiance(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    cluster: Option<Arc<str>>,
+    /// The data node that the client is part of, if any.
+    node: Option<NodeId>,
+    /// Keyed by base URL, with at most one entry per endpoint.
+    proofs: BTreeMap<String, Proof>,
+    /// The last response from another cluster.
+    stranger: Option<Stranger>,
+}
+
+/// How a control node identifies its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Proof {
+    /// In a header of every response.
+    EachAnswer,
+    /// Only in its response to `GET /v1/cluster`, as older versions do.
+    ClusterView,
+}
+
+/// A response from a control node of another cluster.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{url} is a control node of cluster {theirs}, and this client belongs to cluster {ours}: if {ours} lost its control nodes, restore \
+     them from a backup (`ruvector-cluster snapshot restore`); to join {theirs}, start with an empty data directory, which gives up the \
+     copies of {ours}"
+)]
+pub struct Stranger {
+    /// Base URL of the control node that responded.
+    pub url: String,
+    /// The control node's cluster, or `unknown` if it named none.
+    pub theirs: String,
+    /// The client's cluster.
+    pub ours: String,
+}
+
+impl Allegiance {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the client's cluster, if it is known.
+    pub(super) fn cluster(&self) -> Option<Arc<str>> {
+        self.state().cluster.clone()
+    }
+
+    /// Binds the client to `cluster`. Returns false if it is bound to another one.
+    pub(super) fn bind(&self, cluster: &str) -> bool {
+        let mut state = self.state();
+        state.cluster.get_or_insert_with(|| cluster.into()).as_ref() == cluster
+    }
+
+    /// Binds the client to `cluster`, replacing any earlier binding.
+    pub(super) fn rebind(&self, cluster: &str) {
+        let mut state = self.state();
+        if state.cluster.replace(cluster.into()).is_some_and(|before| *before != *cluster) {
+            state.proofs.clear();
+        }
+    }
+
+    /// Adds the name of the data node to all further requests.
+    pub(super) fn introduce(&self, node: &NodeId) {
+        self.state().node = Some(node.clone());
+    }
+
+    /// Adds the headers that name the client's cluster and its data node.
+    pub(super) fn add_headers(&self, mut request: http::request::Builder) -> http::request::Builder {
+        let state = self.state();
+        if let Some(cluster) = &state.cluster {
+            request = request.header(CLUSTER_ID, cluster.as_ref());
+        }
+        if let Some(node) = &state.node {
+            request = request.header(NODE_ID, node.as_str());
+        }
+        request
+    }
+
+    /// Returns the last response from another cluster, unless the client's own cluster has responded since.
+    pub(super) fn stranger(&self) -> Option<Stranger> {
+        self.state().stranger.clone()
+    }
+
+    /// Whether the client must verify the cluster of `url` before using it.
+    pub(super) fn is_unverified(&self, url: &str) -> bool {
+        let state = self.state();
+        state.cluster.is_some() && !state.proofs.contains_key(url)
+    }
+
+    /// Marks `url` as unverified after a failure, since another server may take over the address.
+    pub(super) fn drop_proof(&self, url: &str) {
+        self.state().proofs.remove(url);
+    }
+
+    /// Marks `url` as unverified after a timeout, but only if it runs an older version. A newer control node may just be slow,
+    /// and each of its responses is checked anyway.
+    pub(super) fn drop_proof_of_older_build(&self, url: &str) {
+        self.state().proofs.retain(|other, proof| other != url || *proof == Proof::EachAnswer);
+    }
+
+    /// Checks which cluster a response came from, using its status and headers.
+    ///
+    /// # Errors
+    /// [`Stranger`] if the response is from another cluster.
+    pub(super) fn check(&self, url: &str, status: StatusCode, headers: &HeaderMap) -> Result<(), Stranger> {
+        let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
+        match text(CLUSTER_ID) {
+            Some(theirs) if self.follow_restore(theirs, text(RESTORED_FROM)) => Ok(()),
+            Some(theirs) => self.verify(url, theirs, Proof::EachAnswer),
+            // The response is from a proxy or an overloaded control node. The client tries another node anyway.
+            None if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => Ok(()),
+            // A control node that has sent the header once always sends it, so this is a different server.
+            None if self.state().proofs.get(url) == Some(&Proof::EachAnswer) => {
+                self.verify(url, "unknown", Proof::EachAnswer)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Switches to `theirs` if it was restored from a backup of the client's cluster. Returns whether it was.
+    fn follow_restore(&self, theirs: &str, restored_from: Option<&str>) -> bool {
+        let mut state = self.state();
+        let is_successor = restored_from.is_some() && state.cluster.as_deref() == restored_from;
+        if is_successor {
+            tracing::info!(from = restored_from, to = theirs, "the cluster was restored from a backup");
+            state.cluster = Some(theirs.into());
+            state.proofs.clear();
+            state.stranger = None;
+        }
+        is_successor
+    }
+
+    /// Checks the cluster id that the control node at `url` returned for `GET /v1/cluster`.
+    ///
+    /// # Errors
+    /// [`Stranger`] if it is another cluster's.
+    pub(super) fn check_cluster_id(&self, url: &str, theirs: &str) -> Result<(), Stranger> {
+        if self.state().proofs.contains_key(url) {
+            return Ok(());
+        }
+        self.verify(url, theirs, Proof::ClusterView)
+    }
+
+    fn verify(&self, url: &str, theirs: &str, proof: Proof) -> Result<(), Stranger> {
+        let mut state = self.state();
+        let ours = state.cluster.get_or_insert_with(|| theirs.into()).clone();
+        if *ours == *theirs {
+            state.proofs.insert(url.to_owned(), proof);
+            state.stranger = None;
+            return Ok(());
+        }
+        state.proofs.remove(url);
+        let stranger =
+            Stranger { url: url.to_owned(), theirs: theirs.to_owned(), ours: ours.as_ref().to_owned() };
+        state.stranger = Some(stranger.clone());
+        Err(stranger)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(cluster: Option<&'static str>) -> HeaderMap {
+        let value = cluster.map(|id| (CLUSTER_ID, http::HeaderValue::from_static(id)));
+        value.into_iter().collect()
+    }
+
+    #[test]
+    fn client_binds_to_first_responding_cluster() {
+        let own = Allegiance::default();
+        assert!(!own.is_unverified("http://a"), "any will do");
+        own.check("http://a", StatusCode::OK, &answer(Some("c1"))).unwrap();
+        assert_eq!(own.cluster().as_deref(), Some("c1"));
+        assert!(!own.is_unverified("http://a") && own.is_unverified("http://b"));
+        let stranger = own.check("http://b", StatusCode::OK, &answer(Some("c2"))).unwrap_err();
+        assert_eq!((stranger.theirs.as_str(), stranger.ours.as_str()), ("c2", "c1"));
+        assert_eq!(own.stranger(), Some(stranger));
+        assert!(own.bind("c1") && !own.bind("c2"));
+    }
+
+    #[test]
+    fn rebind_replaces_earlier_binding() {
+        let own = Allegiance::default();
+        own.check("http://a", StatusCode::OK, &answer(Some("c2"))).unwrap();
+        own.rebind("c1");
+        assert!(own.is_unverified("http://a"));
+        own.check("http://a", StatusCode::OK, &answer(Some("c2"))).unwrap_err();
+    }
+
+    #[test]
+    fn client_switches_only_to_restore_of_its_cluster() {
+        let own = Allegiance::default();
+        own.bind("c1");
+        let restored = |id, from| {
+            let mut headers = answer(Some(id));
+            headers.insert(RESTORED_FROM, http::HeaderValue::from_static(from));
+            headers
+        };
+        own.check("http://a", StatusCode::OK, &restored("c9", "c8")).unwrap_err();
+        own.check("http://a", StatusCode::OK, &restored("c2", "c1")).unwrap();
+        assert_eq!(own.cluster().as_deref(), Some("c2"));
+        own.check("http://b", StatusCode::OK, &answer(Some("c1"))).unwrap_err();
+        own.check("http://b", StatusCode::OK, &restored("c3", "c1")).unwrap_err();
+        own.check("http://a", StatusCode::OK, &restored("c2", "c1")).unwrap();
+    }
+
+    #[test]
+    fn reused_address_is_detected() {
+        let own = Allegiance::default();
+        own.bind("c1");
+        own.check("http://a", StatusCode::OK, &answer(Some("c1"))).unwrap();
+        own.check("http://a", StatusCode::OK, &answer(None)).unwrap_err();
+        assert!(own.is_unverified("http://a"), "it is asked before anything else is sent to it");
+        own.check_cluster_id("http://a", "c2").unwrap_err();
+        assert!(own.is_unverified("http://a"));
+    }
+
+    #[test]
+    fn older_control_node_stays_verified_until_it_fails() {
+        let own = Allegiance::default();
+        own.bind("c1");
+        assert!(own.is_unverified("http://a"));
+        own.check_cluster_id("http://a", "c1").unwrap();
+        own.check("http://a", StatusCode::OK, &answer(None)).unwrap();
+        assert!(!own.is_unverified("http://a"));
+        own.drop_proof_of_older_build("http://a");
+        assert!(own.is_unverified("http://a"));
+        own.check("http://a", StatusCode::OK, &answer(Some("c1"))).unwrap();
+        own.drop_proof_of_older_build("http://a");
+        assert!(!own.is_unverified("http://a"), "it is slow, and each of its answers is checked");
+        own.drop_proof("http://a");
+        assert!(own.is_unverified("http://a"));
+    }
+}

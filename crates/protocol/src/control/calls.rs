@@ -1,0 +1,223 @@
+//! Typed calls for data nodes and for clients that cache the shard map.
+
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+use tokio::time::Instant;
+
+use super::attempt::Attempt;
+use super::{Answered, Call, ClusterName, ControlClient, ControlError};
+use crate::ids::{NodeId, Revision};
+use crate::wire::{
+    AssignmentsResponse, ClusterView, FullHeartbeat, Heartbeat, HeartbeatRequest, HeartbeatResponse,
+    RebalancePolicy, RegisterRequest, ReportsRequest, ShardMap, Trouble, WatchResponse,
+};
+
+/// How often the member list is refreshed, in milliseconds. Only operators change the membership.
+const MEMBERS_EVERY_MS: u64 = 60_000;
+
+/// The calls of a data node.
+impl ControlClient {
+    /// Builds `PUT /v1/nodes/{id}`, to be sent by [`ControlClient::send`]. Resending the same call takes effect once and returns
+    /// the original response. 409 `node_alive` and 409 `last_copy` are not retried.
+    ///
+    /// # Errors
+    /// [`ControlError::Malformed`].
+    pub fn registration(node: &NodeId, request: &RegisterRequest) -> Result<Call, ControlError> {
+        Ok(Call::write(Method::PUT, format!("/v1/nodes/{node}"), request)?.urgent())
+    }
+
+    /// Sends `POST /v1/nodes/{id}/heartbeat` with the given timeouts.
+    ///
+    /// # Errors
+    /// [`ControlError`]. After 404 or 409 `stale_incarnation`, the node must register again.
+    pub async fn heartbeat(
+        &self,
+        node: &NodeId,
+        request: &HeartbeatRequest,
+        attempt_timeout_ms: u64,
+        deadline_ms: u64,
+    ) -> Result<Answered<HeartbeatResponse>, ControlError> {
+        let heartbeat = Heartbeat::new(request.clone(), Trouble::default());
+        self.report_heartbeat(node, &heartbeat, attempt_timeout_ms, deadline_ms).await
+    }
+
+    /// Like [`ControlClient::heartbeat`], but also reports the node's problems.
+    ///
+    /// # Errors
+    /// The same as `heartbeat`.
+    pub async fn report_heartbeat(
+        &self,
+        node: &NodeId,
+        heartbeat: &Heartbeat,
+        attempt_timeout_ms: u64,
+        deadline_ms: u64,
+    ) -> Result<Answered<HeartbeatResponse>, ControlError> {
+        self.send_heartbeat(node, &heartbeat.clone().into(), attempt_timeout_ms, deadline_ms).await
+    }
+
+    #[doc(hidden)]
+    pub async fn send_heartbeat(
+        &self,
+        node: &NodeId,
+        heartbeat: &FullHeartbeat,
+        attempt_timeout_ms: u64,
+        deadline_ms: u64,
+    ) -> Result<Answered<HeartbeatResponse>, ControlError> {
+        let call = Call::write(Method::POST, format!("/v1/nodes/{node}/heartbeat"), heartbeat)?;
+        self.send(&call.unkeyed().urgent().within(attempt_timeout_ms, deadline_ms)).await
+    }
+
+    /// Sends `GET /v1/nodes/{id}/assignments`, and accepts a delta. `at` is the index of the control node to try first.
+    ///
+    /// # Errors
+    /// [`ControlError`]. After 410 `compacted`, retry with `since` 0.
+    pub async fn assignments(
+        &self,
+        node: &NodeId,
+        since: Revision,
+        wait_ms: u64,
+        at: Option<usize>,
+    ) -> Result<Answered<AssignmentsResponse>, ControlError> {
+        if wait_ms > 0 {
+            // Only long polls refresh the members. A lease waits for the other calls, so they must not be delayed.
+            self.keep_members().await;
+        }
+        let timeout_ms = wait_ms.saturating_add(self.inner.options.attempt_timeout_ms);
+        let mut call = Call::get(format!("/v1/nodes/{node}/assignments"))
+            .query("since", since)
+            .query("wait_ms", wait_ms)
+            .within(timeout_ms, timeout_ms.saturating_add(self.inner.options.deadline_ms))
+            .urgent();
+        if since > Revision(0) {
+            call = call.query("delta", true);
+        }
+        call.first = at;
+        self.send(&call).await
+    }
+
+    /// Builds `POST /v1/nodes/{id}/reports`. Send it with [`ControlClient::send`] until there is a response: resending the same
+    /// call takes effect once.
+    ///
+    /// # Errors
+    /// [`ControlError::Malformed`].
+    pub fn reports(node: &NodeId, request: &ReportsRequest) -> Result<Call, ControlError> {
+        Call::write(Method::POST, format!("/v1/nodes/{node}/reports"), request)
+    }
+
+    /// Sends `GET /v1/map`. With [`StaleReads::Allowed`], any control node serves it from local state, even without a quorum.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub async fn map(&self, stale: StaleReads) -> Result<ShardMap, ControlError> {
+        Ok(self.send(&map_call(stale)).await?.body)
+    }
+
+    /// Like [`ControlClient::map`] with stale reads, but skips the download if the map still has the `ETag` in `tag`.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub async fn map_unless(&self, tag: Option<String>) -> Result<Changed<ShardMap>, ControlError> {
+        let mut call = map_call(StaleReads::Allowed);
+        call.if_none_match = tag;
+        let (raw, by) = self.send_raw(&call).await?;
+        if raw.status == StatusCode::NOT_MODIFIED {
+            return Ok(Changed::No);
+        }
+        Ok(Changed::Yes { body: self.parse(&raw.body, by)?, tag: raw.tag })
+    }
+
+    /// Sends `GET /v1/rebalance/policy`. Returns the policy, and its revision for [`Call::if_match`].
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub async fn policy(&self) -> Result<(RebalancePolicy, Revision), ControlError> {
+        let (raw, by) = self.send_raw(&Call::get("/v1/rebalance/policy")).await?;
+        let revision = raw.tag.and_then(|tag| tag.trim_start_matches("W/").trim_matches('"').parse().ok());
+        let untagged = || ControlError::Malformed { url: self.url_of(by), why: "it has no ETag".to_owned() };
+        Ok((self.parse(&raw.body, by)?, Revision(revision.ok_or_else(untagged)?)))
+    }
+
+    /// Long-polls `GET /v1/watch`. Returns the changes after `from` as soon as there are any, or when `wait_ms` has passed.
+    ///
+    /// # Errors
+    /// [`ControlError`]. After 410 `compacted`, reload the map.
+    pub async fn changes(
+        &self,
+        from: Revision,
+        wait_ms: u64,
+        at: usize,
+    ) -> Result<WatchResponse, ControlError> {
+        let timeout_ms = wait_ms.saturating_add(self.inner.options.attempt_timeout_ms);
+        let call = Call::get("/v1/watch").query("from", from).query("wait_ms", wait_ms);
+        let call = call.at(at).within(timeout_ms, timeout_ms.saturating_add(self.inner.options.deadline_ms));
+        Ok(self.send(&call).await?.body)
+    }
+
+    /// Returns the client's cluster id, requesting it from a control node if necessary. Returns `None` if that fails.
+    pub async fn learn_cluster_id(&self) -> Option<std::sync::Arc<str>> {
+        if self.cluster_id().is_none() {
+            let call = Call::get("/v1/cluster").query("consistency", "stale").urgent();
+            let attempt_ms = self.inner.options.attempt_timeout_ms;
+            match self.send::<ClusterName>(&call.at(self.preferred()).within(attempt_ms, attempt_ms)).await {
+                Ok(answered) => {
+                    self.bind(&answered.body.cluster_id);
+                }
+                Err(error) => tracing::debug!(%error, "the control nodes' cluster is not known"),
+            }
+        }
+        self.cluster_id()
+    }
+
+    /// Refreshes the control cluster's members and leader, unless they were refreshed recently.
+    pub async fn keep_members(&self) {
+        if self.inner.endpoints.is_refresh_due(MEMBERS_EVERY_MS) {
+            let until = Instant::now() + Duration::from_millis(self.inner.options.attempt_timeout_ms);
+            self.refresh_members(self.preferred(), until).await;
+        }
+    }
+
+    /// Fetches the members from the control node at index `by`. Runs at most once per second, and never concurrently.
+    pub(super) async fn refresh_members(&self, by: usize, until: Instant) {
+        let Some(_refreshing) = self.inner.endpoints.begin_refresh() else { return };
+        let call = Call::get("/v1/cluster").query("consistency", "stale");
+        let attempt = Duration::from_millis(self.inner.options.attempt_timeout_ms);
+        let until = until.min(Instant::now() + attempt);
+        let Attempt::Answer(raw) = self.attempt(&call, by, until).await else { return };
+        match self.parse::<ClusterView>(&raw.body, by) {
+            Ok(view) => self.inner.endpoints.set_members(&view),
+            Err(error) => tracing::debug!(%error, "the control nodes' members could not be read"),
+        }
+    }
+}
+
+fn map_call(stale: StaleReads) -> Call {
+    let call = Call::get("/v1/map").long();
+    match stale {
+        StaleReads::Allowed => call.query("consistency", "stale"),
+        StaleReads::Refused => call,
+    }
+}
+
+/// The result of a conditional request.
+#[derive(Clone, Debug)]
+pub enum Changed<T> {
+    /// The client's `ETag` is still current.
+    No,
+    /// The resource has changed.
+    Yes {
+        /// The response body.
+        body: T,
+        /// The new `ETag`.
+        tag: Option<String>,
+    },
+}
+
+/// Whether a control node may serve a read from its local state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StaleReads {
+    /// The control node responds immediately from its local state, which may be stale.
+    Allowed,
+    /// The read is linearizable.
+    Refused,
+}

@@ -1,0 +1,36 @@
+//! What the control nodes, data nodes and clients of a ruvector cluster share. Programs use it through `ruvector-cluster-client`.
+//!
+//! - [`ids`], [`wire`]: the identifiers and JSON types of the control nodes' API.
+//! - [`control`]: the HTTP client for the control nodes.
+//! - [`map`], [`watch`], [`router`], [`hashing`]: the cached shard map, its updates, and key routing.
+//! - [`causes`], [`recurring`]: formatting of error chains, and rate-limited logging of recurring errors.
+//! - [`origin`], [`resolve`]: a check against cross-origin browser requests, and name resolution that survives DNS outages.
+//! - [`decode_json_body`]: decodes compressed or UTF-16 request bodies to plain UTF-8, for servers.
+//! - `gossip`, `metrics` (feature `node`): node discovery over UDP, and the metrics that all nodes expose.
+//!
+//! The crate does not depend on openraft, sled or axum.
+
+mod body;
+pub mod causes;
+pub mod chance;
+pub mod clock;
+pub mod control;
+#[doc(hidden)]
+pub mod fail_point;
+#[cfg(feature = "node")]
+pub mod gossip;
+pub mod hashing;
+pub mod ids;
+pub mod map;
+#[cfg(feature = "node")]
+pub mod metrics;
+pub mod origin;
+pub mod recurring;
+pub mod resolve;
+pub mod router;
+pub mod watch;
+pub mod wire;
+
+#[doc(hidden)]
+pub use body::is_plain as is_plain_body;
+pub use body::{BodyError, decode_json_body};

@@ -1,0 +1,181 @@
+//! Problems that a data node reports in its heartbeats: copies with storage errors, unreachable peers, and its own shutdown.
+//!
+//! The field is absent if there is no problem, and in heartbeats of older versions. Older control nodes ignore it.
+
+use serde::{Deserialize, Serialize};
+
+use super::{HeartbeatRequest, HeldShard, lenient};
+use crate::ids::{Incarnation, NodeId, Revision, ShardId};
+
+/// The request body of `POST /v1/nodes/{id}/heartbeat`, including the node's problems.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Heartbeat {
+    /// As in [`HeartbeatRequest`].
+    pub incarnation: Incarnation,
+    /// As in [`HeartbeatRequest`].
+    pub installed_revision: Revision,
+    /// As in [`HeartbeatRequest`].
+    #[serde(default)]
+    pub partial: bool,
+    /// As in [`HeartbeatRequest`].
+    #[serde(default)]
+    pub shards: Vec<HeldShard>,
+    /// As in [`HeartbeatRequest`].
+    #[serde(default)]
+    pub disk_free_bytes: Option<u64>,
+    /// All of the node's current problems.
+    #[serde(default, skip_serializing_if = "Trouble::is_none")]
+    pub trouble: Trouble,
+}
+
+impl Heartbeat {
+    /// Combines a heartbeat with its sender's problems.
+    #[must_use]
+    pub fn new(request: HeartbeatRequest, trouble: Trouble) -> Self {
+        let HeartbeatRequest { incarnation, installed_revision, partial, shards, disk_free_bytes } = request;
+        Self { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble }
+    }
+
+    /// Splits this into the heartbeat and the problems.
+    #[must_use]
+    pub fn split(self) -> (HeartbeatRequest, Trouble) {
+        let Self { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble } = self;
+        (HeartbeatRequest { incarnation, installed_revision, partial, shards, disk_free_bytes }, trouble)
+    }
+}
+
+/// The request body of `POST /v1/nodes/{id}/heartbeat`, with all fields. Later versions may add more.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct FullHeartbeat {
+    /// The incarnation that the node received at registration.
+    incarnation: Incarnation,
+    /// The revision of the assignments that the node has installed.
+    installed_revision: Revision,
+    /// Whether `shards` lists only the copies that changed.
+    #[serde(default, deserialize_with = "lenient::or_default")]
+    partial: bool,
+    /// The copies that the node stores, whether or not they are assigned to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    shards: Option<Vec<HeldShard>>,
+    /// Free bytes of the data directory's file system.
+    #[serde(default, deserialize_with = "lenient::optional_count")]
+    disk_free_bytes: Option<u64>,
+    /// Used plus free bytes of the data directory's file system.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::optional_count")]
+    pub disk_total_bytes: Option<u64>,
+    /// The node's incarnation, once the node has persisted it. Later registrations of this store receive it in `checkpoints`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_incarnation: Option<Incarnation>,
+    /// All of the node's current problems.
+    #[serde(default, skip_serializing_if = "Trouble::is_none", deserialize_with = "lenient::or_default")]
+    trouble: Trouble,
+}
+
+impl FullHeartbeat {
+    /// Whether the field `shards` is present, even if empty.
+    #[must_use]
+    pub fn lists_copies(&self) -> bool {
+        self.shards.is_some()
+    }
+}
+
+impl From<Heartbeat> for FullHeartbeat {
+    fn from(heartbeat: Heartbeat) -> Self {
+        let Heartbeat { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble } =
+            heartbeat;
+        Self {
+            incarnation,
+            installed_revision,
+            partial,
+            shards: Some(shards),
+            disk_free_bytes,
+            disk_total_bytes: None,
+            stored_incarnation: None,
+            trouble,
+        }
+    }
+}
+
+impl From<FullHeartbeat> for Heartbeat {
+    fn from(full: FullHeartbeat) -> Self {
+        let FullHeartbeat {
+            incarnation, installed_revision, partial, shards, disk_free_bytes, trouble, ..
+        } = full;
+        let shards = shards.unwrap_or_default();
+        Self { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble }
+    }
+}
+
+/// A data node's current problems. Each heartbeat lists all of them, so a problem that is no longer listed is resolved.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Trouble {
+    /// The node's copies that can't be written or read, sorted by shard id.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
+    pub failing: Vec<FailingCopy>,
+    /// The data nodes that this node can't reach at their registered address, sorted by id.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
+    pub unreachable: Vec<UnreachableNode>,
+    /// Set in the node's last heartbeat: this incarnation has released its lease and stopped serving, so other nodes may take
+    /// over immediately. The response grants no lease. An older control node still grants one, and waits for it to expire.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
+    pub stopped: bool,
+}
+
+impl Trouble {
+    /// Creates a report of failing copies and no other problem.
+    #[must_use]
+    pub fn from_failing(failing: Vec<FailingCopy>) -> Self {
+        Self { failing, ..Self::default() }
+    }
+
+    /// Whether there are no problems.
+    #[must_use]
+    pub fn is_none(&self) -> bool {
+        self.failing.is_empty() && self.unreachable.is_empty() && !self.stopped
+    }
+}
+
+/// A copy with a storage error.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct FailingCopy {
+    /// The shard's id.
+    pub shard: ShardId,
+    /// The machine-readable cause.
+    pub cause: CopyFault,
+    /// The store's error message, at most 256 bytes.
+    #[serde(default, deserialize_with = "lenient::or_default")]
+    pub detail: String,
+}
+
+/// Why a copy can't be written or read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum CopyFault {
+    /// The file system is full.
+    DiskFull,
+    /// The process has reached its limit of open files.
+    OpenFiles,
+    /// Any other storage error, or a cause that this version does not know.
+    #[serde(other)]
+    Store,
+}
+
+/// A data node that does not respond at its address, or whose address is served by another node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct UnreachableNode {
+    /// The unreachable node's id.
+    pub node: NodeId,
+    /// The address that was tried.
+    pub addr: String,
+    /// A human-readable result of the attempt, such as `connection refused`, `no answer` or `answered by another node`.
+    #[serde(default, deserialize_with = "lenient::or_default")]
+    pub detail: String,
+}

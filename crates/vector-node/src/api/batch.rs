@@ -1,0 +1,183 @@
+//! Batches of points or ids. An error names the point that caused it, and says what was written.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ruvector_cluster_data_node::node::{BatchError, DataNode, MAX_VALUE_BYTES, RequestError};
+use ruvector_cluster_data_node::replica::{Key, Value};
+use ruvector_cluster_protocol::ids::Epoch;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::{ApiError, DeleteRequest, check_id, check_vector};
+use crate::store::Vectors;
+use crate::{metadata, value};
+
+/// Maximum number of points or ids per request. With 384 dimensions, their JSON still fits the node's body limit.
+const MAX_POINTS: usize = 10_000;
+/// Characters of an id that the text of an error shows.
+const SHOWN_CHARS: usize = 64;
+
+/// `POST /v1/vectors`, with the metadata as text.
+#[derive(Deserialize)]
+#[serde(expecting = "an object with `points`")]
+pub(super) struct RawWriteRequest {
+    points: Vec<RawPoint>,
+}
+
+/// A point with its metadata as text.
+#[derive(Serialize, Deserialize)]
+#[serde(expecting = "an object with `id` and `vector`")]
+pub(super) struct RawPoint {
+    pub(super) id: String,
+    pub(super) vector: Vec<f32>,
+    #[serde(default)]
+    pub(super) metadata: Option<Box<RawValue>>,
+}
+
+/// The progress of a failed batch. All ids in neither list were written or deleted.
+#[derive(Debug, Serialize)]
+pub(super) struct Progress {
+    /// The ids whose write or delete had no effect, in the order of the request.
+    not_done: Vec<Key>,
+    /// The ids whose write or delete may have taken effect.
+    unknown: Vec<Key>,
+}
+
+/// A validated batch.
+pub(super) struct Batch {
+    /// The name of the request field that holds the batch.
+    field: &'static str,
+    /// "written" or "deleted", for error messages.
+    verb: &'static str,
+    /// In the order of the request, with duplicates.
+    ids: Vec<Key>,
+    writes: BTreeMap<Key, Option<Value>>,
+}
+
+impl Batch {
+    /// # Errors
+    /// For the first point that can't be stored.
+    pub(super) fn of_points(request: RawWriteRequest, dimensions: usize) -> Result<Self, ApiError> {
+        let mut batch = Self::new("points", "written", request.points.len())?;
+        for point in request.points {
+            let value = value_of(&point, dimensions);
+            batch.push(&point.id, value.map(Some))?;
+        }
+        Ok(batch)
+    }
+
+    /// # Errors
+    /// For the first id that is not valid.
+    pub(super) fn of_ids(request: DeleteRequest) -> Result<Self, ApiError> {
+        let mut batch = Self::new("ids", "deleted", request.ids.len())?;
+        for id in request.ids {
+            batch.push(&id, check_id(&id).map(|()| None))?;
+        }
+        Ok(batch)
+    }
+
+    fn new(field: &'static str, verb: &'static str, count: usize) -> Result<Self, ApiError> {
+        if count > MAX_POINTS {
+            let detail = format!(
+                "a request has at most {MAX_POINTS} {field}, and this one {count}; nothing was {verb}"
+            );
+            return Err(ApiError::invalid(detail));
+        }
+        Ok(Self { field, verb, ids: Vec::with_capacity(count), writes: BTreeMap::new() })
+    }
+
+    fn push(&mut self, id: &str, value: Result<Option<Value>, ApiError>) -> Result<(), ApiError> {
+        let value = value.map_err(|error| {
+            let point = point_name(self.field, self.ids.len(), id);
+            error.reworded(|why| format!("{point}: {why}; nothing was {}", self.verb))
+        })?;
+        let key = Key::from(id);
+        self.ids.push(key.clone());
+        self.writes.insert(key, value);
+        Ok(())
+    }
+
+    /// Executes the batch. Returns the number of points in the request, and the epoch if all belong to one shard.
+    ///
+    /// # Errors
+    /// Those of [`DataNode::try_write_batch`], with the progress.
+    pub(super) async fn write(
+        mut self,
+        node: &DataNode<Vectors>,
+        epoch: Option<Epoch>,
+    ) -> Result<(usize, Option<Epoch>), ApiError> {
+        let writes = std::mem::take(&mut self.writes).into_iter().collect();
+        match node.try_write_batch(writes, epoch).await {
+            Ok(epoch) => Ok((self.ids.len(), epoch)),
+            Err(failed) => Err(self.explain(failed)),
+        }
+    }
+
+    fn explain(&self, failed: BatchError) -> ApiError {
+        let is_tried = matches!(failed.error, RequestError::Failed(_));
+        let error = ApiError::from(failed.error);
+        if !is_tried {
+            return error;
+        }
+        let (not_done, unknown) = (self.positions(&failed.not_written), self.positions(&failed.unknown));
+        let (all, verb) = (self.ids.len(), self.verb);
+        let mut summary = format!("{verb}: {} of {all}", all - not_done.len() - unknown.len());
+        for (what, positions) in [(format!("not {verb}"), &not_done), ("unknown".to_owned(), &unknown)] {
+            if let Some(&first) = positions.first() {
+                let point = point_name(self.field, first, &self.ids[first]);
+                summary += &format!("; {what}: {}, first {point}", positions.len());
+            }
+        }
+        let ids = |positions: Vec<usize>| positions.into_iter().map(|at| self.ids[at].clone()).collect();
+        let progress = Progress { not_done: ids(not_done), unknown: ids(unknown) };
+        error.reworded(|why| format!("{why}; {summary}")).with_progress(progress)
+    }
+
+    /// Returns the indexes of `keys` in the request.
+    fn positions(&self, keys: &[Key]) -> Vec<usize> {
+        let keys: BTreeSet<&Key> = keys.iter().collect();
+        (0..self.ids.len()).filter(|at| keys.contains(&self.ids[*at])).collect()
+    }
+}
+
+fn value_of(point: &RawPoint, dimensions: usize) -> Result<Value, ApiError> {
+    check_id(&point.id)?;
+    check_vector(&point.vector, dimensions)?;
+    let metadata = point.metadata.as_deref().map(metadata::compact).transpose();
+    let metadata = metadata.map_err(|error| ApiError::malformed(error.to_string()))?;
+    let value = value::encode(&point.vector, metadata.as_deref().unwrap_or(""));
+    let value = value.map_err(|error| ApiError::invalid(error.to_string()))?;
+    let bytes = point.id.len() + value.len();
+    if bytes > MAX_VALUE_BYTES {
+        return Err(ApiError::too_large(format!(
+            "it has {bytes} bytes, more than the limit of {MAX_VALUE_BYTES}"
+        )));
+    }
+    Ok(value)
+}
+
+/// Formats a point as `points[7] (id "a")`.
+fn point_name(field: &str, index: usize, id: &str) -> String {
+    format!("{field}[{index}] {}", id_in_parentheses(id))
+}
+
+fn id_in_parentheses(id: &str) -> String {
+    let shown: String = id.chars().take(SHOWN_CHARS).collect();
+    format!("(id {shown:?}{})", if shown.len() < id.len() { "..." } else { "" })
+}
+
+/// Formats the id of the point at `path` as `(id "a")`, for a body that failed to parse. Returns `None` if the body is not JSON.
+pub(super) fn id_at(body: &[u8], path: &str) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Points<'a> {
+        #[serde(borrow)]
+        points: Vec<&'a RawValue>,
+    }
+    #[derive(Deserialize)]
+    struct Named {
+        id: String,
+    }
+    let index: usize = path.strip_prefix("points[")?.split_once(']')?.0.parse().ok()?;
+    let point = *serde_json::from_slice::<Points<'_>>(body).ok()?.points.get(index)?;
+    Some(id_in_parentheses(&serde_json::from_str::<Named>(point.get()).ok()?.id))
+}

@@ -1,0 +1,134 @@
+//! Receives request bodies within the node's limits, decodes them, and parses them as JSON.
+//!
+//! An unknown field is not an error, because newer clients may send more fields. The response lists it, so that typos are
+//! noticed.
+
+use axum::body::{Body, Bytes};
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, Method, header};
+use axum::middleware::Next;
+use axum::response::Response;
+use ruvector_cluster_data_node::node::PEER_PATH;
+use ruvector_cluster_security::Need;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_ignored::Path;
+use serde_path_to_error::Track;
+
+use super::batch::id_at;
+use super::{ApiError, App};
+
+/// Longer bodies are parsed on a blocking thread, so that they don't stall the async runtime.
+const SHORT_BYTES: usize = 64 << 10;
+/// Maximum number of unknown fields listed in a response.
+const MAX_NAMED: usize = 16;
+/// Maximum length of a listed field name.
+const MAX_NAME_BYTES: usize = 128;
+
+/// A response, with the fields of the request that were ignored.
+#[derive(Serialize)]
+pub(super) struct Answer<T> {
+    #[serde(flatten)]
+    pub(super) answer: T,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) ignored: Vec<String>,
+}
+
+/// Middleware that reads the body before the handler runs, and counts it against the node's limits until the response.
+pub(super) async fn receive(
+    State(app): State<App>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let (parts, body) = request.into_parts();
+    let received = match parts.uri.path() {
+        // Probes are unauthenticated, so they get no memory for a body.
+        "/livez" | "/readyz" => return Ok(next.run(Request::from_parts(parts, Body::empty())).await),
+        "/v1/search" => app.node.receive_from(Need::Reader, &parts, body.into_data_stream()).await?,
+        "/v1/debug" => app.node.receive_from(Need::Admin, &parts, body.into_data_stream()).await?,
+        _ => app.node.receive(&parts, body.into_data_stream()).await?,
+    };
+    // Other nodes send plain JSON.
+    let is_from_client = parts.method == Method::POST && !parts.uri.path().starts_with(PEER_PATH);
+    let received =
+        if is_from_client { app.node.decode_json(&parts.headers, received).await? } else { received };
+    Ok(next.run(Request::from_parts(parts, Body::from(received.clone()))).await)
+}
+
+/// Parses a JSON body and passes it to `take`. Returns the result and the ignored fields.
+///
+/// # Errors
+/// 400 naming the field that is wrong, and those of `take`.
+pub(super) async fn understand<T, U>(
+    headers: &HeaderMap,
+    body: Bytes,
+    take: impl FnOnce(T) -> Result<U, ApiError> + Send + 'static,
+) -> Result<(U, Vec<String>), ApiError>
+where
+    T: DeserializeOwned,
+    U: Send + 'static,
+{
+    if !is_json(headers) {
+        let given = headers.get(header::CONTENT_TYPE).map_or("none".to_owned(), |given| format!("{given:?}"));
+        let detail =
+            format!("the request needs `Content-Type: application/json`, but has {given}; nothing was done");
+        return Err(ApiError::malformed(detail));
+    }
+    let is_short = body.len() <= SHORT_BYTES;
+    let work = move || {
+        let (request, ignored) = parse(&body)?;
+        Ok((take(request)?, ignored))
+    };
+    if is_short {
+        return work();
+    }
+    let worked = tokio::task::spawn_blocking(work).await;
+    worked.map_err(|error| ApiError::damaged(error.to_string()))?
+}
+
+fn is_json(headers: &HeaderMap) -> bool {
+    let given = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let kind = given.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    kind == "application/json" || (kind.starts_with("application/") && kind.ends_with("+json"))
+}
+
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<(T, Vec<String>), ApiError> {
+    let mut ignored = Vec::new();
+    let name = |path: Path<'_>| {
+        if ignored.len() < MAX_NAMED {
+            ignored.push(name_of(&path));
+        }
+    };
+    let (mut json, mut track) = (serde_json::Deserializer::from_slice(body), Track::new());
+    let tracked = serde_path_to_error::Deserializer::new(&mut json, &mut track);
+    let parsed = serde_ignored::deserialize(tracked, name);
+    let request = parsed.and_then(|request| json.end().map(|()| request)).map_err(|error| {
+        let path = track.path().to_string();
+        let id = id_at(body, &path).map(|id| format!(" {id}")).unwrap_or_default();
+        let why = match (error.is_data(), path == ".") {
+            (true, true) => "the body does not fit".to_owned(),
+            (true, false) => format!("field `{path}`{id}"),
+            (false, true) => "the body is not JSON".to_owned(),
+            (false, false) => format!("the body is not JSON, in field `{path}`{id}"),
+        };
+        ApiError::malformed(format!("{why}: {error}; nothing was done"))
+    })?;
+    Ok((request, ignored))
+}
+
+/// Formats a path as `points[0].metdata`.
+fn name_of(path: &Path<'_>) -> String {
+    let mut name = match path {
+        Path::Root => String::new(),
+        Path::Seq { parent, index } => format!("{}[{index}]", name_of(parent)),
+        Path::Map { parent, key } => match name_of(parent) {
+            parent if parent.is_empty() => key.clone(),
+            parent => format!("{parent}.{key}"),
+        },
+        Path::Some { parent } | Path::NewtypeStruct { parent } | Path::NewtypeVariant { parent } => {
+            name_of(parent)
+        }
+    };
+    name.truncate(name.floor_char_boundary(MAX_NAME_BYTES));
+    name
+}

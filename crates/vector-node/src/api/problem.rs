@@ -1,0 +1,172 @@
+//! Maps errors to HTTP statuses. No other module does.
+
+use axum::Json;
+use axum::extract::rejection::{JsonRejection, PathRejection};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use ruvector_cluster_data_node::node::{GatewayError, RequestError};
+use ruvector_cluster_protocol::ids::Epoch;
+use ruvector_cluster_protocol::wire::Problem;
+use serde::Serialize;
+
+use super::SHARD_EPOCH;
+use super::batch::Progress;
+
+/// An error response.
+#[derive(Debug)]
+pub struct ApiError {
+    status: StatusCode,
+    code: &'static str,
+    detail: String,
+    epoch: Option<Epoch>,
+    progress: Option<Progress>,
+}
+
+/// A problem with the extension members of a failed batch.
+#[derive(Serialize)]
+struct BatchProblem {
+    #[serde(flatten)]
+    problem: Problem,
+    #[serde(flatten)]
+    progress: Option<Progress>,
+}
+
+impl ApiError {
+    fn new(status: StatusCode, code: &'static str, detail: String) -> Self {
+        Self { status, code, detail, epoch: None, progress: None }
+    }
+
+    /// The request can't be parsed.
+    pub(crate) fn malformed(detail: String) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "malformed", detail)
+    }
+
+    /// The request is well-formed but invalid.
+    pub(crate) fn invalid(detail: String) -> Self {
+        Self::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", detail)
+    }
+
+    /// A value is over the limit.
+    pub(super) fn too_large(detail: String) -> Self {
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail)
+    }
+
+    /// There is no such vector, or path.
+    pub(crate) fn not_found(what: &str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, "not_found", format!("there is no {what}"))
+    }
+
+    /// The path exists, but does not support this method.
+    pub(crate) fn method_not_allowed() -> Self {
+        let detail = "this path has other methods; see the `Allow` header".to_owned();
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail)
+    }
+
+    /// A stored value can't be read.
+    pub(crate) fn damaged(detail: String) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "damaged", detail)
+    }
+
+    /// Rewrites the error's text with `reword`.
+    pub(super) fn reworded(mut self, reword: impl FnOnce(&str) -> String) -> Self {
+        self.detail = reword(&self.detail);
+        self
+    }
+
+    /// Attaches the progress of a failed batch.
+    pub(super) fn with_progress(mut self, progress: Progress) -> Self {
+        self.progress = Some(progress);
+        self
+    }
+
+    /// Attaches the shard's epoch.
+    pub(crate) fn with_epoch(mut self, epoch: Epoch) -> Self {
+        self.epoch = Some(epoch);
+        self
+    }
+}
+
+impl From<GatewayError> for ApiError {
+    fn from(error: GatewayError) -> Self {
+        let detail = error.to_string();
+        match error {
+            GatewayError::StaleEpoch(epoch) => {
+                Self::new(StatusCode::CONFLICT, "stale_epoch", detail).with_epoch(epoch)
+            }
+            GatewayError::Unavailable(_) => Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail),
+            GatewayError::Unknown => Self::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", detail),
+        }
+    }
+}
+
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
+        let (status, detail) = (error.status(), error.to_string());
+        let code = match status {
+            StatusCode::PAYLOAD_TOO_LARGE => "too_large",
+            StatusCode::TOO_MANY_REQUESTS => "overloaded",
+            StatusCode::REQUEST_TIMEOUT => "too_slow",
+            StatusCode::MISDIRECTED_REQUEST => "misdirected",
+            StatusCode::SERVICE_UNAVAILABLE => "unavailable",
+            StatusCode::UNAUTHORIZED => "unauthenticated",
+            StatusCode::FORBIDDEN if matches!(error, RequestError::Denied(_)) => "forbidden",
+            StatusCode::FORBIDDEN => "foreign_page",
+            _ => "malformed",
+        };
+        if let RequestError::Failed(error) = error { error.into() } else { Self::new(status, code, detail) }
+    }
+}
+
+impl From<PathRejection> for ApiError {
+    fn from(rejection: PathRejection) -> Self {
+        Self::malformed(rejection.body_text())
+    }
+}
+
+/// For programs that add handlers of their own with axum's `Json`.
+impl From<JsonRejection> for ApiError {
+    fn from(rejection: JsonRejection) -> Self {
+        match rejection.status() {
+            status @ StatusCode::PAYLOAD_TOO_LARGE => Self::new(status, "too_large", rejection.body_text()),
+            _ => Self::malformed(rejection.body_text()),
+        }
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let retryable = matches!(self.status.as_u16(), 408 | 429 | 503 | 504);
+        let problem = Problem {
+            r#type: format!("urn:ruvector-cluster:problem:{}", self.code),
+            title: self.code.replace('_', " "),
+            status: self.status.as_u16(),
+            detail: self.detail,
+            code: self.code.to_owned(),
+            retryable,
+            leader_url: None,
+            request_id: format!("{:016x}", random_id()),
+        };
+        let mut response =
+            (self.status, Json(BatchProblem { problem, progress: self.progress })).into_response();
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        if retryable {
+            headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        if self.status == StatusCode::UNAUTHORIZED {
+            headers.insert(
+                header::WWW_AUTHENTICATE,
+                HeaderValue::from_static(ruvector_cluster_protocol::wire::security::CHALLENGE),
+            );
+        }
+        if let Some(epoch) = self.epoch {
+            headers.insert(SHARD_EPOCH, epoch.0.into());
+        }
+        response
+    }
+}
+
+/// Returns a random request id, or 0 if the system has no randomness. The id only serves to find a log line.
+fn random_id() -> u64 {
+    getrandom::u64().unwrap_or(0)
+}

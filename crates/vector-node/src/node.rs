@@ -1,0 +1,132 @@
+//! Runs a node: opens it, registers it, serves requests, and shuts it down gracefully.
+
+use std::net::SocketAddr;
+
+use ruvector_cluster_data_node::agent::AgentError;
+use ruvector_cluster_data_node::node::{self, DataDirError, NodeConfig, NodeGossip, SecurityConfig};
+use ruvector_cluster_process::data_node::{StartingListener, serve_started};
+use ruvector_cluster_protocol::control::ControlError;
+use ruvector_cluster_security::OwnCertificate;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use crate::api::{self, App};
+use crate::options::{Gossip, Options};
+use crate::{CommandLine, startup};
+
+/// Why a node ended.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The options don't fit together, or name a file that can't be used.
+    #[error("{0}")]
+    Options(String),
+    /// The address can't be listened on.
+    #[error("can't listen on {addr}")]
+    Listen {
+        /// The address.
+        addr: SocketAddr,
+        /// The cause.
+        #[source]
+        error: std::io::Error,
+    },
+    /// The node can't start or continue.
+    #[error(transparent)]
+    Node(#[from] node::NodeError),
+}
+
+impl NodeError {
+    /// Returns whether the error needs a change of options or files, so that a restart won't help.
+    #[must_use]
+    pub fn is_misconfiguration(&self) -> bool {
+        match self {
+            Self::Options(_) => true,
+            // The address may be free, or configured, a moment later.
+            Self::Listen { .. } => false,
+            Self::Node(node::NodeError::DataDir(error)) => matches!(
+                error,
+                DataDirError::OtherNode { .. } | DataDirError::OtherLayout { .. } | DataDirError::Newer(..)
+            ),
+            Self::Node(node::NodeError::Control(error)) => matches!(error, ControlError::NoCoordinators),
+            Self::Node(node::NodeError::Agent(AgentError::Refused(error))) => {
+                matches!(error.status(), Some(400 | 413 | 422))
+            }
+            Self::Node(_) => false,
+        }
+    }
+}
+
+/// Runs a node until `shutdown` or a fatal error.
+///
+/// # Errors
+/// [`NodeError`].
+pub async fn run(options: Options, shutdown: CancellationToken) -> Result<(), NodeError> {
+    run_with(options.into(), shutdown).await
+}
+
+/// As [`run`], with all options of the command line.
+///
+/// # Errors
+/// [`NodeError`].
+pub async fn run_with(line: CommandLine, shutdown: CancellationToken) -> Result<(), NodeError> {
+    let addr = line.options.listen;
+    let listener = TcpListener::bind(addr).await.map_err(|error| NodeError::Listen { addr, error })?;
+    serve(listener, line, shutdown).await
+}
+
+/// Runs a node on an open listener. `--listen` then only determines the advertised address.
+///
+/// # Errors
+/// [`NodeError`].
+pub async fn run_on(
+    listener: TcpListener,
+    options: Options,
+    shutdown: CancellationToken,
+) -> Result<(), NodeError> {
+    serve(listener, options.into(), shutdown).await
+}
+
+async fn serve(
+    listener: TcpListener,
+    line: CommandLine,
+    shutdown: CancellationToken,
+) -> Result<(), NodeError> {
+    let CommandLine { options, accept_data_loss } = line;
+    let addr = options.advertised().map_err(NodeError::Options)?;
+    let dimensions = options.dimensions as usize;
+    let mut config = NodeConfig::new(options.node_id, addr, options.coordinators, options.data_dir);
+    config.zone = options.zone;
+    config.rack = options.rack;
+    config.capacity = options.capacity;
+    config.accept_data_loss = accept_data_loss;
+    config.gossip = match options.gossip {
+        Gossip::On => Some(NodeGossip::at(options.listen)),
+        Gossip::Off => None,
+    };
+    let mut security = options.access.map(SecurityConfig::new).unwrap_or_default();
+    let own = options.tls_cert.zip(options.tls_key);
+    security.own_certificate = own.map(|(certificate, key)| OwnCertificate { certificate, key });
+    let mut listener = StartingListener::new(listener);
+    let opening = listener.answer_probes_during(startup::open(config, security, dimensions));
+    let Some(opened) = shutdown.run_until_cancelled(opening).await else { return Ok(()) };
+    let (node, task) = opened?;
+    let credentials = node.credentials();
+    let server = serve_started(listener, api::router(App { node, dimensions }), credentials, task.closing());
+    Ok(task.run(shutdown, server).await.map_err(with_option_names)?)
+}
+
+/// Rewrites a rejected registration to name this program's options instead of the API's fields.
+fn with_option_names(mut error: node::NodeError) -> node::NodeError {
+    const OPTIONS: [(&str, &str); 5] = [
+        ("set accept_data_loss", "start vector-node once with --accept-data-loss"),
+        ("field `addr`", "--advertise"),
+        ("field `zone`", "--zone"),
+        ("field `rack`", "--rack"),
+        ("field `capacity`", "--capacity"),
+    ];
+    if let node::NodeError::Agent(AgentError::Refused(ControlError::Refused(problem))) = &mut error {
+        for (field, option) in OPTIONS {
+            problem.detail = problem.detail.replace(field, option);
+        }
+    }
+    error
+}

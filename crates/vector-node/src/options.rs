@@ -1,0 +1,173 @@
+//! The command line.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::Parser;
+use ruvector_cluster_process::arguments::{host_port, listen_address, switch};
+use ruvector_cluster_protocol::ids::{NodeId, Thousandths, check_host_port};
+
+const AFTER_HELP: &str = "\
+RUST_LOG in the environment says what is logged to stderr, such as `info` or `vector_node=debug,warn`.
+
+Exit codes: 0 stopped as asked (SIGTERM or SIGINT; a second one stops at once), 1 failed while starting or
+running, 2 a bad flag or environment value. SIGHUP does nothing: the process goes on when its terminal closes.";
+
+/// A data node whose shards are ruvector-core databases.
+#[derive(Clone, Debug, Parser)]
+#[command(name = "vector-node", version, after_help = AFTER_HELP)]
+pub struct Options {
+    /// Its name: 1 to 64 of A-Z a-z 0-9 . _ -
+    #[arg(long)]
+    pub node_id: NodeId,
+    /// Where it answers clients and other data nodes. Without --access it has no TLS: keep it on a trusted network.
+    #[arg(long, default_value = "127.0.0.1:7100", value_parser = listen_address)]
+    pub listen: SocketAddr,
+    /// The host:port told to others; required where `listen` is unspecified (0.0.0.0).
+    #[arg(long, value_parser = for_others)]
+    pub advertise: Option<String>,
+    /// Control nodes, host:port, separated by commas. With gossip, one address of any node of the cluster is enough.
+    #[arg(long, value_delimiter = ',', required_unless_present = "access", value_parser = coordinator)]
+    pub coordinators: Vec<String>,
+    /// An access file with a join token (join.json), for a secure cluster. It names the control nodes too. Once the node has joined,
+    /// it needs no token, and stays secure without this.
+    #[arg(long, value_name = "FILE")]
+    pub access: Option<PathBuf>,
+    /// Your own certificate in PEM, for clients that ask for another server name than the cluster's.
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    pub tls_cert: Option<PathBuf>,
+    /// Its key, in PEM.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    pub tls_key: Option<PathBuf>,
+    /// Where its shards are kept; its own.
+    #[arg(long)]
+    pub data_dir: PathBuf,
+    /// Components of each vector; the same on all data nodes.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    pub dimensions: u32,
+    /// Failure domain above racks.
+    #[arg(long)]
+    pub zone: Option<String>,
+    /// Failure domain above nodes.
+    #[arg(long)]
+    pub rack: Option<String>,
+    /// Share of copies relative to other nodes.
+    #[arg(long, value_parser = Thousandths::parse)]
+    pub capacity: Option<Thousandths>,
+    /// Whether it gossips, at the UDP port of `listen`: to find control nodes from any node's address, and to be heard of where
+    /// the leader does not hear it.
+    #[arg(long, value_name = "on|off", default_value = "on", value_parser = gossip)]
+    pub gossip: Gossip,
+}
+
+/// Whether a node gossips.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Gossip {
+    /// It does.
+    On,
+    /// It does not.
+    Off,
+}
+
+impl Options {
+    /// Returns the address that the node advertises.
+    ///
+    /// # Errors
+    /// A message if it can't be determined.
+    pub fn advertised(&self) -> Result<String, String> {
+        match &self.advertise {
+            Some(addr) => Ok(addr.clone()),
+            None if self.listen.ip().is_unspecified() => {
+                Err(format!("--listen {} says no address for others: give --advertise", self.listen))
+            }
+            None => {
+                let addr = self.listen.to_string();
+                check_host_port(&addr).map_err(|why| format!("--listen {why}, as --advertise"))?;
+                Ok(addr)
+            }
+        }
+    }
+}
+
+fn for_others(addr: &str) -> Result<String, String> {
+    let addr = host_port(addr);
+    check_host_port(addr).map(|()| addr.to_owned())
+}
+
+fn gossip(text: &str) -> Result<Gossip, String> {
+    switch(text).map(|is_on| if is_on { Gossip::On } else { Gossip::Off })
+}
+
+/// Parses a control node's address. Host names and URLs are accepted as given. An IP address must be one that can be connected
+/// to.
+fn coordinator(addr: &str) -> Result<String, String> {
+    let addr = addr.trim().trim_end_matches("/ui/").trim_end_matches("/ui");
+    if host_port(addr).parse::<SocketAddr>().is_ok() {
+        check_host_port(host_port(addr))?;
+    }
+    Ok(addr.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_documented_command_line_is_understood() {
+        let line = "vector-node --node-id d1 --listen 127.0.0.1:7101 --coordinators 127.0.0.1:7001,127.0.0.1:7002 \
+                    --data-dir DIR --dimensions 64 --zone z1 --rack r1 --capacity 1.5";
+        let options = Options::try_parse_from(line.split_whitespace()).unwrap();
+        assert_eq!(options.coordinators.len(), 2);
+        assert_eq!(options.capacity, Some(Thousandths(1_500)));
+        assert_eq!(options.advertised().unwrap(), "127.0.0.1:7101");
+        assert_eq!(options.gossip, Gossip::On);
+        let quiet = format!("{line} --gossip off");
+        assert_eq!(Options::try_parse_from(quiet.split_whitespace()).unwrap().gossip, Gossip::Off);
+    }
+
+    #[test]
+    fn addresses_may_be_urls_and_gossip_is_a_switch() {
+        let line = "vector-node --node-id d1 --data-dir D --dimensions 4 --listen http://0.0.0.0:7101/ --advertise http://d1:7101/ \
+                    --gossip False --coordinators";
+        let options = Options::try_parse_from(line.split_whitespace().chain(["a:1, b:2/ui/"])).unwrap();
+        assert_eq!((options.listen.port(), options.gossip), (7101, Gossip::Off));
+        assert_eq!(options.advertised().unwrap(), "d1:7101");
+        assert_eq!(options.coordinators, ["a:1", "b:2"]);
+    }
+
+    #[test]
+    fn unspecified_listen_address_requires_advertise() {
+        let line =
+            "vector-node --node-id d1 --listen 0.0.0.0:1 --coordinators a:1 --data-dir D --dimensions 4";
+        let options = Options::try_parse_from(line.split_whitespace()).unwrap();
+        assert!(options.advertised().unwrap_err().contains("--advertise"));
+    }
+
+    #[test]
+    fn unreachable_address_is_rejected_with_flag_and_remedy() {
+        let parsed = |more: &[&str]| {
+            let line = ["vector-node", "--node-id", "d1", "--data-dir", "D", "--dimensions", "4"];
+            Options::try_parse_from(line.iter().chain(more))
+        };
+        for (flag, addr) in [
+            ("--advertise", "0.0.0.0:7101"),
+            ("--advertise", "[::]:7101"),
+            ("--advertise", "10.0.0.1:0"),
+            ("--advertise", "10.0.0.1"),
+            ("--coordinators", "0.0.0.0:7001"),
+            ("--coordinators", "127.0.0.1:7001,http://[::]:7001"),
+        ] {
+            let others: &[&str] = if flag == "--advertise" { &["--coordinators", "a:1"] } else { &[] };
+            let refused = parsed(&[&[flag, addr], others].concat()).unwrap_err().to_string();
+            assert!(refused.contains(flag), "{refused}");
+            assert!(
+                refused.contains("at which others reach it") || refused.contains("is not HOST:PORT"),
+                "{refused}"
+            );
+        }
+        let known = "a:1,http://b:2/,https://c/d,10.0.0.1:7001,e";
+        assert_eq!(parsed(&["--coordinators", known]).unwrap().coordinators.join(","), known);
+        let any_port = parsed(&["--coordinators", "a:1", "--listen", "127.0.0.1:0"]).unwrap();
+        assert!(any_port.advertised().unwrap_err().contains("port 0"));
+    }
+}

@@ -1,0 +1,85 @@
+//! The start of a node: its files are checked, systemd is notified, and then the node joins and opens its copies.
+//!
+//! systemd is notified after the check, so that `systemctl start` fails for a wrong option. It is notified before the waits, so
+//! that `systemctl start` does not hang while the control nodes are unreachable.
+
+use std::path::Path;
+use std::time::Duration;
+
+use ruvector_cluster_data_node::node::{
+    self, DataDir, DataNode, NodeConfig, NodeTask, OpenError, SecurityConfig, ShardStore,
+};
+use ruvector_cluster_data_node::security::NodeSecurity;
+use ruvector_cluster_process::supervisor;
+
+use crate::node::NodeError;
+use crate::store::Vectors;
+
+/// How long a node tries to join with a systemd credential before it exits. systemd copies credentials only when a unit starts, so
+/// the node would never see a new join token.
+const JOIN_WITHIN: Duration = Duration::from_secs(60);
+
+/// Opens the node. At its first start in a secure cluster, that waits for a certificate.
+pub(crate) async fn open(
+    config: NodeConfig,
+    security: SecurityConfig,
+    dimensions: usize,
+) -> Result<(DataNode<Vectors>, NodeTask<Vectors>), NodeError> {
+    let layout = Vectors::layout(&dimensions);
+    drop(DataDir::open(&config.data_dir, &config.node_id, &layout).map_err(node::NodeError::from)?);
+    has_to_join(&config, &security)?;
+    supervisor::notify_ready();
+
+    let credentials = std::env::var_os("CREDENTIALS_DIRECTORY");
+    let is_credential =
+        |access: &&Path| credentials.as_ref().is_some_and(|folder| access.starts_with(folder));
+    let credential = security.access.as_deref().filter(is_credential);
+    if let Some(access) = credential {
+        let access = access.display();
+        tracing::info!(%access, "systemd copied the access file at this start: restart the unit after changing it");
+    }
+    let opening = DataNode::open_secure(config.clone(), security.clone(), dimensions);
+    let is_stuck = || credential.is_some() && has_to_join(&config, &security).unwrap_or(false);
+    match unless_stuck(opening, is_stuck).await {
+        Some(Ok(opened)) => Ok(opened),
+        Some(Err(OpenError::Node(error))) => Err(error.into()),
+        Some(Err(error)) => Err(NodeError::Options(error.to_string())),
+        None => {
+            let why = format!(
+                "the node has not joined within {} s, and exits so that systemd restarts it with a new copy of its access file",
+                JOIN_WITHIN.as_secs()
+            );
+            Err(node::NodeError::Serving(std::io::Error::other(why)).into())
+        }
+    }
+}
+
+/// Reads the security files, and returns whether the node is secure and has no certificate yet.
+fn has_to_join(config: &NodeConfig, security: &SecurityConfig) -> Result<bool, NodeError> {
+    let opened =
+        NodeSecurity::open(security.clone(), &config.node_id, &config.data_dir, &config.coordinators);
+    let opened = opened.map_err(|error| NodeError::Options(error.to_string()))?;
+    Ok(opened.is_some_and(|security| security.credentials().validity().is_none()))
+}
+
+/// Runs `opening` to its end, unless `is_stuck` holds after [`JOIN_WITHIN`].
+async fn unless_stuck<T>(opening: impl Future<Output = T>, is_stuck: impl FnOnce() -> bool) -> Option<T> {
+    let mut opening = Box::pin(opening);
+    match tokio::time::timeout(JOIN_WITHIN, &mut opening).await {
+        Ok(opened) => Some(opened),
+        Err(_) if is_stuck() => None,
+        Err(_) => Some(opening.await),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_node_that_cannot_join_gives_up_a_long_start() {
+        assert_eq!(unless_stuck(tokio::time::sleep(JOIN_WITHIN / 2), || true).await, Some(()));
+        assert_eq!(unless_stuck(tokio::time::sleep(JOIN_WITHIN * 9), || false).await, Some(()));
+        assert_eq!(unless_stuck(tokio::time::sleep(JOIN_WITHIN * 9), || true).await, None);
+    }
+}

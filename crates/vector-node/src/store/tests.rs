@@ -1,0 +1,149 @@
+use std::collections::BTreeMap;
+
+use ruvector_cluster_data_node::copies::{BlockingStore, Idle};
+use ruvector_cluster_data_node::node::Kept;
+use ruvector_cluster_data_node::replica::store::ReplicaStore as _;
+use ruvector_cluster_data_node::replica::wire::Write;
+
+use super::*;
+
+const DIMENSIONS: usize = 3;
+
+fn at(epoch: u64, n: u64) -> Position {
+    Position { epoch: Epoch(epoch), n }
+}
+
+fn value(x: f32) -> Value {
+    let metadata = BTreeMap::from([("x".to_owned(), serde_json::json!(0.1 + f64::from(x)))]);
+    Point { vector: vec![x, 0.0, 0.0], metadata: (x > 1.0).then_some(metadata) }.encode().unwrap()
+}
+
+fn write(epoch: u64, n: u64, key: &str, x: Option<f32>) -> Write {
+    Write { position: at(epoch, n), key: key.into(), value: x.map(value) }
+}
+
+fn open(dir: &Path) -> Kept<Vectors> {
+    Kept::open(dir.join("7"), DIMENSIONS)
+}
+
+fn search(store: &Kept<Vectors>, k: usize) -> Vec<Found> {
+    store.search(&Nearest { vector: vec![0.0; 3], k }).unwrap()
+}
+
+fn ids(hits: &[Found]) -> Vec<&str> {
+    hits.iter().map(|hit| hit.id.as_str()).collect()
+}
+
+#[test]
+fn search_is_exact_over_fresh_overwritten_and_deleted_points() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.create().unwrap();
+    let first: Vec<Write> = (1..=20).map(|n| write(1, n, &format!("p{n:02}"), Some(n as f32))).collect();
+    store.append(&first).unwrap();
+    for flushed in [false, true] {
+        if flushed {
+            store.tend(Idle::Yes).unwrap();
+        }
+        assert_eq!(ids(&search(&store, 3)), ["p01", "p02", "p03"], "flushed: {flushed}");
+    }
+    store
+        .append(&[write(1, 21, "p01", Some(50.0)), write(1, 22, "p02", None), write(1, 23, "new", Some(2.5))])
+        .unwrap();
+    for flushed in [false, true] {
+        if flushed {
+            store.tend(Idle::Yes).unwrap();
+        }
+        let hits = search(&store, 3);
+        assert_eq!(ids(&hits), ["new", "p03", "p04"], "flushed: {flushed}");
+        assert_eq!(hits[0].score, 2.5);
+        assert_eq!(search(&store, 100).len(), 20);
+    }
+}
+
+/// A squared distance that overflows must not become `null` between nodes, which would fail every search that meets it.
+#[test]
+fn vectors_with_overflowing_distance_are_ranked_last_in_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.create().unwrap();
+    let far = [("a", f32::MAX), ("b", 2e30), ("c", 1e20), ("d", f32::MIN), ("near", 3.0)];
+    let writes = (1..).zip(far).map(|(n, (key, x))| write(1, n, key, Some(x)));
+    store.append(&writes.collect::<Vec<_>>()).unwrap();
+    for flushed in [false, true] {
+        if flushed {
+            store.tend(Idle::Yes).unwrap();
+        }
+        for k in 1..=5 {
+            let hits = search(&store, k);
+            assert_eq!(ids(&hits), ["near", "c", "b", "a", "d"][..k], "flushed: {flushed}");
+            let told: Vec<Found> = serde_json::from_str(&serde_json::to_string(&hits).unwrap()).unwrap();
+            assert_eq!(told, hits);
+        }
+        let all = store.search(&Nearest { vector: vec![f32::MAX, 0.0, 0.0], k: 5 }).unwrap();
+        assert_eq!(ids(&all), ["a", "b", "c", "d", "near"], "flushed: {flushed}");
+        assert!(all.iter().all(|hit| hit.score.is_finite()));
+    }
+}
+
+#[test]
+fn null_score_from_older_node_becomes_max() {
+    let told: Vec<Found> =
+        serde_json::from_str(r#"[{"id":"a","score":1.5},{"id":"b","score":null}]"#).unwrap();
+    assert_eq!((told[0].score, told[1].score), (1.5, f32::MAX));
+}
+
+#[test]
+fn stamps_sizes_and_metadata_survive_a_crash() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.create().unwrap();
+    store.append(&[write(4, 1, "a", Some(1.0)), write(4, 2, "b", Some(2.0))]).unwrap();
+    store.tend(Idle::Yes).unwrap();
+    store.append(&[write(4, 3, "b", Some(9.0)), write(4, 4, "c", None)]).unwrap();
+    let (before, size) = (store.read_chunk(None, None, u64::MAX).unwrap().writes, store.size());
+    // No close: as after a crash, the journal is ahead of the database.
+    drop(store);
+    let store = open(dir.path());
+    assert_eq!(store.read_chunk(None, None, u64::MAX).unwrap().writes, before);
+    assert_eq!(store.size(), size);
+    assert_eq!(store.get("b").unwrap(), Some(value(9.0)));
+    store.close().unwrap();
+    drop(store);
+    let store = open(dir.path());
+    assert_eq!(store.read_chunk(None, None, u64::MAX).unwrap().writes, before);
+    assert_eq!(store.size(), size);
+}
+
+/// Version 0.1.0 accepts the first of these rows, so it can exist on disk.
+#[test]
+fn unreadable_rows_fail_no_search_and_can_be_replaced_or_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.create().unwrap();
+    let reserved = r#"{"page":{"$serde_json::private::RawValue":"text","title":"t"}}"#;
+    let odd = [
+        ("reserved", value::encode(&[1.0, 0.0, 0.0], reserved).unwrap()),
+        ("not json", value::encode(&[2.0, 0.0, 0.0], "{").unwrap()),
+        ("other dimensions", value::encode(&[0.0], "").unwrap()),
+        ("no point", Value::from_static(b"?")),
+    ];
+    let writes = (1..)
+        .zip(&odd)
+        .map(|(n, (key, value))| Write { value: Some(value.clone()), ..write(1, n, key, None) });
+    store.append(&writes.chain([write(1, 5, "plain", Some(3.0))]).collect::<Vec<_>>()).unwrap();
+    let check = |store: &Kept<Vectors>| {
+        assert_eq!(ids(&search(store, 9)), ["reserved", "not json", "plain"]);
+        for (key, value) in &odd {
+            assert_eq!(store.get(key).unwrap().as_ref(), Some(value), "{key}");
+        }
+    };
+    check(&store);
+    store.tend(Idle::Yes).unwrap();
+    check(&store);
+    drop(store);
+    let store = open(dir.path());
+    check(&store);
+    store.append(&[write(1, 6, "no point", Some(0.5)), write(1, 7, "reserved", None)]).unwrap();
+    assert_eq!(ids(&search(&store, 9)), ["no point", "not json", "plain"]);
+}

@@ -1,0 +1,117 @@
+//! Measures the balance of copies and load before and after a join, a drain and a skewed load.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use reqwest::Method;
+use ruvector_cluster_protocol::control::{Call, ControlClient};
+use ruvector_cluster_protocol::hashing::shard_of_key;
+use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
+use ruvector_cluster_protocol::wire::{Hotspots, Intent, Node, Plan, ShardMap};
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::{Demo, get, shards_led_by};
+use crate::data::Nodes;
+use crate::digits::Digit;
+use crate::shard_requests::Spread;
+use ruvector_cluster_local::narrator::{count, spell};
+
+/// The skewed load counts as detected once a node is reported at this multiple of its share.
+const KNOWN_FACTOR: Thousandths = Thousandths(1_300);
+/// The load counts as balanced once the hottest node is at most this multiple of the mean.
+const SPREAD_FACTOR: f64 = 1.2;
+/// How long requests are counted to measure each node's load.
+const COUNTED: Duration = Duration::from_secs(3);
+
+impl Demo<'_> {
+    /// Describes the distribution of copies over the schedulable nodes, including those that have none yet.
+    pub(super) async fn copies(&self) -> Result<String> {
+        let map: ShardMap = get(&self.control, "/v1/map").await?;
+        let nodes = self.nodes_in_use().await?;
+        let mut held: BTreeMap<NodeId, u64> = nodes.into_iter().map(|node| (node, 0)).collect();
+        for node in map.shards.iter().flat_map(|shard| shard.primary.iter().chain(&shard.replicas)) {
+            held.entry(node.clone()).and_modify(|held| *held += 1);
+        }
+        let Spread { most, least, factor, .. } = Spread::of(&held).context("there are no copies")?;
+        Ok(format!("{least} to {most} copies a node, the fullest {factor:.2} times the mean"))
+    }
+
+    /// Adds readers that target only one node's primaries, then rebalances that load.
+    pub(super) async fn heat_a_node(&mut self) -> Result<()> {
+        let hot = NodeId::new("d1")?;
+        let map: ShardMap = get(&self.control, "/v1/map").await?;
+        let led = shards_led_by(&map, &hot);
+        ensure!(!led.is_empty(), "{hot} leads no shard");
+        let is_hot = |digit: &&Digit| led.contains(&shard_of_key(&digit.id, map.num_shards));
+        let wanted: Vec<Digit> = self.digits.iter().filter(is_hot).cloned().collect();
+        let readers = self.load.as_mut().context("the load runs")?.focus(&self.client, &self.tally, &wanted);
+        let shards = led.len();
+        self.narrator.say(format!("{readers} more readers want only what the {shards} shards of {hot} hold"));
+
+        let started = Instant::now();
+        let known = async |control: &ControlClient| {
+            let hotspots: Hotspots = get(control, "/v1/hotspots").await?;
+            Ok(hotspots.nodes.into_iter().next().filter(|node| node.factor >= KNOWN_FACTOR))
+        };
+        let shown = self.wait("the hot node to be shown", known).await?;
+        let (took, factor) = (spell(started.elapsed()), shown.factor);
+        self.narrator
+            .say(format!("GET /v1/hotspots after {took}: {} carries {factor} times its share", shown.id));
+        let before = self.fullest().await?;
+        self.narrator.say(format!(
+            "of the client's requests {} fell on {} within {}, {:.2} times the mean",
+            count(before.most as usize),
+            before.fullest,
+            spell(COUNTED),
+            before.factor
+        ));
+        self.spread_the_load().await
+    }
+
+    async fn spread_the_load(&mut self) -> Result<()> {
+        let started = Instant::now();
+        let mut moves = 0;
+        let after = loop {
+            let call = Call::write(Method::POST, "/v1/rebalance", &json!({}))?;
+            moves += self.control.send::<Plan>(&call).await?.body.moves.len();
+            self.wait_for_rest(6).await?;
+            let after = self.fullest().await?;
+            if after.factor <= SPREAD_FACTOR {
+                break after;
+            }
+            ensure!(
+                started.elapsed() < super::STEP_TIMEOUT,
+                "{} still carries {:.2} times the mean",
+                after.fullest,
+                after.factor
+            );
+        };
+        self.narrator.say(format!(
+            "POST /v1/rebalance: after {moves} moves and {} {} fell on {}, {:.2} times the mean",
+            spell(started.elapsed()),
+            count(after.most as usize),
+            after.fullest,
+            after.factor
+        ));
+        Ok(())
+    }
+
+    /// Measures how the client's current requests are distributed over the nodes.
+    async fn fullest(&mut self) -> Result<Spread> {
+        let before = self.client.asked().counts();
+        let until = Instant::now() + COUNTED;
+        self.wait("the requests to be counted", async |_| Ok((Instant::now() >= until).then_some(())))
+            .await?;
+        let map: ShardMap = get(&self.control, "/v1/map").await?;
+        let nodes = self.nodes_in_use().await?;
+        Spread::of(&self.client.asked().counts().by_node(&before, &map, &nodes)).context("nothing was asked")
+    }
+
+    async fn nodes_in_use(&self) -> Result<Vec<NodeId>> {
+        let nodes: Nodes = get(&self.control, "/v1/nodes").await?;
+        let is_in_use = |node: &Node| node.intent == Intent::Schedulable;
+        Ok(nodes.nodes.into_iter().filter(is_in_use).map(|node| node.id).collect())
+    }
+}

@@ -1,0 +1,106 @@
+//! Follows `GET /v1/watch`, switching between control nodes, and records the events.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use ruvector_cluster_check::history::{Change, WatchItem, WatchRecord};
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::watch::{Event, EventReader};
+use serde_json::Value;
+
+use crate::api::{Body, Way};
+use crate::chance::Chance;
+use crate::hash_of;
+
+/// The watcher drops a connection that has been idle for this long.
+const SILENCE: Duration = Duration::from_secs(4);
+
+/// One watcher.
+pub struct Watcher<W> {
+    addrs: Arc<Mutex<Vec<String>>>,
+    way: W,
+    chance: Chance,
+    /// The events so far. They can be read while the watcher runs.
+    pub record: Arc<Mutex<WatchRecord>>,
+    revision: Option<u64>,
+}
+
+impl<W: Way> Watcher<W> {
+    /// Creates a watcher with the number `stream`.
+    #[must_use]
+    pub fn new(addrs: Arc<Mutex<Vec<String>>>, way: W, chance: Chance, stream: u32) -> Self {
+        let record = WatchRecord { stream, generation: 0, items: Vec::new() };
+        Self { addrs, way, chance, record: Arc::new(Mutex::new(record)), revision: None }
+    }
+
+    /// Watches forever.
+    pub async fn run(mut self) {
+        loop {
+            let addr = {
+                let addrs = self.addrs.lock().unwrap_or_else(PoisonError::into_inner);
+                self.chance.pick(&addrs).cloned().unwrap_or_default()
+            };
+            // Drop healthy connections too, to exercise resumption.
+            let stay = Duration::from_millis(self.chance.between(500, 10_000));
+            drop(tokio::time::timeout(stay, self.follow(&addr)).await);
+            self.chance.wait_ms(1, 200).await;
+        }
+    }
+
+    fn note(&self, item: WatchItem) {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner).items.push(item);
+    }
+
+    async fn follow(&mut self, addr: &str) -> Option<()> {
+        let query = self.revision.map_or_else(String::new, |from| format!("?from={from}"));
+        let request = http::Request::get(format!("http://{addr}/v1/watch{query}"));
+        let request = request.header("accept", "text/event-stream").body(Bytes::new()).ok()?;
+        let answer = tokio::time::timeout(SILENCE, self.way.send(request)).await.ok()?.ok()?;
+        match answer.status().as_u16() {
+            200 => {}
+            410 => {
+                self.revision = None;
+                self.note(WatchItem::Compacted);
+                return None;
+            }
+            _ => return None,
+        }
+        if let Some(from) = self.revision {
+            self.note(WatchItem::From(Revision(from)));
+        }
+        self.read(answer.into_body()).await
+    }
+
+    async fn read(&mut self, mut body: Body) -> Option<()> {
+        let mut reader = EventReader::default();
+        loop {
+            let piece = tokio::time::timeout(SILENCE, body.next()).await.ok()??.ok()?;
+            for event in reader.push(&piece).ok()? {
+                self.take(&event)?;
+            }
+        }
+    }
+
+    fn take(&mut self, event: &Event) -> Option<()> {
+        let body: Value = serde_json::from_str(&event.data).ok()?;
+        let revision = body["revision"].as_u64()?;
+        match event.name.as_str() {
+            "snapshot" => {
+                let generation = body["generation"].as_u64()?;
+                self.record.lock().unwrap_or_else(PoisonError::into_inner).generation = generation;
+                self.note(WatchItem::Snapshot(Revision(revision)));
+            }
+            "change" => {
+                let digests = body["changes"].as_array()?.iter();
+                let digests = digests.map(|change| hash_of(&[change.to_string().as_bytes()])).collect();
+                self.note(WatchItem::Change(Change { revision: Revision(revision), digests }));
+            }
+            "bookmark" => self.note(WatchItem::Bookmark(Revision(revision))),
+            _ => return Some(()),
+        }
+        self.revision = Some(revision);
+        Some(())
+    }
+}
