@@ -21,14 +21,15 @@
 //! The procedure resumes after a crash at any point, as long as the initial members keep their addresses. A proposer with a bound
 //! directory and an empty log initializes Raft from its promise. All earlier steps are repeated.
 //!
-//! Nodes wait for each other indefinitely, since people start them. [`Phase`] reports what a node is waiting for.
+//! Nodes wait for each other indefinitely, because an operator may start them at any time. [`Phase`] reports what a node is
+//! waiting for.
 
+pub(crate) mod address_change;
 pub(crate) mod announce;
 pub(crate) mod announcements;
-mod found;
+mod create;
 mod join;
 pub(crate) mod messages;
-pub(crate) mod moved;
 pub(crate) mod phase;
 pub(crate) mod promise;
 mod seeds;
@@ -45,7 +46,7 @@ pub use phase::Phase;
 pub use seeds::greet;
 
 /// The retry interval. It is short because it delays cluster startup, and an attempt costs only a few requests.
-const TRY_EVERY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Retries bootstrap until this node is a member of its cluster.
 pub(crate) async fn run(core: Arc<Core>) {
@@ -66,43 +67,43 @@ pub(crate) async fn run(core: Arc<Core>) {
             }
             Err(BootstrapError::Listening) => {}
         }
-        tokio::time::sleep(TRY_EVERY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     core.phase.send_replace(Phase::Running);
-    tracing::info!(node = core.config.name, cluster_id = core.links.cluster_id(), "member of its cluster");
+    tracing::info!(node = core.config.name, cluster_id = core.links.cluster_id(), "joined the cluster");
 }
 
 /// Makes one bootstrap attempt. Returns `Ok` once this node is a member.
 async fn attempt(core: &Arc<Core>) -> Result<(), BootstrapError> {
     if core.is_member() {
-        return moved::announce_addresses(core).await;
+        return address_change::announce_addresses(core).await;
     }
-    if core.founding.cluster_id().is_some() {
-        found::resume(core).await?;
+    if core.bootstrap.cluster_id().is_some() {
+        create::resume(core).await?;
     }
     let seeds = find_nodes(core).await;
     let running = seeds.running()?;
-    if running.is_some() && core.founding.was_member() {
-        return stay_out(core, &seeds).await;
+    if running.is_some() && core.bootstrap.was_member() {
+        return check_former_member(core, &seeds).await;
     }
-    found::ask_for_release(core, &seeds, running.is_some()).await;
+    create::request_release(core, &seeds, running.is_some()).await;
     if let Some(cluster_id) = running {
         let joined = join::join(core, &seeds, cluster_id).await;
-        core.founding.stop_joining().await;
+        core.bootstrap.stop_joining().await;
         return joined;
     }
-    if core.founding.cluster_id().is_some() {
-        return wait("waiting to hear from its cluster");
+    if core.bootstrap.cluster_id().is_some() {
+        return wait("waiting for a message from the cluster's leader");
     }
-    found::found(core, seeds).await
+    create::create_cluster(core, seeds).await
 }
 
 /// Handles a former member whose log shows its removal. It is still a member if that entry was never committed.
-async fn stay_out(core: &Core, seeds: &Seeds) -> Result<(), BootstrapError> {
+async fn check_former_member(core: &Core, seeds: &Seeds) -> Result<(), BootstrapError> {
     let members = seeds.found.values().map(|hello| hello.member.clone());
-    match core.ask_for_standing(members).await {
+    match core.query_own_membership(members).await {
         Some(false) => Err(BootstrapError::Fatal(FatalError::Refused(REMOVED_BEFORE.to_owned()))),
-        Some(true) => wait("waiting to hear from its cluster"),
-        None => wait("waiting for its cluster to say whether this control node was removed"),
+        Some(true) => wait("waiting for a message from the cluster's leader"),
+        None => wait("waiting for the leader to confirm whether this control node is still a member"),
     }
 }

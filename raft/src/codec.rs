@@ -18,7 +18,7 @@ const KIND_BLANK: u8 = 0;
 const KIND_COMMAND: u8 = 1;
 const KIND_MEMBERSHIP: u8 = 2;
 /// Tag, kind, term, index.
-const ENTRY_HEAD_BYTES: usize = 18;
+const ENTRY_HEADER_BYTES: usize = 18;
 
 /// Why bytes cannot be encoded or decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -69,7 +69,7 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> R
 
 /// Encodes one log entry.
 pub(crate) fn encode_entry(entry: &Entry) -> Result<Bytes, CodecError> {
-    let mut out = BytesMut::with_capacity(ENTRY_HEAD_BYTES + 8 + payload_hint(&entry.payload));
+    let mut out = BytesMut::with_capacity(ENTRY_HEADER_BYTES + 8 + payload_hint(&entry.payload));
     out.put_u8(TAG);
     let kind = match &entry.payload {
         Payload::Blank => KIND_BLANK,
@@ -103,29 +103,29 @@ fn payload_hint(payload: &Payload) -> usize {
 
 /// Decodes only the log id of an entry.
 pub(crate) fn decode_entry_id(bytes: &[u8]) -> Result<LogId, CodecError> {
-    let mut head = bytes;
-    if head.len() < ENTRY_HEAD_BYTES {
-        return Err(malformed("log entry", "shorter than its head"));
+    let mut header = bytes;
+    if header.len() < ENTRY_HEADER_BYTES {
+        return Err(malformed("log entry", "shorter than its header"));
     }
-    let tag = head.get_u8();
+    let tag = header.get_u8();
     if tag != TAG {
         return Err(CodecError::Format { what: "log entry", tag });
     }
-    head.advance(1);
-    let term = head.get_u64_le();
-    Ok(LogId::new(term.into(), head.get_u64_le()))
+    header.advance(1);
+    let term = header.get_u64_le();
+    Ok(LogId::new(term.into(), header.get_u64_le()))
 }
 
 /// The reverse of [`encode_entry`]. A command's body shares the input buffer.
 pub(crate) fn decode_entry(mut bytes: Bytes) -> Result<Entry, CodecError> {
     let log_id = decode_entry_id(&bytes)?;
     let kind = bytes[1];
-    bytes.advance(ENTRY_HEAD_BYTES);
+    bytes.advance(ENTRY_HEADER_BYTES);
     let payload = match kind {
         KIND_BLANK => Payload::Blank,
         KIND_COMMAND => {
             if bytes.len() < 8 {
-                return Err(malformed("log entry", "a command without its stamp"));
+                return Err(malformed("log entry", "the command has no timestamp"));
             }
             let stamp_ms = bytes.get_u64_le();
             Payload::Normal(Command { stamp_ms, body: bytes })
@@ -141,7 +141,7 @@ pub(crate) fn decode_entry(mut bytes: Bytes) -> Result<Entry, CodecError> {
 }
 
 #[derive(Serialize, Deserialize)]
-struct AppendHead {
+struct AppendHeader {
     vote: Vote,
     prev: Option<LogId>,
     commit: Option<LogId>,
@@ -151,18 +151,18 @@ struct AppendHead {
 /// Encodes a leader's append request.
 pub(crate) fn encode_append(request: &AppendEntriesRequest<TypeConfig>) -> Result<Bytes, CodecError> {
     const WHAT: &str = "append request";
-    let head = AppendHead {
+    let header = AppendHeader {
         vote: request.vote,
         prev: request.prev_log_id,
         commit: request.leader_commit,
         entries: u32::try_from(request.entries.len()).map_err(|error| malformed(WHAT, error))?,
     };
-    let head = serde_json::to_vec(&head).map_err(|error| malformed(WHAT, error))?;
+    let header = serde_json::to_vec(&header).map_err(|error| malformed(WHAT, error))?;
     let entries = request.entries.iter().map(encode_entry).collect::<Result<Vec<_>, _>>()?;
-    let total = 5 + head.len() + entries.iter().map(|entry| 4 + entry.len()).sum::<usize>();
+    let total = 5 + header.len() + entries.iter().map(|entry| 4 + entry.len()).sum::<usize>();
     let mut out = BytesMut::with_capacity(total);
     out.put_u8(TAG);
-    put_part(&mut out, &head, WHAT)?;
+    put_part(&mut out, &header, WHAT)?;
     for entry in &entries {
         put_part(&mut out, entry, WHAT)?;
     }
@@ -177,16 +177,21 @@ pub(crate) fn decode_append(mut bytes: Bytes) -> Result<AppendEntriesRequest<Typ
         Some(&tag) => return Err(CodecError::Format { what: WHAT, tag }),
         None => return Err(malformed(WHAT, "empty")),
     }
-    let head: AppendHead =
+    let header: AppendHeader =
         serde_json::from_slice(&take_part(&mut bytes, WHAT)?).map_err(|error| malformed(WHAT, error))?;
-    let mut entries = Vec::with_capacity(head.entries.min(4_096) as usize);
-    for _ in 0..head.entries {
+    let mut entries = Vec::with_capacity(header.entries.min(4_096) as usize);
+    for _ in 0..header.entries {
         entries.push(decode_entry(take_part(&mut bytes, WHAT)?)?);
     }
     if !bytes.is_empty() {
-        return Err(malformed(WHAT, "more bytes than entries"));
+        return Err(malformed(WHAT, "unexpected bytes after the last entry"));
     }
-    Ok(AppendEntriesRequest { vote: head.vote, prev_log_id: head.prev, entries, leader_commit: head.commit })
+    Ok(AppendEntriesRequest {
+        vote: header.vote,
+        prev_log_id: header.prev,
+        entries,
+        leader_commit: header.commit,
+    })
 }
 
 /// Appends a length-prefixed part.
@@ -199,11 +204,11 @@ pub(crate) fn put_part(out: &mut BytesMut, part: &[u8], what: &'static str) -> R
 /// Splits a length-prefixed part off the front of `bytes`.
 pub(crate) fn take_part(bytes: &mut Bytes, what: &'static str) -> Result<Bytes, CodecError> {
     if bytes.len() < 4 {
-        return Err(malformed(what, "ends inside a length"));
+        return Err(malformed(what, "truncated in a length prefix"));
     }
     let len = bytes.get_u32_le() as usize;
     if bytes.len() < len {
-        return Err(malformed(what, "ends inside a part"));
+        return Err(malformed(what, "shorter than its length prefix"));
     }
     Ok(bytes.split_to(len))
 }

@@ -105,22 +105,22 @@ impl NodeConfig {
     pub fn validate(&self) -> Result<(), StartError> {
         let invalid = |key, why: &str| Err(StartError::Config { key, why: why.to_owned() });
         if self.name.is_empty() || self.name.len() > 64 {
-            return invalid("name", "has 1 to 64 bytes");
+            return invalid("name", "must be 1 to 64 bytes long");
         }
         if self.max_voters == 0 {
-            return invalid("max_voters", "is at least 1");
+            return invalid("max_voters", "must be at least 1");
         }
         if self.bootstrap_expect == Some(0) {
-            return invalid("bootstrap_expect", "is at least 1");
+            return invalid("bootstrap_expect", "must be at least 1");
         }
         if self.timing.heartbeat_ms == 0 {
-            return invalid("timing.heartbeat_ms", "is at least 1");
+            return invalid("timing.heartbeat_ms", "must be at least 1");
         }
         if self.timing.election_min_ms <= self.timing.heartbeat_ms {
-            return invalid("timing.election_min_ms", "is longer than a heartbeat");
+            return invalid("timing.election_min_ms", "must be greater than heartbeat_ms");
         }
         if self.timing.election_max_ms <= self.timing.election_min_ms {
-            return invalid("timing.election_max_ms", "is longer than election_min_ms");
+            return invalid("timing.election_max_ms", "must be greater than election_min_ms");
         }
         Ok(())
     }

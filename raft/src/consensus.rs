@@ -62,18 +62,18 @@ impl<T: Send + 'static> Future for Call<'_, T> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         let Some(call) = &mut self.future else { return Poll::Pending };
-        let answered = call.poll_unpin(context);
-        if answered.is_ready() {
+        let polled = call.poll_unpin(context);
+        if polled.is_ready() {
             self.future = None;
         }
-        answered
+        polled
     }
 }
 
 impl<T: Send + 'static> Drop for Call<'_, T> {
     fn drop(&mut self) {
         if let Some(call) = self.future.take()
-            && self.consensus.is_ending()
+            && self.consensus.is_stopping()
         {
             self.consensus.runtime.spawn(call.map(drop));
         }
@@ -86,7 +86,7 @@ impl Consensus {
         Self { raft, stopping, runtime: Handle::current() }
     }
 
-    fn is_ending(&self) -> bool {
+    fn is_stopping(&self) -> bool {
         let mut metrics = self.raft.metrics();
         *self.stopping.borrow()
             || metrics.borrow_and_update().running_state.is_err()
@@ -111,8 +111,8 @@ impl Consensus {
     }
 
     /// Returns a handle that waits for a condition on the metrics.
-    pub(crate) fn wait(&self, patience: Option<Duration>) -> Wait<TypeConfig> {
-        self.raft.wait(patience)
+    pub(crate) fn wait(&self, timeout: Option<Duration>) -> Wait<TypeConfig> {
+        self.raft.wait(timeout)
     }
 
     /// Shuts the core down and waits until it has stopped.
@@ -152,14 +152,15 @@ impl Consensus {
         self.call(|raft| async move { raft.initialize(members).await }).await
     }
 
-    /// Changes the membership. Removed voters remain as learners if `stays` is set. Returns once the metrics show the change,
-    /// since callers read the members from them, and the core publishes them after it has responded.
+    /// Changes the membership. Removed voters remain as learners if `keep_as_learner` is set. Returns once the metrics show the
+    /// change, since callers read the members from them, and the core publishes them after it has responded.
     pub(crate) async fn change_membership(
         &self,
         change: ChangeMembers<u64, Peer>,
-        stays: bool,
+        keep_as_learner: bool,
     ) -> RaftResult<ClientWriteResponse<TypeConfig>, ClientWriteError<TypeConfig>> {
-        let response = self.call(|raft| async move { raft.change_membership(change, stays).await }).await?;
+        let response =
+            self.call(|raft| async move { raft.change_membership(change, keep_as_learner).await }).await?;
         let changed = Some(response.log_id);
         let is_shown = move |metrics: &RaftMetrics<_>| *metrics.membership_config.log_id() >= changed;
         // The change is committed, even if the core stops or hangs before it publishes.
@@ -184,12 +185,12 @@ impl Consensus {
         &self,
         requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
     ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>> {
-        let answers = self.raft.stream_append(requests).boxed();
-        let each = async |(consensus, answers): (Self, BoxStream<'static, _>)| {
-            let (answer, answers) = consensus.call(|_| answers.into_future()).await;
-            Some((answer?, (consensus, answers)))
+        let responses = self.raft.stream_append(requests).boxed();
+        let each = async |(consensus, responses): (Self, BoxStream<'static, _>)| {
+            let (response, responses) = consensus.call(|_| responses.into_future()).await;
+            Some((response?, (consensus, responses)))
         };
-        futures::stream::unfold((self.clone(), answers), each).boxed()
+        futures::stream::unfold((self.clone(), responses), each).boxed()
     }
 
     pub(crate) async fn vote(

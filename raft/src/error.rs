@@ -6,7 +6,7 @@ use crate::member::MemberInfo;
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
     /// This node is not the leader, or not in the fenced term. Nothing was appended.
-    #[error("this control node does not lead")]
+    #[error("this control node is not the leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<MemberInfo>,
@@ -15,13 +15,13 @@ pub enum ProposeError {
     #[error("the outcome is unknown: the proposal may still commit")]
     Unknown,
     /// The log's disk is full; nothing was appended.
-    #[error("the disk of the log is full")]
+    #[error("the disk that holds the Raft log is full")]
     DiskFull,
     /// Too many proposals are in flight; nothing was appended.
     #[error("too many proposals are in flight")]
     Overloaded,
     /// The command exceeds the size limit of an entry; nothing was appended.
-    #[error("a command has at most {limit} bytes, this one {len}")]
+    #[error("the command is too large: {len} bytes, but the limit is {limit}")]
     TooLarge {
         /// The size of the command, in bytes.
         len: usize,
@@ -54,12 +54,12 @@ pub enum ReadError {
 }
 
 /// The error message of a node that was removed from its cluster.
-pub const REMOVED: &str = "this control node was removed from the cluster, and no longer takes part: ask another one; stop it, and \
-                           empty its directory if it is to join again";
+pub const REMOVED: &str = "this control node was removed from the cluster; send requests to another control node, and \
+     stop this one (to rejoin, it needs an empty data directory)";
 
 /// The error message of a removed node that is restarted with its old data directory.
-pub const REMOVED_BEFORE: &str = "this control node was removed from the cluster, which does not take its data directory back: to \
-                                  join again it needs a new, empty directory";
+pub const REMOVED_BEFORE: &str = "this control node was removed from the cluster and cannot rejoin with its old data \
+     directory; start it with a new, empty directory";
 
 /// Why a call to another control node got no response.
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +74,7 @@ pub enum CallError {
     #[error("the control node cannot be reached")]
     Unreachable(#[source] crate::transport::TransportError),
     /// The peer may have received and processed the message.
-    #[error("the control node did not answer")]
+    #[error("the control node did not respond")]
     NoAnswer(#[source] crate::transport::TransportError),
 }
 
@@ -82,10 +82,10 @@ pub enum CallError {
 #[derive(Debug, thiserror::Error)]
 pub enum GreetError {
     /// The request got no response, or was refused.
-    #[error("no answer")]
+    #[error("the hello request failed")]
     NoAnswer(#[source] crate::transport::TransportError),
     /// The response is from another service, or from an incompatible version.
-    #[error("what answers there is no control node of this kind")]
+    #[error("the response is not from a compatible control node")]
     Foreign(#[source] serde_json::Error),
 }
 
@@ -116,7 +116,7 @@ pub enum StartError {
         why: String,
     },
     /// The state machine can't restore the stored rows.
-    #[error("the stored state is not understood")]
+    #[error("cannot restore the stored state")]
     Restore(#[from] crate::machine::RestoreError),
     /// A file operation failed.
     #[error("cannot {what}")]
@@ -133,7 +133,7 @@ pub enum StartError {
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipError {
     /// Only the leader changes the membership.
-    #[error("this control node does not lead")]
+    #[error("this control node is not the leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<MemberInfo>,
@@ -143,8 +143,9 @@ pub enum MembershipError {
     InProgress,
     /// A member with another data directory has that name.
     #[error(
-        "the name {name} is taken by the control node with raft id {raft_id}: remove that one first with `ruvector-cluster members \
-         remove {name}` (DELETE /v1/members/{name}), or add this one with `members add --replaces` (\"replaces\")"
+        "the name {name} is taken by the control node with raft id {raft_id}; remove that member first with \
+         `ruvector-cluster members remove {name}` (DELETE /v1/members/{name}), or add the new node with \
+         `members add --replaces` (\"replaces\")"
     )]
     NameTaken {
         /// The name.
@@ -154,8 +155,9 @@ pub enum MembershipError {
     },
     /// Another member has that address.
     #[error(
-        "`{field}` {url} is that of the control node {name}: give this one its own, or remove {name} first with `ruvector-cluster \
-         members remove {name}` (DELETE /v1/members/{name}), or add this one with `members add --replaces` (\"replaces\")"
+        "`{field}` {url} is already used by control node {name}; use a different address, or remove {name} first with \
+         `ruvector-cluster members remove {name}` (DELETE /v1/members/{name}), or add the new node with \
+         `members add --replaces` (\"replaces\")"
     )]
     AddressTaken {
         /// `client_url` or `peer_url`.
@@ -167,7 +169,7 @@ pub enum MembershipError {
     },
     /// The new node doesn't support the command version in force, and would stop at the first unknown command.
     #[error(
-        "the build of {name} understands commands up to version {known}, and this cluster's are of version {needed}: run one whose \
+        "{name} supports command versions up to {known}, but the cluster uses version {needed}; upgrade it to a build whose \
          `command_version` (GET /version) is at least {needed}"
     )]
     Outdated {
@@ -185,15 +187,15 @@ pub enum MembershipError {
         name: String,
     },
     /// The remaining reachable voters would not form a quorum.
-    #[error("the remaining voters that can be reached are no quorum: {why}")]
+    #[error("the remaining reachable voters would not form a quorum: {why}")]
     QuorumLost {
         /// Which voters don't respond.
         why: String,
     },
     /// The member is the last voter. Without it the cluster could commit nothing, not even a new member.
     #[error(
-        "{name} is the last voter, and is not removed: add another control node first (`members add`, POST /v1/members), and wait until it is a \
-         voter; to give the cluster up, stop {name}"
+        "{name} is the last voter and cannot be removed; add another control node first (`members add`, POST \
+         /v1/members) and wait until it is a voter, or stop {name} to shut the cluster down"
     )]
     LastVoter {
         /// The voter's name.
@@ -214,12 +216,12 @@ pub enum MembershipError {
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum FatalError {
     /// The Raft core stopped because of a failed fsync, corruption or a bug.
-    #[error("the consensus core stopped: {0}")]
+    #[error("the Raft core stopped: {0}")]
     Core(String),
     /// The cluster refuses this node; an operator must act.
-    #[error("the cluster refuses this control node: {0}")]
+    #[error("the cluster rejected this control node: {0}")]
     Refused(String),
     /// Storing the state failed.
-    #[error("the state cannot be stored: {0}")]
+    #[error("cannot persist the state: {0}")]
     Storage(String),
 }

@@ -182,8 +182,8 @@ fn failed(peer: &str, error: impl Into<SendError>) -> TransportError {
     }
 }
 
-fn too_late(peer: &str) -> TransportError {
-    TransportError::NoAnswer { peer: peer.to_owned(), why: "no answer in time".to_owned() }
+fn timed_out(peer: &str) -> TransportError {
+    TransportError::NoAnswer { peer: peer.to_owned(), why: "the request timed out".to_owned() }
 }
 
 async fn accepted(peer: &str, response: Response) -> Result<Response, TransportError> {
@@ -192,7 +192,7 @@ async fn accepted(peer: &str, response: Response) -> Result<Response, TransportE
         StatusCode::CONFLICT => {
             let body = response.bytes().await.map_err(|error| failed(peer, error))?;
             let refusal = serde_json::from_slice(&body)
-                .unwrap_or_else(|_| Refusal::Unable("an unreadable refusal".to_owned()));
+                .unwrap_or_else(|_| Refusal::Unable("cannot parse the reason in the response".to_owned()));
             Err(TransportError::Refused { peer: peer.to_owned(), refusal })
         }
         // Only a refusal guarantees that the request had no effect. A closing listener aborts requests that it has started.
@@ -216,7 +216,7 @@ impl Transport for HttpTransport {
             let response = self.post(peer_url, kind, &envelope, body.into()).await?;
             response.bytes().await.map_err(|error| failed(peer_url, error))
         };
-        tokio::time::timeout(timeout, exchange).await.map_err(|_| too_late(peer_url))?
+        tokio::time::timeout(timeout, exchange).await.map_err(|_| timed_out(peer_url))?
     }
 
     async fn duplex(
@@ -230,7 +230,7 @@ impl Transport for HttpTransport {
         let messages = messages.map(Ok::<_, std::convert::Infallible>).boxed();
         let body = reqwest::Body::wrap_stream(framing::frames(messages));
         let opening = self.post(peer_url, kind, &envelope, body);
-        let response = tokio::time::timeout(timeout, opening).await.map_err(|_| too_late(peer_url))??;
+        let response = tokio::time::timeout(timeout, opening).await.map_err(|_| timed_out(peer_url))??;
         let peer = peer_url.to_owned();
         let bytes = response.bytes_stream().map_err(move |error| failed(&peer, error));
         Ok(framing::messages(peer_url.to_owned(), bytes.boxed()))
@@ -242,18 +242,19 @@ impl Transport for HttpTransport {
             let request = self.bulk.plain.get(format!("http://{seed}/v1/hello"));
             let response = self.bulk.send(seed, request).await?;
             if response.status() == StatusCode::UNAUTHORIZED {
-                let remedy = "start this node with the cluster's present --security-dir, and check its clock";
+                let remedy = "start this node with the cluster's current --security-dir, and check its clock";
                 self.refused.call_once(|| {
-                    tracing::warn!(seed, "a seed enforces security, and refuses this node: {remedy}")
+                    tracing::warn!(seed, "a seed enforces security and rejected this node; {remedy}")
                 });
             }
             if response.status() == StatusCode::NOT_FOUND {
-                let refusal = Refusal::Unable("it has no such path, so it is no control node".to_owned());
+                let refusal =
+                    Refusal::Unable("GET /v1/hello returned 404, so this is not a control node".to_owned());
                 return Err(TransportError::Refused { peer: seed.to_owned(), refusal });
             }
             accepted(seed, response).await?.bytes().await.map_err(|error| failed(seed, error))
         };
-        tokio::time::timeout(timeout, exchange).await.map_err(|_| too_late(seed))?
+        tokio::time::timeout(timeout, exchange).await.map_err(|_| timed_out(seed))?
     }
 
     async fn listen(&self, addr: SocketAddr, handler: Arc<dyn PeerHandler>) -> std::io::Result<Listening> {

@@ -15,6 +15,7 @@ pub mod machine;
 mod machine_store;
 pub mod member;
 pub mod membership;
+#[doc(hidden)] // Public only for tests.
 pub mod memory;
 #[cfg(test)]
 mod model;
@@ -29,9 +30,9 @@ pub mod restore;
 mod rows_writer;
 mod rpc_error;
 mod runtime;
-mod seats;
 pub mod transport;
 mod types;
+mod voters;
 
 pub use bootstrap::{Phase, greet};
 pub use config::{Compaction, NodeConfig, Timing};

@@ -34,7 +34,7 @@ use crate::types::{
 /// The maximum number of entries applied before the state is published and their proposers get responses.
 const BATCH_ENTRIES: usize = 512;
 /// Rows are written to a snapshot file in chunks of this size.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 type MachineSnapshot = Snapshot<CommittedLeaderId, u64, Peer, SnapshotFile>;
 
@@ -47,7 +47,7 @@ fn term(position: &Position) -> u64 {
 struct Batch {
     entries: usize,
     rows: Vec<Vec<u8>>,
-    answers: Vec<(ApplyResponder<TypeConfig>, Outcome)>,
+    responses: Vec<(ApplyResponder<TypeConfig>, Outcome)>,
 }
 
 /// Drives the state machine.
@@ -111,12 +111,12 @@ impl MachineStore {
         let mut receiver = self.snapshots.receiver().await.map_err(io::Error::other)?;
         let mut at = 0;
         while at < snapshot.len {
-            let piece = snapshot.raw(at, PIECE_BYTES).await.map_err(io::Error::other)?;
-            if piece.is_empty() {
+            let chunk = snapshot.raw(at, CHUNK_BYTES).await.map_err(io::Error::other)?;
+            if chunk.is_empty() {
                 break;
             }
-            at += piece.len() as u64;
-            receiver.write(piece).await.map_err(io::Error::other)?;
+            at += chunk.len() as u64;
+            receiver.write(chunk).await.map_err(io::Error::other)?;
         }
         receiver.finish().await.map(drop).map_err(io::Error::other)
     }
@@ -124,13 +124,13 @@ impl MachineStore {
     fn apply_to(&mut self, (entry, responder): EntryResponder<TypeConfig>, batch: &mut Batch) {
         let outcome = self.apply_entry(&entry, responder.is_some(), &mut batch.rows);
         batch.entries += 1;
-        batch.answers.extend(responder.map(|responder| (responder, outcome)));
+        batch.responses.extend(responder.map(|responder| (responder, outcome)));
     }
 
     fn finish(&mut self, batch: Batch) {
         self.publish();
         self.rows_writer.push(batch.rows, self.position.clone(), self.machine.stored());
-        for (responder, outcome) in batch.answers {
+        for (responder, outcome) in batch.responses {
             responder.send(outcome);
         }
     }
@@ -265,17 +265,17 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> Result<MachineSnapshot, io::Error> {
         let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let mut rows = rows.ok_or_else(|| io::Error::other("a snapshot builder builds once"))?;
+        let mut rows = rows.ok_or_else(|| io::Error::other("a snapshot builder can be used only once"))?;
         let meta = self.position.encode()?;
         let mut writer =
             self.snapshots.writer(self.position.index(), meta).await.map_err(io::Error::other)?;
         loop {
             // Encode the rows chunk by chunk on a blocking thread, so that no worker thread is blocked for long.
-            let (piece, rest) = blocking(move || next_piece(rows)).await??;
-            if piece.is_empty() {
+            let (chunk, rest) = blocking(move || next_chunk(rows)).await??;
+            if chunk.is_empty() {
                 break;
             }
-            writer.write(&piece).await.map_err(io::Error::other)?;
+            writer.write(&chunk).await.map_err(io::Error::other)?;
             rows = rest;
         }
         describe(writer.finish().await.map_err(io::Error::other)?)
@@ -283,12 +283,12 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 }
 
 /// Encodes the next chunk of a snapshot. Returns it with the remaining rows.
-pub(crate) fn next_piece(mut rows: RowsIter) -> Result<(BytesMut, RowsIter), io::Error> {
-    let mut piece = BytesMut::new();
-    while piece.len() < PIECE_BYTES {
+pub(crate) fn next_chunk(mut rows: RowsIter) -> Result<(BytesMut, RowsIter), io::Error> {
+    let mut chunk = BytesMut::new();
+    while chunk.len() < CHUNK_BYTES {
         let Some((key, value)) = rows.next() else { break };
-        codec::put_part(&mut piece, &key, "snapshot row")?;
-        codec::put_part(&mut piece, &value, "snapshot row")?;
+        codec::put_part(&mut chunk, &key, "snapshot row")?;
+        codec::put_part(&mut chunk, &value, "snapshot row")?;
     }
-    Ok((piece, rows))
+    Ok((chunk, rows))
 }

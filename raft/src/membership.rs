@@ -16,25 +16,25 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::time::Instant;
 
-use crate::bootstrap::messages::{JoinAnswer, JoinRequest};
+use crate::bootstrap::messages::{JoinRequest, JoinResponse};
 use crate::error::{MembershipError, REMOVED_BEFORE};
 use crate::member::{Greeting, Leadership, Member, MemberInfo, MemberRole};
 use crate::node::Node;
 use crate::node::core::Core;
-use crate::seats::{self, CAUGHT_UP_ENTRIES, REACHABLE_MS, Step};
 use crate::transport::Envelope;
 use crate::types::{Peer, TypeConfig};
+use crate::voters::{self, CAUGHT_UP_ENTRIES, REACHABLE_MS, Step};
 
-pub use crate::seats::Seat;
+pub use crate::voters::Seat;
 
 /// The interval between checks for a due change of the voters.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of a leadership transfer.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a change may wait for its quorum.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a change waits for the previous one.
-const IN_PROGRESS_PATIENCE: Duration = Duration::from_secs(2);
+const IN_PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 const IN_PROGRESS_RETRY: Duration = Duration::from_millis(20);
 
 impl Node {
@@ -54,14 +54,14 @@ impl Node {
         let core = &self.core;
         let _changing = core.changing.lock().await;
         core.require_leadership()?;
-        core.check_understands(&member.name, command_version)?;
+        core.check_command_version(&member.name, command_version)?;
         let (members, raft_id) = (core.members(), member.raft_id);
-        let gives_up_vote = seat == Seat::Learner && seats::is_voter(&members, raft_id);
-        if gives_up_vote {
+        let is_demotion = seat == Seat::Learner && voters::is_voter(&members, raft_id);
+        if is_demotion {
             core.check_quorum_without(&members, raft_id).await?;
         }
         core.add_locked(member, Some(seat)).await?;
-        if gives_up_vote { self.unseat(raft_id, true).await } else { Ok(()) }
+        if is_demotion { self.remove_voter(raft_id, true).await } else { Ok(()) }
     }
 
     /// Checks that the node that sent this greeting supports the command version in force.
@@ -69,7 +69,7 @@ impl Node {
     /// # Errors
     /// [`MembershipError::Outdated`].
     pub fn check_newcomer(&self, newcomer: &Greeting) -> Result<(), MembershipError> {
-        self.core.check_understands(&newcomer.member.name, newcomer.command_version)
+        self.core.check_command_version(&newcomer.member.name, newcomer.command_version)
     }
 
     /// Blocks membership changes by this node while the returned guard is held.
@@ -89,8 +89,8 @@ impl Node {
         let _changing = core.changing.lock().await;
         core.require_leadership()?;
         let members = core.members();
-        if seats::is_voter(&members, raft_id) {
-            return self.unseat(raft_id, false).await;
+        if voters::is_voter(&members, raft_id) {
+            return self.remove_voter(raft_id, false).await;
         }
         if !members.iter().any(|member| member.info.raft_id == raft_id) {
             return Err(MembershipError::UnknownMember { name: raft_id.to_string() });
@@ -98,15 +98,15 @@ impl Node {
         core.change(ChangeMembers::RemoveNodes(BTreeSet::from([raft_id])), false).await
     }
 
-    /// Removes a voter, or demotes it to a learner if `stays` is set. The caller holds `changing`.
-    async fn unseat(&self, raft_id: u64, stays: bool) -> Result<(), MembershipError> {
+    /// Removes a voter, or demotes it to a learner if `keep_as_learner` is set. The caller holds `changing`.
+    async fn remove_voter(&self, raft_id: u64, keep_as_learner: bool) -> Result<(), MembershipError> {
         let core = &self.core;
         core.check_quorum_without(&core.members(), raft_id).await?;
         if raft_id == core.raft_id {
             self.transfer(None).await?;
             return Err(MembershipError::NotLeader { leader: core.leader() });
         }
-        core.change(ChangeMembers::RemoveVoters(BTreeSet::from([raft_id])), stays).await
+        core.change(ChangeMembers::RemoveVoters(BTreeSet::from([raft_id])), keep_as_learner).await
     }
 
     /// Returns the target of a leadership transfer: `to`, or else the voter with the longest log. Returns `None` if `to` is this
@@ -136,7 +136,7 @@ impl Node {
         let other = |state: &crate::member::LeadershipState| {
             state.leader.as_ref().is_some_and(|leader| leader.raft_id != core.raft_id)
         };
-        match tokio::time::timeout(TRANSFER_PATIENCE, leadership.wait_for(other)).await {
+        match tokio::time::timeout(TRANSFER_TIMEOUT, leadership.wait_for(other)).await {
             Ok(Ok(_)) => Ok(()),
             // A transfer can't be cancelled: the target or a third node may still take over.
             Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown),
@@ -155,30 +155,33 @@ impl Core {
             let name = voter.map_or_else(|| removed.to_string(), |voter| voter.info.name.clone());
             return Err(MembershipError::LastVoter { name });
         }
-        let answers = async |member: &Member| {
+        let responds = async |member: &Member| {
             member.info.raft_id == self.raft_id || self.probe(&member.info).await.is_ok()
         };
-        let answered = futures::future::join_all(remaining.iter().map(|member| answers(member))).await;
-        let reached = answered.iter().filter(|answered| **answered).count();
+        let responded = futures::future::join_all(remaining.iter().map(|member| responds(member))).await;
+        let reached = responded.iter().filter(|responded| **responded).count();
         if reached > remaining.len() / 2 {
             return Ok(());
         }
-        let silent = remaining.iter().zip(&answered).filter(|(_, answered)| !**answered);
-        let silent: Vec<&str> = silent.map(|(member, _)| member.info.name.as_str()).collect();
-        let why =
-            format!("{reached} of {} answer; there is no answer from {}", remaining.len(), silent.join(", "));
+        let unresponsive = remaining.iter().zip(&responded).filter(|(_, responded)| !**responded);
+        let unresponsive: Vec<&str> = unresponsive.map(|(member, _)| member.info.name.as_str()).collect();
+        let why = format!(
+            "{reached} of {} responded; no response from {}",
+            remaining.len(),
+            unresponsive.join(", ")
+        );
         Err(MembershipError::QuorumLost { why })
     }
 
     fn longest_log_voter(&self) -> Result<u64, MembershipError> {
         let members = self.members();
-        let able = members.iter().filter(|member| {
+        let candidates = members.iter().filter(|member| {
             member.role == MemberRole::Voter
                 && member.info.raft_id != self.raft_id
                 && member.last_contact_ms.is_some_and(|ms| ms <= REACHABLE_MS)
         });
-        let furthest = able.max_by_key(|member| member.matched).map(|member| member.info.raft_id);
-        let why = "there is no other voter that can be reached".to_owned();
+        let furthest = candidates.max_by_key(|member| member.matched).map(|member| member.info.raft_id);
+        let why = "no other voter is reachable".to_owned();
         furthest.ok_or(MembershipError::NotTransferred { why })
     }
 
@@ -188,16 +191,18 @@ impl Core {
         let found = members.iter().find(|member| member.info.raft_id == raft_id);
         let member = found.ok_or_else(|| MembershipError::UnknownMember { name: raft_id.to_string() })?;
         let name = &member.info.name;
-        let not = |why: String| Err(MembershipError::NotTransferred { why });
+        let reject = |why: String| Err(MembershipError::NotTransferred { why });
         if member.role == MemberRole::Learner {
-            return not(format!("{name} is a learner, and only voters lead"));
+            return reject(format!("{name} is a learner, and only a voter can be the leader"));
         }
         if let Err(error) = self.probe(&member.info).await {
-            return not(format!("{name} does not answer ({error})"));
+            return reject(format!("{name} does not respond ({error})"));
         }
         let last = members.iter().filter_map(|member| member.matched).max();
         if member.matched.unwrap_or(0) + CAUGHT_UP_ENTRIES < last.unwrap_or(0) {
-            return not(format!("{name} has not caught up: `matched` of GET /v1/members says how far it is"));
+            return reject(format!(
+                "{name} has not caught up; `matched` in GET /v1/members shows its progress"
+            ));
         }
         Ok(())
     }
@@ -208,13 +213,21 @@ impl Core {
     }
 
     /// Runs a change to completion, including both steps of a joint change, even if the caller is cancelled. Removed voters
-    /// remain as learners if `stays` is set.
-    async fn change(&self, change: ChangeMembers<u64, Peer>, stays: bool) -> Result<(), MembershipError> {
-        self.end_joint().await?;
-        self.commit(change, stays).await
+    /// remain as learners if `keep_as_learner` is set.
+    async fn change(
+        &self,
+        change: ChangeMembers<u64, Peer>,
+        keep_as_learner: bool,
+    ) -> Result<(), MembershipError> {
+        self.finish_joint_change().await?;
+        self.commit(change, keep_as_learner).await
     }
 
-    async fn commit(&self, change: ChangeMembers<u64, Peer>, stays: bool) -> Result<(), MembershipError> {
+    async fn commit(
+        &self,
+        change: ChangeMembers<u64, Peer>,
+        keep_as_learner: bool,
+    ) -> Result<(), MembershipError> {
         let begun = Instant::now();
         loop {
             // A removed node may briefly remain the leader, but openraft accepts no change from it. And a change before this
@@ -223,15 +236,16 @@ impl Core {
                 return Err(MembershipError::NotLeader { leader: self.leader() });
             }
             let (raft, change) = (self.raft.clone(), change.clone());
-            let changing = self.scope.spawn(async move { raft.change_membership(change, stays).await });
-            let error = match tokio::time::timeout(CHANGE_PATIENCE, changing).await {
+            let changing =
+                self.scope.spawn(async move { raft.change_membership(change, keep_as_learner).await });
+            let error = match tokio::time::timeout(CHANGE_TIMEOUT, changing).await {
                 Ok(Ok(Ok(_))) => return Ok(()),
                 Ok(Ok(Err(RaftError::APIError(error)))) => membership_error(error, self.leader()),
                 // The core may have stopped after it appended the change.
                 Ok(Ok(Err(RaftError::Fatal(_))) | Err(_)) | Err(_) => MembershipError::Unknown,
             };
             // Retry, because a pending change or a leader's first entry commits shortly.
-            if !matches!(error, MembershipError::InProgress) || begun.elapsed() > IN_PROGRESS_PATIENCE {
+            if !matches!(error, MembershipError::InProgress) || begun.elapsed() > IN_PROGRESS_TIMEOUT {
                 return Err(error);
             }
             tokio::time::sleep(IN_PROGRESS_RETRY).await;
@@ -240,8 +254,8 @@ impl Core {
 
     /// Completes a joint change that a previous leader left unfinished. Keeps an outgoing voter that is to become a learner,
     /// which any other change would drop.
-    async fn end_joint(&self) -> Result<(), MembershipError> {
-        let removed_stay = || {
+    async fn finish_joint_change(&self) -> Result<(), MembershipError> {
+        let outgoing_is_demoted = || {
             let metrics = self.raft.server_metrics();
             let metrics = metrics.borrow_watched();
             let membership = metrics.membership_config.membership();
@@ -249,8 +263,10 @@ impl Core {
             let mut removed = before.first()?.difference(last);
             Some(removed.any(|raft_id| membership.get_node(raft_id).is_some_and(|peer| peer.learner_only)))
         };
-        match removed_stay() {
-            Some(stays) => self.commit(ChangeMembers::AddVoterIds(BTreeSet::new()), stays).await,
+        match outgoing_is_demoted() {
+            Some(keep_as_learner) => {
+                self.commit(ChangeMembers::AddVoterIds(BTreeSet::new()), keep_as_learner).await
+            }
             None => Ok(()),
         }
     }
@@ -261,14 +277,15 @@ impl Core {
         let members = self.members();
         let raft_id = member.raft_id;
         let current = members.iter().find(|member| member.info.raft_id == raft_id);
-        let peer = seats::entry_for(&members, member, seat)?;
+        let peer = voters::entry_for(&members, member, seat)?;
         let is_unchanged = current.is_some_and(|current| {
-            let same_seat = current.learner_only == peer.learner_only && current.replaces == peer.replaces;
-            current.info == peer.info(raft_id) && same_seat
+            let same_slot = current.learner_only == peer.learner_only && current.replaces == peer.replaces;
+            current.info == peer.info(raft_id) && same_slot
         });
         // A member that rejoins, or is to become a voter again, must not be replaced a second time.
-        let is_back = current.is_none() || seat == Some(Seat::Voter);
-        let mut changed = if is_back { seats::without_replacing(&members, raft_id) } else { BTreeMap::new() };
+        let rejoins = current.is_none() || seat == Some(Seat::Voter);
+        let mut changed =
+            if rejoins { voters::without_replacing(&members, raft_id) } else { BTreeMap::new() };
         if is_unchanged && changed.is_empty() {
             return Ok(());
         }
@@ -278,29 +295,33 @@ impl Core {
     }
 
     /// Handles a join request from a new node, or from a member that announces new addresses.
-    pub(crate) async fn answer_join(&self, sender: &Envelope, request: JoinRequest) -> JoinAnswer {
+    pub(crate) async fn handle_join(&self, sender: &Envelope, request: JoinRequest) -> JoinResponse {
         let Some(cluster_id) = self.links.cluster_id() else {
-            return JoinAnswer::Later { why: "it belongs to no cluster yet".to_owned() };
+            return JoinResponse::Later {
+                why: "the contacted control node is not in a cluster yet".to_owned(),
+            };
         };
         match self.add_sender(request).await {
-            Ok(()) => JoinAnswer::Joined { cluster_id },
+            Ok(()) => JoinResponse::Joined { cluster_id },
             Err(MembershipError::NotLeader { leader }) => {
-                JoinAnswer::Elsewhere { leader: leader.filter(|leader| leader.raft_id != self.raft_id) }
+                JoinResponse::Elsewhere { leader: leader.filter(|leader| leader.raft_id != self.raft_id) }
             }
             Err(error @ (MembershipError::NameTaken { .. } | MembershipError::Outdated { .. })) => {
-                JoinAnswer::Refused { why: error.to_string() }
+                JoinResponse::Refused { why: error.to_string() }
             }
             // Confirm leadership first, because a deposed leader may have a stale membership.
-            Err(MembershipError::UnknownMember { .. }) if self.standing_of(sender).await == Some(false) => {
-                JoinAnswer::Refused { why: REMOVED_BEFORE.to_owned() }
+            Err(MembershipError::UnknownMember { .. })
+                if self.is_sender_member(sender).await == Some(false) =>
+            {
+                JoinResponse::Refused { why: REMOVED_BEFORE.to_owned() }
             }
-            Err(error) => JoinAnswer::Later { why: error.to_string() },
+            Err(error) => JoinResponse::Later { why: error.to_string() },
         }
     }
 
     /// Rejects a new node that doesn't support the command version in force. It would stop at the first unknown command, and
     /// still count as a member.
-    fn check_understands(&self, name: &str, known: u32) -> Result<(), MembershipError> {
+    fn check_command_version(&self, name: &str, known: u32) -> Result<(), MembershipError> {
         let needed = (self.config.version_in_force)();
         if known >= needed {
             return Ok(());
@@ -313,7 +334,7 @@ impl Core {
         JoinRequest { member, is_member, command_version }: JoinRequest,
     ) -> Result<(), MembershipError> {
         // Update the address before locking: a change that holds the lock may be waiting for this member to form a quorum.
-        if seats::entry_for(&self.members(), member.clone(), None).is_ok() {
+        if voters::entry_for(&self.members(), member.clone(), None).is_ok() {
             self.links.set_address(member.raft_id, &member.peer_url);
         }
         let _changing = self.changing.lock().await;
@@ -323,7 +344,7 @@ impl Core {
         }
         // An existing member may restart with an older build. That is the operator's decision.
         if !is_member {
-            self.check_understands(&member.name, command_version)?;
+            self.check_command_version(&member.name, command_version)?;
         }
         self.add_locked(member, None).await
     }
@@ -340,7 +361,7 @@ fn membership_error(error: ClientWriteError<TypeConfig>, leader: Option<MemberIn
                 MembershipError::UnknownMember { name: missing.node_id.to_string() }
             }
             ChangeMembershipError::EmptyMembership(_) => {
-                MembershipError::QuorumLost { why: "none would remain".to_owned() }
+                MembershipError::QuorumLost { why: "no voter would remain".to_owned() }
             }
             ChangeMembershipError::InProgress(_)
             | ChangeMembershipError::UncommittedLeaderLog(_)
@@ -358,19 +379,19 @@ pub(crate) async fn run(core: Arc<Core>) {
         if leadership.wait_for(|state| state.mine.is_some()).await.is_err() {
             return;
         }
-        if let Err(error) = change_next_seat(&node).await {
-            tracing::debug!(%error, "a seat is not changed yet");
+        if let Err(error) = run_next_step(&node).await {
+            tracing::debug!(%error, "cannot change the voters yet");
         }
-        tokio::time::sleep(CHECK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 /// Decides and runs the next step under the lock, so that it can't promote a learner that an operator has just made learner-only.
-async fn change_next_seat(node: &Node) -> Result<(), MembershipError> {
+async fn run_next_step(node: &Node) -> Result<(), MembershipError> {
     let core = &node.core;
     let _changing = core.changing.lock().await;
-    core.end_joint().await?;
-    match seats::next_step(&core.members(), core.raft_id, core.config.max_voters) {
+    core.finish_joint_change().await?;
+    match voters::next_step(&core.members(), core.raft_id, core.config.max_voters) {
         Some(Step::Promote { learner }) => {
             core.change(ChangeMembers::AddVoterIds(BTreeSet::from([learner])), false).await
         }
@@ -379,8 +400,8 @@ async fn change_next_seat(node: &Node) -> Result<(), MembershipError> {
             let removed = ChangeMembers::RemoveVoters(BTreeSet::from([replaced]));
             core.change(ChangeMembers::Batch(vec![promoted, removed]), false).await
         }
-        Some(Step::Unseat { voter, stays }) => node.unseat(voter, stays).await,
-        Some(Step::HandOver) => node.transfer(None).await,
+        Some(Step::RemoveVoter { voter, keep_as_learner }) => node.remove_voter(voter, keep_as_learner).await,
+        Some(Step::TransferLeadership) => node.transfer(None).await,
         None => Ok(()),
     }
 }

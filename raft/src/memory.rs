@@ -105,7 +105,7 @@ impl MemoryTransport {
         }
         let listener = self.network.lock().listeners.get(&addr).cloned();
         let listener = listener.filter(|listener| !listener.closed.is_cancelled());
-        let listener = listener.ok_or_else(|| unreachable("nobody listens"))?;
+        let listener = listener.ok_or_else(|| unreachable("connection refused"))?;
         Ok((addr, listener))
     }
 
@@ -141,14 +141,14 @@ impl Transport for MemoryTransport {
         timeout: Duration,
     ) -> Result<Bytes, TransportError> {
         let (addr, listener) = self.reach(peer_url)?;
-        let no_answer = |why: &str| TransportError::NoAnswer { peer: addr.clone(), why: why.to_owned() };
+        let no_response = |why: &str| TransportError::NoAnswer { peer: addr.clone(), why: why.to_owned() };
         let broken = self.broken(&addr, &listener);
         tokio::select! {
-            answer = listener.handler.rpc(kind, envelope, body) => {
-                answer.map_err(|refusal| TransportError::Refused { peer: addr, refusal })
+            response = listener.handler.rpc(kind, envelope, body) => {
+                response.map_err(|refusal| TransportError::Refused { peer: addr, refusal })
             }
-            () = broken => Err(no_answer("the connection broke")),
-            () = tokio::time::sleep(timeout) => Err(no_answer("no answer in time")),
+            () = broken => Err(no_response("the connection broke")),
+            () = tokio::time::sleep(timeout) => Err(no_response("the request timed out")),
         }
     }
 
@@ -161,19 +161,19 @@ impl Transport for MemoryTransport {
         timeout: Duration,
     ) -> Result<Messages, TransportError> {
         let (addr, listener) = self.reach(peer_url)?;
-        let no_answer = |why: &str| TransportError::NoAnswer { peer: addr.clone(), why: why.to_owned() };
+        let no_response = |why: &str| TransportError::NoAnswer { peer: addr.clone(), why: why.to_owned() };
         let messages: Messages = messages.map(Ok).take_until(Box::pin(self.broken(&addr, &listener))).boxed();
         let broken = Box::pin(self.broken(&addr, &listener));
         let opened = tokio::time::timeout(timeout, listener.handler.duplex(kind, envelope, messages)).await;
-        let answers = opened
-            .map_err(|_| no_answer("no answer in time"))?
+        let responses = opened
+            .map_err(|_| no_response("the request timed out"))?
             .map_err(|refusal| TransportError::Refused { peer: addr.clone(), refusal })?;
         let ending = futures::stream::once(async move {
             broken.await;
-            Err(no_answer_owned(addr, "the connection broke"))
+            Err(no_response_from(addr, "the connection broke"))
         });
-        let answers = answers.map(Some).chain(futures::stream::iter([None]));
-        let merged = futures::stream::select(answers, ending.map(Some));
+        let responses = responses.map(Some).chain(futures::stream::iter([None]));
+        let merged = futures::stream::select(responses, ending.map(Some));
         Ok(merged
             .take_while(|item| std::future::ready(item.is_some()))
             .filter_map(std::future::ready)
@@ -205,6 +205,6 @@ impl Transport for MemoryTransport {
     }
 }
 
-fn no_answer_owned(peer: String, why: &str) -> TransportError {
+fn no_response_from(peer: String, why: &str) -> TransportError {
     TransportError::NoAnswer { peer, why: why.to_owned() }
 }

@@ -38,7 +38,7 @@ use crate::types::{Peer, TypeConfig, Vote};
 type Snapshot = openraft::Snapshot<crate::types::CommittedLeaderId, u64, Peer, SnapshotFile>;
 
 /// The size of one snapshot chunk on the wire.
-const SNAPSHOT_PIECE_BYTES: usize = 256 << 10;
+const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This node's transport and peer addresses.
@@ -101,7 +101,7 @@ impl Links {
     }
 
     /// Sends a request to node `to` at `peer_url`, over a multiplexed stream if that node supports them.
-    pub(crate) async fn ask(
+    pub(crate) async fn call(
         &self,
         to: u64,
         peer_url: &str,
@@ -109,7 +109,7 @@ impl Links {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, TransportError> {
-        self.calls.ask(to, peer_url, kind, self.envelope(Some(to)), body, timeout).await
+        self.calls.call(to, peer_url, kind, self.envelope(Some(to)), body, timeout).await
     }
 }
 
@@ -162,13 +162,17 @@ impl Link {
         let (now, member) = (Instant::now(), &self.node.name);
         match error {
             Some(error) => {
-                if let Some(silent) = self.outage.record_failure(now) {
-                    tracing::warn!(member, silent_ms = silent.as_millis(), %error, "a control node does not answer");
+                if let Some(unresponsive) = self.outage.record_failure(now) {
+                    tracing::warn!(member, silent_ms = unresponsive.as_millis(), %error, "a control node is not responding");
                 }
             }
             None => {
-                if let Some(silent) = self.outage.record_answer(now) {
-                    tracing::info!(member, silent_ms = silent.as_millis(), "a control node answers again");
+                if let Some(unresponsive) = self.outage.record_response(now) {
+                    tracing::info!(
+                        member,
+                        silent_ms = unresponsive.as_millis(),
+                        "a control node is responding again"
+                    );
                 }
             }
         }
@@ -178,16 +182,16 @@ impl Link {
         self.links.peer(self.target).map_or_else(|| self.node.peer_url.clone(), |peer| peer.peer_url)
     }
 
-    async fn ask<Q: Serialize, A: DeserializeOwned>(
+    async fn rpc<Q: Serialize, A: DeserializeOwned>(
         &self,
         kind: RpcKind,
-        question: &Q,
+        request: &Q,
         timeout: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
-        let body = codec::encode(kind.name(), question)?;
+        let body = codec::encode(kind.name(), request)?;
         let envelope = self.links.envelope(Some(self.target));
-        let answer = self.links.transport.rpc(&self.url(), kind, envelope, body, timeout).await?;
-        Ok(codec::decode(kind.name(), &answer)?)
+        let response = self.links.transport.rpc(&self.url(), kind, envelope, body, timeout).await?;
+        Ok(codec::decode(kind.name(), &response)?)
     }
 }
 
@@ -201,9 +205,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let body = codec::encode_append(&request)?;
         let (url, timeout) = (self.url(), option.hard_ttl());
-        let answer = self.links.ask(self.target, &url, RpcKind::Append, body, timeout).await;
-        self.log_outage(answer.as_ref().err());
-        Ok(codec::decode(RpcKind::Append.name(), &answer?)?)
+        let response = self.links.call(self.target, &url, RpcKind::Append, body, timeout).await;
+        self.log_outage(response.as_ref().err());
+        Ok(codec::decode(RpcKind::Append.name(), &response?)?)
     }
 
     fn stream_append<'s, S>(
@@ -224,7 +228,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
             return stream_append_sequential(self, input, option);
         }
         let link = self.clone();
-        let answers = async move {
+        let responses = async move {
             // Connect only after the first request arrives, because openraft applies its reconnect backoff in the request stream.
             let (first, rest) = input.into_future().await;
             match first {
@@ -232,7 +236,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
                 None => futures::stream::empty().boxed(),
             }
         };
-        Box::pin(std::future::ready(Ok(futures::stream::once(answers).flatten().boxed())))
+        Box::pin(std::future::ready(Ok(futures::stream::once(responses).flatten().boxed())))
     }
 
     async fn vote(
@@ -240,7 +244,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(RpcKind::Vote, &request, option.hard_ttl()).await
+        self.rpc(RpcKind::Vote, &request, option.hard_ttl()).await
     }
 
     async fn pre_vote(
@@ -248,7 +252,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(RpcKind::PreVote, &request, option.hard_ttl()).await
+        self.rpc(RpcKind::PreVote, &request, option.hard_ttl()).await
     }
 
     async fn transfer_leader(
@@ -256,7 +260,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(RpcKind::TransferLeader, &request, option.hard_ttl()).await
+        self.rpc(RpcKind::TransferLeader, &request, option.hard_ttl()).await
     }
 
     async fn full_snapshot(
@@ -269,9 +273,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let sending = tokio::time::timeout(option.hard_ttl(), self.send_snapshot(vote, snapshot));
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            answer = sending => match answer {
-                Ok(answer) => answer.map_err(StreamingError::from),
-                Err(_) => Err(NetworkError::from_string("sending the snapshot took too long").into()),
+            response = sending => match response {
+                Ok(response) => response.map_err(StreamingError::from),
+                Err(_) => Err(NetworkError::from_string("timed out sending the snapshot").into()),
             },
         }
     }
@@ -279,7 +283,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
 
 impl Link {
     /// Streams requests to the follower and returns the responses. Yields a single error if the follower is unreachable.
-    async fn stream_entries<S>(&self, requests: S) -> BoxStream<'static, pipeline::Answer>
+    async fn stream_entries<S>(&self, requests: S) -> BoxStream<'static, pipeline::Response>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
@@ -287,7 +291,7 @@ impl Link {
         let (url, envelope) = (self.url(), self.links.envelope(Some(self.target)));
         let transport = &self.links.transport;
         match transport.duplex(&url, RpcKind::AppendStream, envelope, messages, OPEN_TIMEOUT).await {
-            Ok(answers) => pipeline::run(requests, send, answers),
+            Ok(responses) => pipeline::run(requests, send, responses),
             Err(error) => futures::stream::iter([Err(error.into())]).boxed(),
         }
     }
@@ -299,28 +303,29 @@ impl Link {
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, RPCError<TypeConfig>> {
         let head = codec::encode(RpcKind::Snapshot.name(), &vote)?;
-        let pieces = pieces(snapshot.snapshot, 0);
-        let messages = futures::stream::once(std::future::ready(head)).chain(pieces).boxed();
+        let chunks = chunks(snapshot.snapshot, 0);
+        let messages = futures::stream::once(std::future::ready(head)).chain(chunks).boxed();
         let (url, envelope) = (self.url(), self.links.envelope(Some(self.target)));
         let opening = self.links.transport.duplex(&url, RpcKind::Snapshot, envelope, messages, OPEN_TIMEOUT);
-        let mut answers: Messages = opening.await?;
-        let answer = answers.next().await;
-        let answer = answer.ok_or_else(|| NetworkError::from_string("no answer to a snapshot"))?;
-        Ok(codec::decode(RpcKind::Snapshot.name(), &answer?)?)
+        let mut responses: Messages = opening.await?;
+        let response = responses.next().await;
+        let response = response
+            .ok_or_else(|| NetworkError::from_string("the follower did not respond to the snapshot"))?;
+        Ok(codec::decode(RpcKind::Snapshot.name(), &response?)?)
     }
 }
 
 /// Streams a snapshot file in chunks. A read error ends the stream early, which the receiver detects by the checksum.
-fn pieces(file: SnapshotFile, from: u64) -> impl Stream<Item = Bytes> + Send {
+fn chunks(file: SnapshotFile, from: u64) -> impl Stream<Item = Bytes> + Send {
     futures::stream::unfold((file, from), |(file, at)| async move {
-        match file.raw(at, SNAPSHOT_PIECE_BYTES).await {
-            Ok(piece) if piece.is_empty() => None,
-            Ok(piece) => {
-                let next = at + piece.len() as u64;
-                Some((piece, (file, next)))
+        match file.raw(at, SNAPSHOT_CHUNK_BYTES).await {
+            Ok(chunk) if chunk.is_empty() => None,
+            Ok(chunk) => {
+                let next = at + chunk.len() as u64;
+                Some((chunk, (file, next)))
             }
             Err(error) => {
-                tracing::error!(%error, "a snapshot cannot be read to send it");
+                tracing::error!(%error, "cannot read the snapshot to send it to a follower");
                 None
             }
         }
@@ -342,12 +347,12 @@ mod tests {
         let mut link = Network::new(links).new_client(2, &node).await;
         let (send, requests) = futures::channel::mpsc::unbounded();
         let option = RPCOption::new(Duration::from_millis(30));
-        let mut answers = link.stream_append(requests, option).await.unwrap();
-        assert!(answers.next().now_or_never().is_none(), "it was connected to");
+        let mut responses = link.stream_append(requests, option).await.unwrap();
+        assert!(responses.next().now_or_never().is_none(), "connected before the first request");
         let vote = Vote::new_committed(1, 1);
         let request = AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
         send.unbounded_send(request).unwrap();
-        assert!(matches!(answers.next().await, Some(Err(RPCError::Unreachable(_)))));
-        assert!(answers.next().await.is_none());
+        assert!(matches!(responses.next().await, Some(Err(RPCError::Unreachable(_)))));
+        assert!(responses.next().await.is_none());
     }
 }

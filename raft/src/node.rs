@@ -6,17 +6,17 @@
 //! - A proposal is reported as failed only if nothing was appended. An appended proposal without an outcome is reported as
 //!   unknown.
 //! - [`LeadershipState::mine`] is set only while this node holds every acknowledged write.
-//! - A fatal error is reported once, and the node answers nothing after it.
+//! - A fatal error is reported once, and the node handles no requests after it.
 
 pub(crate) mod core;
-mod hand_over;
+mod full_disk;
+mod membership_query;
 mod peers;
 mod propose;
 mod raft_config;
 mod read_queue;
 mod reads;
 mod removed;
-mod standing;
 mod start;
 mod status;
 mod watch_leader;
@@ -38,10 +38,10 @@ pub use propose::Committed;
 pub use status::Status;
 
 /// How long shutdown waits for the rows to be flushed. They are only a cache.
-const STORE_PATIENCE: Duration = Duration::from_secs(3);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long shutdown waits for the Raft core, and then for the log, since a disk may be full or hang. Giving up on either is
 /// equivalent to a crash, which all files are designed to survive.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running control node. Clones are handles to the same node.
 #[derive(Clone)]
@@ -143,22 +143,22 @@ impl Node {
         if self.leads()
             && let Err(error) = self.transfer(None).await
         {
-            tracing::info!(%error, "stopping without handing over");
+            tracing::info!(%error, "stopping without a leadership transfer");
         }
         core.stopping.send_replace(true);
-        match tokio::time::timeout(CLOSE_PATIENCE, core.raft.shutdown()).await {
+        match tokio::time::timeout(CLOSE_TIMEOUT, core.raft.shutdown()).await {
             Ok(()) => {}
             // The core is waiting for a vote to be persisted.
-            Err(_) => tracing::warn!("the consensus core did not end in time"),
+            Err(_) => tracing::warn!("timed out waiting for the Raft core to stop"),
         }
-        if tokio::time::timeout(STORE_PATIENCE, core.rows_writer.flush()).await.is_err() {
-            tracing::warn!("the rows are not up to date; the next start takes longer");
+        if tokio::time::timeout(FLUSH_TIMEOUT, core.rows_writer.flush()).await.is_err() {
+            tracing::warn!("timed out flushing the stored state; the next start will replay more of the log");
         }
-        match tokio::time::timeout(CLOSE_PATIENCE, core.wal.close()).await {
+        match tokio::time::timeout(CLOSE_TIMEOUT, core.wal.close()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "the log was not closed"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot close the log"),
             Err(_) => {
-                tracing::warn!("the log was not closed in time; the next start cuts what is unfinished")
+                tracing::warn!("timed out closing the log; the next start will truncate any incomplete write")
             }
         }
         self.abort();
@@ -178,7 +178,7 @@ impl Node {
         self.core.scope.set_paused(paused);
     }
 
-    /// Stops the node immediately, like a crash. It writes and answers nothing more.
+    /// Stops the node immediately, like a crash. It writes nothing more and sends no more responses.
     pub fn abort(&self) {
         self.core.stopping.send_replace(true);
         self.core.scope.end();

@@ -24,7 +24,7 @@ impl Outage {
     }
 
     /// Records a response. Returns the outage's duration if its start was logged.
-    pub(crate) fn record_answer(&mut self, now: Instant) -> Option<Duration> {
+    pub(crate) fn record_response(&mut self, now: Instant) -> Option<Duration> {
         let Self { since, is_logged } = std::mem::take(self);
         since.filter(|_| is_logged).map(|since| now - since)
     }
@@ -41,8 +41,8 @@ mod tests {
         let at = |ms| begun + Duration::from_millis(ms);
         let logged: Vec<_> = (0..100).filter_map(|n| outage.record_failure(at(n * 30))).collect();
         assert_eq!(logged, [Duration::from_millis(1_020)]);
-        assert_eq!(outage.record_answer(at(3_000)), Some(Duration::from_millis(3_000)));
-        let one_heartbeat = (outage.record_failure(at(3_030)), outage.record_answer(at(3_060)));
+        assert_eq!(outage.record_response(at(3_000)), Some(Duration::from_millis(3_000)));
+        let one_heartbeat = (outage.record_failure(at(3_030)), outage.record_response(at(3_060)));
         assert_eq!(one_heartbeat, (None, None));
     }
 }

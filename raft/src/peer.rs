@@ -15,7 +15,7 @@ use openraft::raft::{AppendEntriesResponse, SnapshotResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::bootstrap::messages::{Hello, JoinRequest, Proposal, ReleaseAnswer, ReleaseRequest};
+use crate::bootstrap::messages::{Hello, JoinRequest, Proposal, ReleaseRequest, ReleaseResponse};
 use crate::calls::{self, Lane};
 use crate::codec::{self, CodecError};
 use crate::machine_store::describe;
@@ -32,14 +32,14 @@ pub(crate) struct PeerService {
 impl PeerService {
     pub(crate) fn set(&self, core: Arc<Core>) {
         if self.core.set(core).is_err() {
-            tracing::error!("a peer service belongs to one node");
+            tracing::error!("the peer service is already bound to a node");
         }
     }
 
     /// Returns the node if the message is addressed to it and comes from its cluster. Hello and bootstrap messages may come from
     /// any cluster.
     async fn admit(&self, kind: RpcKind, envelope: &Envelope) -> Result<&Arc<Core>, Refusal> {
-        let core = self.core.get().ok_or_else(|| Refusal::Unable("it is starting".to_owned()))?;
+        let core = self.core.get().ok_or_else(|| Refusal::Unable("the node is still starting".to_owned()))?;
         if envelope.to.is_some_and(|to| to != core.raft_id) {
             if let Some(theirs) = envelope.cluster_id.as_deref().filter(|_| core.links.cluster_id().is_none())
             {
@@ -83,7 +83,7 @@ fn unable(error: impl ToString) -> Refusal {
 impl PeerHandler for PeerService {
     async fn rpc(&self, kind: RpcKind, envelope: Envelope, body: Bytes) -> Result<Bytes, Refusal> {
         let core = self.admit(kind, &envelope).await?;
-        core.act(kind, &envelope, body).await
+        core.handle(kind, &envelope, body).await
     }
 
     async fn duplex(
@@ -95,8 +95,8 @@ impl PeerHandler for PeerService {
         let core = self.admit(kind, &envelope).await?.clone();
         match kind {
             RpcKind::AppendStream => Ok(append_stream(core, envelope.from, messages)),
-            RpcKind::AppStream => Ok(answer_calls(core, Lane::App, envelope, messages)),
-            RpcKind::UrgentStream => Ok(answer_calls(core, Lane::Urgent, envelope, messages)),
+            RpcKind::AppStream => Ok(serve_calls(core, Lane::App, envelope, messages)),
+            RpcKind::UrgentStream => Ok(serve_calls(core, Lane::Urgent, envelope, messages)),
             RpcKind::Snapshot => {
                 let from = envelope.from;
                 let installed = async move {
@@ -105,14 +105,17 @@ impl PeerHandler for PeerService {
                 };
                 Ok(futures::stream::once(installed).boxed())
             }
-            _ => Err(Refusal::Malformed(format!("{} is no conversation", kind.name()))),
+            _ => Err(Refusal::Malformed(format!(
+                "{} must be sent as a single request, not as a stream",
+                kind.name()
+            ))),
         }
     }
 }
 
 impl Core {
     /// Processes one admitted message.
-    async fn act(
+    async fn handle(
         self: &Arc<Self>,
         kind: RpcKind,
         envelope: &Envelope,
@@ -124,7 +127,10 @@ impl Core {
                 if envelope.cluster_id.is_some() && self.links.cluster_id().is_none() {
                     self.announcements.record_member(&body);
                 }
-                encode(kind, &Hello { asker_is_member: self.standing_of(envelope).await, ..self.hello() })
+                encode(
+                    kind,
+                    &Hello { requester_is_member: self.is_sender_member(envelope).await, ..self.hello() },
+                )
             }
             RpcKind::Promise => {
                 let proposal: Proposal = decode(kind, &body)?;
@@ -134,18 +140,17 @@ impl Core {
             }
             RpcKind::Release => {
                 let request: ReleaseRequest = decode(kind, &body)?;
-                encode(kind, &ReleaseAnswer { released: self.founding.give_up(&request).await })
+                encode(kind, &ReleaseResponse { released: self.bootstrap.withdraw(&request).await })
             }
             RpcKind::Join => {
                 let request: JoinRequest = decode(kind, &body)?;
-                encode(kind, &self.answer_join(envelope, request).await)
+                encode(kind, &self.handle_join(envelope, request).await)
             }
             RpcKind::Append => {
                 self.record_leader_contact();
                 let request = codec::decode_append(body).map_err(malformed)?;
-                let answered: AppendEntriesResponse<_> =
-                    raft.append_entries(request).await.map_err(unable)?;
-                encode(kind, &answered)
+                let result: AppendEntriesResponse<_> = raft.append_entries(request).await.map_err(unable)?;
+                encode(kind, &result)
             }
             RpcKind::Vote => encode(kind, &raft.vote(decode(kind, &body)?).await.map_err(unable)?),
             RpcKind::PreVote => encode(kind, &raft.pre_vote(decode(kind, &body)?).await.map_err(unable)?),
@@ -158,17 +163,20 @@ impl Core {
             }
             RpcKind::App => Ok(self.app.handle(envelope.from, body).await),
             RpcKind::AppendStream | RpcKind::Snapshot | RpcKind::AppStream | RpcKind::UrgentStream => {
-                Err(Refusal::Malformed(format!("{} is a conversation", kind.name())))
+                Err(Refusal::Malformed(format!(
+                    "{} must be sent as a stream, not as a single request",
+                    kind.name()
+                )))
             }
         }
     }
 }
 
-fn answer_calls(core: Arc<Core>, lane: Lane, envelope: Envelope, messages: Messages) -> Messages {
+fn serve_calls(core: Arc<Core>, lane: Lane, envelope: Envelope, messages: Messages) -> Messages {
     let (scope, envelope) = (core.scope.clone(), Arc::new(envelope));
     calls::serve(&scope, lane, messages, move |kind, body| {
         let (core, envelope) = (core.clone(), envelope.clone());
-        async move { core.act(kind, &envelope, body).await }
+        async move { core.handle(kind, &envelope, body).await }
     })
 }
 
@@ -183,11 +191,11 @@ fn append_stream(core: Arc<Core>, from: u64, messages: Messages) -> Messages {
         .take_while(|request| std::future::ready(request.is_some()))
         .filter_map(std::future::ready);
     let broken = move |why: String| TransportError::NoAnswer { peer: from.to_string(), why };
-    let answers = raft.stream_append(requests);
-    answers
-        .map(move |answered| {
-            let answered = answered.map_err(|fatal| broken(fatal.to_string()))?;
-            codec::encode(RpcKind::AppendStream.name(), &answered).map_err(|error| broken(error.to_string()))
+    let responses = raft.stream_append(requests);
+    responses
+        .map(move |result| {
+            let result = result.map_err(|fatal| broken(fatal.to_string()))?;
+            codec::encode(RpcKind::AppendStream.name(), &result).map_err(|error| broken(error.to_string()))
         })
         .boxed()
 }
@@ -195,11 +203,15 @@ fn append_stream(core: Arc<Core>, from: u64, messages: Messages) -> Messages {
 /// Receives the leader's vote and a snapshot file, then installs it. The file is verified as it arrives, and is durable before
 /// the installation.
 async fn install(core: &Core, mut messages: Messages) -> Result<Bytes, Refusal> {
-    let head = messages.next().await.ok_or_else(|| unable("a snapshot without its head"))?.map_err(unable)?;
+    let head = messages
+        .next()
+        .await
+        .ok_or_else(|| unable("the snapshot stream ended before its header"))?
+        .map_err(unable)?;
     let vote: Vote = decode(RpcKind::Snapshot, &head)?;
     let mut receiver = core.snapshots.receiver().await.map_err(unable)?;
-    while let Some(piece) = messages.next().await {
-        receiver.write(piece.map_err(unable)?).await.map_err(unable)?;
+    while let Some(chunk) = messages.next().await {
+        receiver.write(chunk.map_err(unable)?).await.map_err(unable)?;
     }
     let file = receiver.finish().await.map_err(unable)?;
     let snapshot = describe(file).map_err(unable)?;

@@ -6,9 +6,9 @@
 //!
 //! Invariants:
 //! - Responses are returned in request order. The first one that is not a full success ends the stream.
-//! - At most [`IN_FLIGHT`] requests are in flight, and only one before the first response. After failures, openraft backs off
+//! - At most [`MAX_IN_FLIGHT`] requests are in flight, and only one before the first response. After failures, openraft backs off
 //!   before each request until it sees one succeed.
-//! - The stream fails if a response is outstanding for longer than [`ANSWER_TIMEOUT`].
+//! - The stream fails if a response is outstanding for longer than [`RESPONSE_TIMEOUT`].
 //!
 //! If several requests end at the same entry, only the response to the last one is returned. openraft (0.10.0-alpha.37) credits a
 //! response to all requests up to its entry, as if the follower had answered the last of them. A request that only carries the
@@ -33,73 +33,77 @@ use crate::types::{LogId, TypeConfig};
 
 /// The maximum number of requests in flight to one follower. At 300 entries per request, it covers any bandwidth-delay product
 /// here.
-const IN_FLIGHT: usize = 32;
+const MAX_IN_FLIGHT: usize = 32;
 /// A follower responds after its fsync. Slow disks take hundreds of milliseconds under load, so a longer wait means a dead one.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// openraft's result of one request.
-pub(crate) type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(crate) type Response = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Creates the channel that feeds requests to a transport's stream.
 pub(crate) fn channel() -> (mpsc::Sender<Bytes>, BoxStream<'static, Bytes>) {
-    let (send, receive) = mpsc::channel(IN_FLIGHT);
+    let (send, receive) = mpsc::channel(MAX_IN_FLIGHT);
     (send, ReceiverStream::new(receive).boxed())
 }
 
 struct Pipeline<S> {
     requests: S,
     send: Option<mpsc::Sender<Bytes>>,
-    answers: Messages,
+    responses: Messages,
     /// The last log id of each request in flight.
-    unanswered: VecDeque<Option<LogId>>,
+    in_flight: VecDeque<Option<LogId>>,
     /// Whether the follower has responded at least once.
-    has_answered: bool,
+    has_responded: bool,
     /// The deadline of the oldest request in flight.
-    give_up_at: Instant,
+    deadline: Instant,
     ended: bool,
 }
 
 /// Sends `requests` to the follower, and returns its responses.
-pub(crate) fn run<S>(requests: S, send: mpsc::Sender<Bytes>, answers: Messages) -> BoxStream<'static, Answer>
+pub(crate) fn run<S>(
+    requests: S,
+    send: mpsc::Sender<Bytes>,
+    responses: Messages,
+) -> BoxStream<'static, Response>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
     let pipeline = Pipeline {
         requests,
         send: Some(send),
-        answers,
-        unanswered: VecDeque::new(),
-        has_answered: false,
-        give_up_at: Instant::now(),
+        responses,
+        in_flight: VecDeque::new(),
+        has_responded: false,
+        deadline: Instant::now(),
         ended: false,
     };
     futures::stream::unfold(pipeline, |mut pipeline| async {
-        let answer = pipeline.next().await?;
-        Some((answer, pipeline))
+        let response = pipeline.next().await?;
+        Some((response, pipeline))
     })
     .boxed()
 }
 
 enum Step {
     Request(Option<AppendEntriesRequest<TypeConfig>>),
-    Answer(Option<Result<Bytes, crate::transport::TransportError>>),
-    GiveUp,
+    Response(Option<Result<Bytes, crate::transport::TransportError>>),
+    TimedOut,
 }
 
 impl<S> Pipeline<S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    async fn next(&mut self) -> Option<Answer> {
+    async fn next(&mut self) -> Option<Response> {
         while !self.ended {
-            let limit = if self.has_answered { IN_FLIGHT } else { 1 };
-            let may_send = self.send.is_some() && self.unanswered.len() < limit;
-            let waiting = !self.unanswered.is_empty();
+            let limit = if self.has_responded { MAX_IN_FLIGHT } else { 1 };
+            let may_send = self.send.is_some() && self.in_flight.len() < limit;
+            let waiting = !self.in_flight.is_empty();
             let step = tokio::select! {
                 biased;
-                answer = self.answers.next() => Step::Answer(answer),
+                response = self.responses.next() => Step::Response(response),
                 request = self.requests.next(), if may_send => Step::Request(request),
-                () = tokio::time::sleep_until(self.give_up_at), if waiting => Step::GiveUp,
+                () = tokio::time::sleep_until(self.deadline), if waiting => Step::TimedOut,
             };
             match step {
                 Step::Request(Some(request)) => {
@@ -109,20 +113,23 @@ where
                 }
                 Step::Request(None) => {
                     self.send = None;
-                    self.ended = self.unanswered.is_empty();
+                    self.ended = self.in_flight.is_empty();
                 }
-                Step::Answer(answer) => {
-                    let end = self.unanswered.front().cloned();
-                    let answer = self.receive(answer);
-                    let is_full = !self.ended && matches!(answer, Some(Ok(Ok(_))));
-                    if !is_full || self.unanswered.front() != end.as_ref() {
-                        return answer;
+                Step::Response(response) => {
+                    let end = self.in_flight.front().cloned();
+                    let response = self.receive(response);
+                    let is_full_success = !self.ended && matches!(response, Some(Ok(Ok(_))));
+                    if !is_full_success || self.in_flight.front() != end.as_ref() {
+                        return response;
                     }
                 }
-                Step::GiveUp => {
-                    return Some(Err(
-                        self.end(NetworkError::from_string("no answer to entries in time").into())
-                    ));
+                Step::TimedOut => {
+                    return Some(Err(self.end(
+                        NetworkError::from_string(
+                            "timed out waiting for the follower to acknowledge entries",
+                        )
+                        .into(),
+                    )));
                 }
             }
         }
@@ -140,44 +147,47 @@ where
         };
         // The channel has a slot for every request in flight, so this waits only if the transport is slower than the follower.
         let sent = match &self.send {
-            Some(send) => tokio::time::timeout(ANSWER_TIMEOUT, send.send(message)).await,
+            Some(send) => tokio::time::timeout(RESPONSE_TIMEOUT, send.send(message)).await,
             None => return None,
         };
         if !matches!(sent, Ok(Ok(()))) {
-            return Some(NetworkError::from_string("the stream of entries broke").into());
+            return Some(NetworkError::from_string("the replication stream broke").into());
         }
-        if self.unanswered.is_empty() {
-            self.give_up_at = Instant::now() + ANSWER_TIMEOUT;
+        if self.in_flight.is_empty() {
+            self.deadline = Instant::now() + RESPONSE_TIMEOUT;
         }
-        self.unanswered.push_back(last);
+        self.in_flight.push_back(last);
         None
     }
 
-    fn receive(&mut self, answer: Option<Result<Bytes, crate::transport::TransportError>>) -> Option<Answer> {
-        let answer = match answer {
-            Some(Ok(answer)) => answer,
+    fn receive(
+        &mut self,
+        response: Option<Result<Bytes, crate::transport::TransportError>>,
+    ) -> Option<Response> {
+        let response = match response {
+            Some(Ok(response)) => response,
             Some(Err(error)) => return Some(Err(self.end(error.into()))),
-            None if self.unanswered.is_empty() => {
+            None if self.in_flight.is_empty() => {
                 self.ended = true;
                 return None;
             }
             None => {
                 return Some(Err(
-                    self.end(NetworkError::from_string("the stream of entries was closed").into())
+                    self.end(NetworkError::from_string("the follower closed the replication stream").into())
                 ));
             }
         };
         let result: StreamAppendResult<TypeConfig> =
-            match codec::decode(RpcKind::AppendStream.name(), &answer) {
+            match codec::decode(RpcKind::AppendStream.name(), &response) {
                 Ok(result) => result,
                 Err(error) => return Some(Err(self.end(error.into()))),
             };
-        let last = self.unanswered.pop_front();
-        self.has_answered = true;
-        self.give_up_at = Instant::now() + ANSWER_TIMEOUT;
-        let is_full = matches!((&result, &last), (Ok(matched), Some(last)) if matched == last);
-        let is_drained = self.send.is_none() && self.unanswered.is_empty();
-        self.ended = !is_full || is_drained;
+        let last = self.in_flight.pop_front();
+        self.has_responded = true;
+        self.deadline = Instant::now() + RESPONSE_TIMEOUT;
+        let is_full_success = matches!((&result, &last), (Ok(matched), Some(last)) if matched == last);
+        let is_drained = self.send.is_none() && self.in_flight.is_empty();
+        self.ended = !is_full_success || is_drained;
         Some(Ok(result))
     }
 
@@ -208,7 +218,7 @@ mod tests {
     }
 
     /// Returns the index at which the next response ends.
-    async fn answered(results: &mut BoxStream<'static, Answer>) -> u64 {
+    async fn next_index(results: &mut BoxStream<'static, Response>) -> u64 {
         results.next().await.unwrap().unwrap().unwrap().unwrap().index()
     }
 
@@ -216,61 +226,62 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_are_pipelined_after_first_response() {
         let (send, mut messages) = channel();
-        let (answer, answers) = mpsc::channel(8);
-        let (ask, asked) = mpsc::channel(8);
+        let (response, responses) = mpsc::channel(8);
+        let (submit, submitted) = mpsc::channel(8);
         for index in 5..8 {
-            ask.send(request(index)).await.unwrap();
+            submit.send(request(index)).await.unwrap();
         }
-        let mut results = run(ReceiverStream::new(asked), send, ReceiverStream::new(answers).map(Ok).boxed());
+        let mut results =
+            run(ReceiverStream::new(submitted), send, ReceiverStream::new(responses).map(Ok).boxed());
         assert!(futures::poll!(results.next()).is_pending());
         messages.next().await.unwrap();
         assert!(futures::poll!(messages.next()).is_pending());
-        assert_eq!(ask.capacity(), 6, "openraft is not asked for a second request");
-        answer.send(matched(5)).await.unwrap();
-        assert_eq!(answered(&mut results).await, 5);
+        assert_eq!(submit.capacity(), 6, "openraft is not asked for a second request");
+        response.send(matched(5)).await.unwrap();
+        assert_eq!(next_index(&mut results).await, 5);
         assert!(futures::poll!(results.next()).is_pending());
         for index in 6..8 {
             messages.next().await.unwrap();
-            answer.send(matched(index)).await.unwrap();
+            response.send(matched(index)).await.unwrap();
         }
-        assert_eq!([answered(&mut results).await, answered(&mut results).await], [6, 7]);
+        assert_eq!([next_index(&mut results).await, next_index(&mut results).await], [6, 7]);
     }
 
     /// A response from before a leader's pause must not confirm its leadership afterwards, or it would serve stale reads.
     #[tokio::test(start_paused = true)]
     async fn response_is_not_credited_to_later_request_with_same_last_entry() {
         let (send, mut messages) = channel();
-        let (answer, answers) = mpsc::channel(8);
+        let (response, responses) = mpsc::channel(8);
         let committed = AppendEntriesRequest { entries: vec![], ..request(6) };
         let requests = futures::stream::iter([request(4), request(5), committed, request(6)]);
         let requests = requests.chain(futures::stream::pending());
-        let mut results = run(requests, send, ReceiverStream::new(answers).map(Ok).boxed());
+        let mut results = run(requests, send, ReceiverStream::new(responses).map(Ok).boxed());
         assert!(futures::poll!(results.next()).is_pending());
         messages.next().await.unwrap();
-        answer.send(matched(4)).await.unwrap();
-        assert_eq!(answered(&mut results).await, 4);
+        response.send(matched(4)).await.unwrap();
+        assert_eq!(next_index(&mut results).await, 4);
         assert!(futures::poll!(results.next()).is_pending());
         for _ in 0..3 {
             messages.next().await.unwrap();
         }
-        answer.send(matched(5)).await.unwrap();
+        response.send(matched(5)).await.unwrap();
         assert!(futures::poll!(results.next()).is_pending(), "the second request is not answered yet");
-        answer.send(matched(5)).await.unwrap();
-        assert_eq!(answered(&mut results).await, 5);
-        answer.send(matched(6)).await.unwrap();
-        assert_eq!(answered(&mut results).await, 6);
+        response.send(matched(5)).await.unwrap();
+        assert_eq!(next_index(&mut results).await, 5);
+        response.send(matched(6)).await.unwrap();
+        assert_eq!(next_index(&mut results).await, 6);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_partial_success_ends_the_stream() {
         let (send, _messages) = channel();
         let requests = futures::stream::iter([request(5), request(6)]).chain(futures::stream::pending());
-        let answers = futures::stream::once(async {
+        let responses = futures::stream::once(async {
             tokio::time::sleep(Duration::from_millis(1)).await;
             Ok(matched(4))
         });
         let results: Vec<_> =
-            run(requests, send, answers.chain(futures::stream::pending()).boxed()).collect().await;
+            run(requests, send, responses.chain(futures::stream::pending()).boxed()).collect().await;
         assert_eq!(results.len(), 1);
     }
 

@@ -71,11 +71,12 @@ pub(crate) async fn recover(
     let snapshot = storage.snapshots.latest();
     let (mut base, mut unusable) = (None, false);
     if let Some(image) = storage.image.take() {
-        let position = Position::decode(&image.position).map_err(failed("read the rows' position"))?;
+        let position =
+            Position::decode(&image.position).map_err(failed("read the log position of the stored state"))?;
         if agrees_with_log(&log, &position).await.map_err(failed("read the log"))? {
             base = Some((position, image.rows));
         } else {
-            tracing::warn!(applied = image.applied, "the stored rows are not of this log; they are rebuilt");
+            tracing::warn!(applied = image.applied, "the stored state does not match the log; rebuilding it");
             unusable = true;
         }
     }
@@ -99,12 +100,15 @@ pub(crate) async fn recover(
         (None, None) if unusable => rebuild(&rows_writer, &position, machine.as_mut(), Vec::new()).await?,
         (None, None) => machine.restore(0, 0, Vec::new())?,
     }
-    drop_contradicting_log(&log, &position).await.map_err(failed("truncate the log"))?;
+    drop_conflicting_log(&log, &position).await.map_err(failed("truncate the log"))?;
     machine.publish(position.index(), position.time_ms);
     let (snapshots, wal) = (storage.snapshots.clone(), storage.wal.clone());
     let mut machine = MachineStore::new(machine, position, snapshots, wal, rows_writer.clone());
     if purged > storage.snapshots.latest().map(|snapshot| snapshot.index) {
-        tracing::warn!(purged, "the snapshot that the log was purged behind is gone; the rows give another");
+        tracing::warn!(
+            purged,
+            "no snapshot covers the purged log entries; building one from the stored state"
+        );
         let mut builder = machine.get_snapshot_builder().await;
         builder.build_snapshot().await.map_err(failed("write a snapshot"))?;
     }
@@ -125,7 +129,7 @@ async fn check_vote(log: &LogStore, storage: &Storage) -> Result<(), StartError>
     }
     let file = storage.disk.describe(&slot_names(VOTE)[0]);
     let holds = voted
-        .map_or("it and its twin hold no vote".to_owned(), |term| format!("it holds a vote of term {term}"));
+        .map_or("neither copy holds a vote".to_owned(), |term| format!("it holds a vote of term {term}"));
     let why = format!(
         "{file} is damaged at byte 0: {holds}, but the log has an entry of term {term}; {REMEDY_REJOIN}"
     );
@@ -168,15 +172,15 @@ async fn agrees_with_log(log: &LogStore, position: &Position) -> io::Result<bool
     Ok(log.log_id_at(applied.index()).await?.is_none_or(|logged| logged == applied))
 }
 
-async fn drop_contradicting_log(log: &LogStore, position: &Position) -> io::Result<()> {
+async fn drop_conflicting_log(log: &LogStore, position: &Position) -> io::Result<()> {
     let Some(applied) = position.applied else { return Ok(()) };
-    let contradicting = match log.log_id_at(applied.index()).await? {
+    let conflicting = match log.log_id_at(applied.index()).await? {
         Some(logged) => Some(logged).filter(|logged| *logged != applied),
         // openraft drops a log that ends before the snapshot, but not if it ends in a later term.
         None => log.last_entry().await?.filter(|last| last.index() < applied.index() && *last > applied),
     };
-    let Some(logged) = contradicting else { return Ok(()) };
-    tracing::warn!(%applied, %logged, "entries that contradict the installed snapshot were never committed; dropped");
+    let Some(logged) = conflicting else { return Ok(()) };
+    tracing::warn!(%applied, %logged, "dropping uncommitted log entries that conflict with the installed snapshot");
     log.reset(applied).await
 }
 

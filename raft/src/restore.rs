@@ -17,7 +17,7 @@ use ruvector_cluster_storage::rows::RowsIter;
 use ruvector_cluster_storage::{Disk, OpenError, OpenOptions, Rows, SnapshotError, Storage, WalError};
 
 use crate::log_store::LogStore;
-use crate::machine_store::next_piece;
+use crate::machine_store::next_chunk;
 use crate::position::Position;
 use crate::runtime::blocking;
 use crate::types::{LogId, Membership, Peer, StoredMembership, Vote};
@@ -38,7 +38,7 @@ pub struct Beginning {
     pub peer_url: String,
     /// The log index of the restored state.
     pub index: u64,
-    /// Log time of the state, in milliseconds since 1970.
+    /// Log time of the state, in milliseconds since the Unix epoch.
     pub time_ms: u64,
 }
 
@@ -87,16 +87,16 @@ pub async fn restore_directory(
     let raft_id = storage.identity.get().raft_id;
     storage.identity.bind(&beginning.cluster_id).await?;
     let meta =
-        position(raft_id, &beginning)?.encode().map_err(|error| write("the position")(error.into()))?;
+        position(raft_id, &beginning)?.encode().map_err(|error| write("the log position")(error.into()))?;
     let mut writer = storage.snapshots.writer(beginning.index, meta).await?;
     let mut content = content;
     loop {
-        let gathered = blocking(move || next_piece(content)).await.map_err(write("the rows"))?;
-        let (piece, rest) = gathered.map_err(write("the rows"))?;
-        if piece.is_empty() {
+        let encoded = blocking(move || next_chunk(content)).await.map_err(write("the snapshot"))?;
+        let (chunk, rest) = encoded.map_err(write("the snapshot"))?;
+        if chunk.is_empty() {
             break;
         }
-        writer.write(&piece).await?;
+        writer.write(&chunk).await?;
         content = rest;
     }
     writer.finish().await?;

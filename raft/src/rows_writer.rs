@@ -42,7 +42,7 @@ pub(crate) enum StoreError {
     Wal(#[from] WalError),
     #[error(transparent)]
     Codec(#[from] CodecError),
-    #[error("the changed rows were not encoded")]
+    #[error("cannot encode the changed rows")]
     Encode(#[source] std::io::Error),
 }
 
@@ -61,7 +61,7 @@ struct Pending {
     /// Incremented whenever all rows are replaced. A batch with an older value is not written.
     replacement: u64,
     /// Set once a batch was lost to a full disk. Later batches would be inconsistent with the rows on disk.
-    given_up: bool,
+    is_disabled: bool,
 }
 
 enum Stored {
@@ -139,13 +139,16 @@ impl RowsWriter {
         let content = install()?;
         let encoded = position.encode().map_err(StoreError::from)?;
         match rows.replace_all(content, position.index(), encoded).await {
-            Ok(()) if self.shared.lock().given_up => {}
+            Ok(()) if self.shared.lock().is_disabled => {}
             Ok(()) => {
                 self.shared.stored.send_replace(position.index());
             }
             Err(RowsError::Full { dir }) => {
-                tracing::warn!(dir, "the disk is full: the rows are done without until the next start");
-                self.give_up();
+                tracing::warn!(
+                    dir,
+                    "the disk is full; running without the stored state until the next start"
+                );
+                self.disable();
             }
             Err(error) => return Err(StoreError::from(error).into()),
         }
@@ -178,15 +181,15 @@ impl RowsWriter {
         drop(stored.wait_for(|stored| *stored >= target).await);
     }
 
-    fn give_up(&self) {
-        self.shared.lock().given_up = true;
+    fn disable(&self) {
+        self.shared.lock().is_disabled = true;
         // Otherwise a flush would wait forever.
         self.shared.stored.send_replace(u64::MAX);
     }
 
     /// Discards everything that is queued from now on. Never returns.
     async fn discard(&self) {
-        self.give_up();
+        self.disable();
         loop {
             {
                 let mut pending = self.shared.lock();
@@ -209,7 +212,7 @@ impl RowsWriter {
         let on_disk = self.shared.rows.lock().await;
         {
             let pending = self.shared.lock();
-            if pending.given_up {
+            if pending.is_disabled {
                 return Ok(Stored::Full);
             }
             if pending.replacement != replacement {
@@ -235,7 +238,7 @@ impl RowsWriter {
                 Ok(Stored::Yes)
             }
             Err(RowsError::Full { dir }) => {
-                tracing::warn!(dir, "the disk is full: the rows stay as they are until the next start");
+                tracing::warn!(dir, "the disk is full; the stored state is not updated until the next start");
                 Ok(Stored::Full)
             }
             Err(error) => Err(error.into()),

@@ -120,7 +120,7 @@ impl Scope {
 
     /// Returns the next number from the scope's RNG.
     #[must_use]
-    pub(crate) fn draw(&self) -> u64 {
+    pub(crate) fn next_random(&self) -> u64 {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner).rng.next_u64()
     }
 
@@ -192,7 +192,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        match SCOPE.try_with(|scope| scope.draw()) {
+        match SCOPE.try_with(|scope| scope.next_random()) {
             Ok(seed) => StdRng::seed_from_u64(seed),
             Err(_) => rand::make_rng(),
         }
@@ -239,14 +239,14 @@ mod tests {
 
     #[tokio::test]
     async fn seed_determines_randomness_in_spawned_tasks() {
-        let draw = |seed| async move {
+        let next_random = |seed| async move {
             let scope = Scope::new(Some(seed));
             let inside = scope
                 .spawn(async { Runtime::spawn(async { Runtime::thread_rng().next_u64() }).await.unwrap() });
             inside.await.unwrap()
         };
-        assert_eq!(draw(7).await, draw(7).await);
-        assert_ne!(draw(7).await, draw(8).await);
+        assert_eq!(next_random(7).await, next_random(7).await);
+        assert_ne!(next_random(7).await, next_random(8).await);
     }
 
     #[tokio::test(start_paused = true)]
@@ -268,7 +268,7 @@ mod tests {
         assert_eq!(now(), 3);
         scope.set_paused(false);
         tokio::time::sleep(Duration::from_millis(15)).await;
-        assert_eq!(now(), 5, "the tick that was due came at once, the next one after its time");
+        assert_eq!(now(), 5, "the overdue tick runs immediately, and the next one on schedule");
     }
 
     #[tokio::test]

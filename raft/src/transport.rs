@@ -120,7 +120,7 @@ pub enum TransportError {
         why: String,
     },
     /// The request timed out or the connection broke. The message may have been delivered.
-    #[error("{peer} did not answer: {why}")]
+    #[error("{peer} did not respond: {why}")]
     NoAnswer {
         /// The peer.
         peer: String,
@@ -128,7 +128,7 @@ pub enum TransportError {
         why: String,
     },
     /// The peer received the message and refused to process it.
-    #[error("{peer} refused: {refusal}")]
+    #[error("{peer} rejected the request: {refusal}")]
     Refused {
         /// The peer.
         peer: String,
@@ -142,16 +142,16 @@ pub enum TransportError {
 #[serde(tag = "code", content = "detail", rename_all = "snake_case")]
 pub enum Refusal {
     /// The message is for another Raft id.
-    #[error("it is another control node than the one meant")]
+    #[error("the message is addressed to a different raft id")]
     WrongNode,
     /// The sender belongs to another cluster.
-    #[error("it belongs to another cluster")]
+    #[error("the receiver belongs to another cluster")]
     WrongCluster,
     /// The wire versions are incompatible. The text names both.
     #[error("{0}")]
     WrongVersion(String),
     /// The receiver can't decode the message.
-    #[error("it does not understand the message: {0}")]
+    #[error("invalid message: {0}")]
     Malformed(String),
     /// The receiver can't process the message, for the given reason, which may be temporary.
     #[error("{0}")]

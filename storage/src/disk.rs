@@ -1,4 +1,4 @@
-//! The file system interface of this crate. [`RealDisk`] uses real files. [`SimDisk`] simulates lost and torn writes, I/O errors
+//! The file system interface of this crate. [`RealDisk`] uses real files. `SimDisk` simulates lost and torn writes, I/O errors
 //! and a full disk.
 //!
 //! A disk is one flat directory, in which files have plain names. A write is durable only after `sync_data`. A creation, removal
@@ -16,6 +16,7 @@ mod sim;
 mod tests;
 
 pub use real::RealDisk;
+#[doc(hidden)] // Public only for tests and the simulation.
 pub use sim::{DiskCounts, SimDisk};
 
 /// How [`Disk::open`] treats an existing or missing file.
@@ -42,13 +43,13 @@ pub trait Disk: Send + Sync + 'static {
     /// Restricts access to the directory to its owner.
     ///
     /// # Errors
-    /// The system's error.
+    /// Any I/O error.
     async fn restrict(&self) -> io::Result<()>;
 
     /// Returns the sorted file names in the directory.
     ///
     /// # Errors
-    /// The system's error.
+    /// Any I/O error.
     async fn list(&self) -> io::Result<Vec<String>>;
 
     /// Opens a file for reading and writing.
@@ -60,19 +61,19 @@ pub trait Disk: Send + Sync + 'static {
     /// Renames a file, replacing any file that has the new name.
     ///
     /// # Errors
-    /// The system's error.
+    /// Any I/O error.
     async fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Unlinks a file. Open handles can still read it.
     ///
     /// # Errors
-    /// The system's error.
+    /// Any I/O error.
     async fn remove(&self, name: &str) -> io::Result<()>;
 
     /// Makes earlier creations, renames and removals durable.
     ///
     /// # Errors
-    /// The system's error.
+    /// Any I/O error.
     async fn sync_dir(&self) -> io::Result<()>;
 
     /// Returns the display path of the file `name`, or of the directory if `name` is empty.
@@ -85,7 +86,7 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Reads up to `len` bytes at `offset`. Returns fewer only at the end of the file.
     ///
     /// # Errors
-    /// The system's error.
+    /// Any I/O error.
     async fn read_at(&self, offset: u64, len: usize) -> io::Result<Bytes>;
 
     /// Writes all of `bytes` at `offset`, extending the file as needed.
@@ -103,7 +104,7 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Runs `write_at` and then `sync_data`, in one blocking step if that is cheaper.
     ///
     /// # Errors
-    /// [`WriteSyncError`] tells which step failed, since only the write can be retried.
+    /// [`WriteSyncError`] shows which step failed, since only the write can be retried.
     async fn write_synced(&self, offset: u64, bytes: Bytes) -> Result<(), WriteSyncError> {
         self.write_at(offset, bytes).await.map_err(WriteSyncError::Write)?;
         self.sync_data().await.map_err(WriteSyncError::Sync)
@@ -112,7 +113,7 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Returns the file length in bytes.
     ///
     /// # Errors
-    /// The system's error.
+    /// Any I/O error.
     async fn size_bytes(&self) -> io::Result<u64>;
 
     /// Allocates space so that the file has at least `len` bytes. New bytes are zero.

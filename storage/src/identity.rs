@@ -51,22 +51,22 @@ pub fn draw_raft_id() -> std::io::Result<u64> {
 }
 
 impl IdentityFile {
-    /// Loads the identity, or saves a new one from `draw`. `others` names any other file in the directory. Those are created
+    /// Loads the identity, or saves a new one from `generate`. `others` names any other file in the directory. Those are created
     /// after the identity, so with one present, a missing identity means corruption.
     pub(crate) async fn open(
         disk: &dyn Disk,
         others: Option<&str>,
-        draw: impl FnOnce() -> Result<Identity, OpenError>,
+        generate: impl FnOnce() -> Result<Identity, OpenError>,
     ) -> Result<Self, OpenError> {
         let slots = Slots::open(disk, NAME).await?;
         let identity = match slots.load().await {
             Some(bytes) => decode(&bytes, &disk.describe(&slot_names(NAME)[0]))?,
             None if let Some(other) = others => {
-                let why = format!("it is empty, but {other} was written after it");
+                let why = format!("it is empty, but the directory contains {other}, which is created later");
                 return Err(Damage::new(disk.describe(&slot_names(NAME)[0]), 0, why).into());
             }
             None => {
-                let identity = draw()?;
+                let identity = generate()?;
                 slots.save(encode(&identity)).await?;
                 identity
             }

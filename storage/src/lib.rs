@@ -1,8 +1,9 @@
 //! Durable files of a control node: the log, the vote, the rows of the state machine, and snapshots.
 //!
 //! **The state lives in memory, the log is the source of truth, and the rows trail it.** A log record ([`wal`]) is acknowledged
-//! only after the `fdatasync` that covers it. The rows ([`rows`]) cache the state that follows from the log and the latest
-//! snapshot ([`snapshot`]). They shorten a restart, and durability never depends on them alone.
+//! only after the `fdatasync` that covers it. The rows ([`rows`]) are the state machine's key-value pairs, called "stored
+//! state" in messages. They cache the state that follows from the log and the latest snapshot ([`snapshot`]). They shorten a
+//! restart, and durability never depends on them alone.
 //!
 //! This crate deals in indices, keys, bytes and files. It knows neither Raft nor the domain, and is the only crate that uses
 //! sled. All file access except sled's goes through [`disk::Disk`], which a simulation replaces.
@@ -21,11 +22,15 @@ pub mod snapshot;
 pub mod vote;
 pub mod wal;
 
-pub use disk::{Disk, DiskCounts, DiskFile, RealDisk, SimDisk};
+pub use disk::{Disk, DiskFile, RealDisk};
+#[doc(hidden)] // Public only for tests and the simulation.
+pub use disk::{DiskCounts, SimDisk};
 pub use error::Damage;
 pub use identity::{Identity, IdentityFile};
 pub use open::{OpenError, OpenOptions, Storage};
-pub use rows::{MemRows, Rows, RowsBatch, RowsError, RowsImage, SledRows};
+#[doc(hidden)] // Public only for tests and the simulation.
+pub use rows::MemRows;
+pub use rows::{Rows, RowsBatch, RowsError, RowsImage, SledRows};
 pub use snapshot::{
     SnapshotBytes, SnapshotDecoder, SnapshotEncoder, SnapshotError, SnapshotFile, SnapshotReceiver,
     SnapshotStore, SnapshotWriter,

@@ -79,7 +79,7 @@ impl Storage {
         options: OpenOptions,
     ) -> Result<Self, OpenError> {
         let names = lock_and_list(disk.as_ref()).await?;
-        check_ours(&disk.describe(""), &names)?;
+        check_is_data_directory(&disk.describe(""), &names)?;
         Self::open_locked(disk, rows, options, names).await
     }
 
@@ -129,13 +129,13 @@ impl Storage {
         restrict(disk.as_ref(), &dir).await?;
         let vote = Slots::open(disk.as_ref(), VOTE).await?;
         if vote.load().await.is_some() {
-            check_log_is_there(disk.as_ref(), &names)?;
+            check_log_exists(disk.as_ref(), &names)?;
         }
         let promise = Slots::open(disk.as_ref(), "promise").await?;
         let snapshots = SnapshotStore::open(Arc::clone(&disk)).await?;
         let snapshot = snapshots.latest().map(|s| s.index);
-        let doubt = rows.doubt().await;
-        let mut loaded = match doubt {
+        let suspect = rows.doubt().await;
+        let mut loaded = match suspect {
             None => LoadedRows::load(rows.as_ref(), snapshot).await?,
             Some(_) => LoadedRows::default(),
         };
@@ -148,15 +148,15 @@ impl Storage {
         };
         let wal = Wal::open(Arc::clone(&disk), wal_options).await?;
         let purged = wal.purged().map(|(purged, _)| purged);
-        if let Some(why) = doubt {
+        if let Some(why) = suspect {
             loaded = if snapshot >= purged {
-                tracing::info!(dir, why, "the rows are built anew from snapshot and log");
-                LoadedRows::begin_anew(rows.as_ref()).await?
+                tracing::info!(dir, why, "rebuilding the stored state from the snapshot and the log");
+                LoadedRows::reset(rows.as_ref()).await?
             } else {
                 tracing::warn!(
                     dir,
                     why,
-                    "the rows are read all the same: nothing else has what the log no longer has"
+                    "loading the stored state although it may be corrupt, because no snapshot covers the purged log entries"
                 );
                 LoadedRows::load(rows.as_ref(), snapshot).await?
             };
@@ -179,10 +179,10 @@ impl Storage {
 async fn restrict(disk: &dyn Disk, dir: &str) -> Result<(), OpenError> {
     match disk.restrict().await {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            tracing::warn!(dir, "the directory belongs to another user: who else may read it is up to them");
+            tracing::warn!(dir, "cannot restrict access to the data directory, because another user owns it");
             Ok(())
         }
-        Err(source) => Err(OpenError::Io { doing: "restrict", dir: dir.to_owned(), source }),
+        Err(source) => Err(OpenError::Io { doing: "restrict access to", dir: dir.to_owned(), source }),
         Ok(()) => Ok(()),
     }
 }
@@ -205,7 +205,7 @@ impl LoadedRows {
         Ok(Self { image, is_full })
     }
 
-    async fn begin_anew(rows: &dyn Rows) -> Result<Self, RowsError> {
+    async fn reset(rows: &dyn Rows) -> Result<Self, RowsError> {
         let begun = Self::unless_full(rows.begin_anew().await)?;
         Ok(Self { image: None, is_full: begun.is_none() })
     }
@@ -215,7 +215,7 @@ impl LoadedRows {
             Err(RowsError::Full { dir }) => {
                 tracing::warn!(
                     dir,
-                    "there is no room to open the rows: they are done without until the next start"
+                    "the disk is too full to open the stored state; running without it until the next start"
                 );
                 Ok(None)
             }
@@ -241,7 +241,7 @@ fn check_end(dir: &str, wal: &Wal, applied: Option<u64>) -> Result<(), Damage> {
 }
 
 /// Rejects a vote without a log, since the first log segment is created before the node can vote.
-fn check_log_is_there(disk: &dyn Disk, names: &[String]) -> Result<(), Damage> {
+fn check_log_exists(disk: &dyn Disk, names: &[String]) -> Result<(), Damage> {
     if names.iter().any(|name| is_segment(name)) {
         return Ok(());
     }
@@ -267,7 +267,7 @@ async fn lock_and_list(disk: &dyn Disk) -> Result<Vec<String>, OpenError> {
 }
 
 /// Rejects a non-empty directory without an identity. A new directory that lost power contains only the identity's files.
-fn check_ours(dir: &str, names: &[String]) -> Result<(), OpenError> {
+fn check_is_data_directory(dir: &str, names: &[String]) -> Result<(), OpenError> {
     if names.iter().any(|name| name == RESTORING) {
         return Err(OpenError::Unfinished { dir: dir.to_owned() });
     }
@@ -289,13 +289,13 @@ async fn open_identity(
 ) -> Result<IdentityFile, OpenError> {
     let own = slot_names(identity::NAME);
     let others = names.iter().find(|name| !own.contains(name)).map(String::as_str);
-    let draw = || {
-        let io = |source| OpenError::Io { doing: "draw a Raft id for", dir: dir.to_owned(), source };
+    let generate = || {
+        let io = |source| OpenError::Io { doing: "generate a Raft id for", dir: dir.to_owned(), source };
         let raft_id = options.raft_id.map_or_else(identity::draw_raft_id, Ok).map_err(io)?;
         let (format, node_id) = (identity::FORMAT, options.node_id.clone());
         Ok(Identity { format, node_id, raft_id, cluster_id: None, was_member: false })
     };
-    let file = IdentityFile::open(disk, others, draw).await?;
+    let file = IdentityFile::open(disk, others, generate).await?;
     let owner = file.get().node_id;
     if owner != options.node_id {
         return Err(OpenError::OtherNode { dir: dir.to_owned(), owner, asked: options.node_id.clone() });

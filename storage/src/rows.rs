@@ -13,6 +13,7 @@ mod sled;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)] // Public only for tests and the simulation.
 pub use mem::MemRows;
 pub use sled::SledRows;
 
@@ -45,7 +46,7 @@ pub type RowsIter = Box<dyn Iterator<Item = (Vec<u8>, Bytes)> + Send>;
 #[derive(Debug, thiserror::Error)]
 pub enum RowsError {
     /// A key is longer than [`MAX_KEY_BYTES`], or a value than [`MAX_VALUE_BYTES`].
-    #[error("a row with a key of {key_bytes} and a value of {value_bytes} bytes is too large")]
+    #[error("a row is too large: its key has {key_bytes} bytes, and its value {value_bytes} bytes")]
     TooLarge {
         /// Length of the key.
         key_bytes: usize,
@@ -54,7 +55,8 @@ pub enum RowsError {
     },
     /// The rows were written by a newer version.
     #[error(
-        "the rows in {dir} have format {found}, this version reads up to {supported}; run the newer version"
+        "the stored state in {dir} has format {found}, but this version supports formats up to {supported}; run a \
+         newer version"
     )]
     Newer {
         /// Their directory.
@@ -65,16 +67,16 @@ pub enum RowsError {
         supported: u8,
     },
     /// A write came before [`Rows::load`], or after [`Rows::invalidate`] without [`Rows::replace_all`].
-    #[error("the rows have no valid base to change")]
+    #[error("cannot update the stored state: it is not loaded, or was invalidated")]
     NoBase,
     /// The disk is full. The existing rows are unchanged.
-    #[error("there is no room for the rows in {dir}")]
+    #[error("cannot write the stored state in {dir}: the disk is full")]
     Full {
         /// Their directory.
         dir: String,
     },
     /// The underlying files failed.
-    #[error("the rows in {dir} failed")]
+    #[error("cannot access the stored state in {dir}")]
     Failed {
         /// Their directory.
         dir: String,

@@ -2,9 +2,9 @@
 //! before use.
 //!
 //! ```text
-//! file:  magic "ruvcsnp" | format u8 | index u64 | meta length u32 | meta | crc32 u32 of all before | part* | end
-//! part:  length u32, not 0 | crc32 u32 | bytes
-//! end:   0 u32 | crc32 u32 of what follows | parts u64 | bytes of all parts u64                (little-endian)
+//! file:  magic "ruvcsnp" | format u8 | index u64 | meta length u32 | meta | crc32 u32 of all before | block* | end
+//! block: length u32, not 0 | crc32 u32 | bytes
+//! end:   0 u32 | crc32 u32 of what follows | blocks u64 | bytes of all blocks u64                (little-endian)
 //! ```
 //!
 //! The two latest snapshots are retained. A corrupt snapshot is never used or sent. The older one is used instead, and if that is
@@ -28,8 +28,8 @@ use format::Scan;
 pub use stream::{SnapshotBytes, SnapshotDecoder, SnapshotEncoder};
 pub use write::{SnapshotReceiver, SnapshotWriter};
 
-/// How many snapshots are kept.
-const KEEP: usize = 2;
+/// How many snapshots are retained.
+const RETAINED: usize = 2;
 /// The size of one read, in bytes.
 const READ_BYTES: usize = 1 << 20;
 /// The suffix of a file that is still being written.
@@ -43,7 +43,7 @@ pub enum SnapshotError {
     Damaged(#[from] Damage),
     /// Written by a newer version.
     #[error(
-        "{file} has format {found} at byte 7, this version reads up to {supported}; run the newer version"
+        "{file} has format {found} at byte 7, but this version supports formats up to {supported}; run a newer version"
     )]
     Newer {
         /// The file.
@@ -60,7 +60,7 @@ pub enum SnapshotError {
         doing: &'static str,
         /// The file.
         file: String,
-        /// The system's error.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -116,22 +116,22 @@ impl SnapshotFile {
     }
 }
 
-/// Reads a snapshot's content part by part, as it was written.
+/// Reads a snapshot's content block by block, as it was written.
 pub struct SnapshotReader {
     snapshot: SnapshotFile,
     at: u64,
 }
 
 impl SnapshotReader {
-    /// Returns the next non-empty part, or `None` at the end.
+    /// Returns the next non-empty block, or `None` at the end.
     ///
     /// # Errors
     /// [`SnapshotError::Damaged`] when the file changed since it was checked; [`SnapshotError::Io`].
     pub async fn next(&mut self) -> Result<Option<Bytes>, SnapshotError> {
-        let part = format::read_part(self.snapshot.file.as_ref(), &self.snapshot.path, self.at).await?;
-        let Some(part) = part else { return Ok(None) };
-        self.at += format::PART_BYTES as u64 + part.len() as u64;
-        Ok(Some(part))
+        let block = format::read_block(self.snapshot.file.as_ref(), &self.snapshot.path, self.at).await?;
+        let Some(block) = block else { return Ok(None) };
+        self.at += format::BLOCK_HEADER_BYTES as u64 + block.len() as u64;
+        Ok(Some(block))
     }
 
     /// Reads the remaining content into one buffer.
@@ -140,8 +140,8 @@ impl SnapshotReader {
     /// As [`SnapshotReader::next`].
     pub async fn read_to_end(&mut self) -> Result<Bytes, SnapshotError> {
         let mut all = BytesMut::new();
-        while let Some(part) = self.next().await? {
-            all.extend_from_slice(&part);
+        while let Some(block) = self.next().await? {
+            all.extend_from_slice(&block);
         }
         Ok(all.freeze())
     }
@@ -161,7 +161,7 @@ struct Inner {
 #[derive(Default)]
 struct State {
     /// Newest first.
-    kept: Vec<SnapshotFile>,
+    retained: Vec<SnapshotFile>,
     next_number: u64,
 }
 
@@ -196,32 +196,32 @@ impl SnapshotStore {
         names.sort_unstable();
         names.reverse();
         let next_number = names.iter().map(|((_, number), _)| number + 1).max().unwrap_or(1);
-        let (mut kept, mut damaged) = (Vec::new(), Vec::new());
+        let (mut retained, mut damaged) = (Vec::new(), Vec::new());
         for ((index, _), name) in names {
-            if kept.len() == KEEP {
+            if retained.len() == RETAINED {
                 disk.remove(&name).await.map_err(SnapshotError::io("remove", &name))?;
                 continue;
             }
             match check(disk.as_ref(), &name, index).await {
-                Ok(snapshot) => kept.push(snapshot),
+                Ok(snapshot) => retained.push(snapshot),
                 Err(SnapshotError::Damaged(damage)) => damaged.push((name, damage)),
                 Err(error) => return Err(error),
             }
         }
         for (name, damage) in damaged {
-            if kept.is_empty() {
+            if retained.is_empty() {
                 return Err(damage.into());
             }
-            tracing::warn!(%damage, "an unreadable snapshot is removed, another one is used");
+            tracing::warn!(%damage, "removing a corrupt snapshot and using an intact one");
             disk.remove(&name).await.map_err(SnapshotError::io("remove", &name))?;
         }
-        let state = Mutex::new(State { kept, next_number });
+        let state = Mutex::new(State { retained, next_number });
         Ok(Self { inner: Arc::new(Inner { disk, state }) })
     }
 
     /// Returns the latest snapshot.
     pub fn latest(&self) -> Option<SnapshotFile> {
-        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner).kept.first().cloned()
+        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner).retained.first().cloned()
     }
 
     /// Starts writing a snapshot at `index`.
@@ -261,14 +261,14 @@ impl SnapshotStore {
         disk.rename(temporary, &name).await.map_err(SnapshotError::io("rename", temporary))?;
         disk.sync_dir().await.map_err(SnapshotError::io("sync", &disk.describe("")))?;
         let snapshot = check(disk.as_ref(), &name, index).await?;
-        let pushed_out = {
+        let evicted = {
             let mut state = self.inner.state.lock().unwrap_or_else(PoisonError::into_inner);
-            let at = state.kept.partition_point(|kept| kept.index > index);
-            state.kept.insert(at, snapshot.clone());
-            let from = KEEP.min(state.kept.len());
-            state.kept.split_off(from)
+            let at = state.retained.partition_point(|retained| retained.index > index);
+            state.retained.insert(at, snapshot.clone());
+            let from = RETAINED.min(state.retained.len());
+            state.retained.split_off(from)
         };
-        for old in pushed_out {
+        for old in evicted {
             disk.remove(&old.name).await.map_err(SnapshotError::io("remove", &old.path))?;
         }
         Ok(snapshot)
@@ -291,7 +291,7 @@ async fn check(disk: &dyn Disk, name: &str, index: u64) -> Result<SnapshotFile, 
     }
     let header = scan.finish()?;
     if header.index != index {
-        let why = format!("it stands at index {}, not {index} as its name says", header.index);
+        let why = format!("its header has index {}, but its file name has index {index}", header.index);
         return Err(Damage::new(path, 8, why).into());
     }
     let name = name.to_owned();

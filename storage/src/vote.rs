@@ -24,7 +24,7 @@ mod tests;
 
 const MAGIC: &[u8; 7] = b"ruvcslt";
 const FORMAT: u8 = 1;
-const HEAD_BYTES: usize = 24;
+const HEADER_BYTES: usize = 24;
 /// The retry interval on a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(500);
 /// The base name of the vote's slot files.
@@ -39,7 +39,9 @@ pub enum SlotError {
     #[error(transparent)]
     Damaged(#[from] Damage),
     /// Written by a newer version.
-    #[error("{file} has format {found} at byte 7, this version reads up to {FORMAT}; run the newer version")]
+    #[error(
+        "{file} has format {found} at byte 7, but this version supports formats up to {FORMAT}; run a newer version"
+    )]
     Newer {
         /// The file.
         file: String,
@@ -47,7 +49,7 @@ pub enum SlotError {
         found: u8,
     },
     /// The value is larger than [`MAX_VALUE_BYTES`].
-    #[error("a value of {bytes} bytes for {file} is larger than {MAX_VALUE_BYTES}")]
+    #[error("the value for {file} is too large: {bytes} bytes, but the limit is {MAX_VALUE_BYTES}")]
     TooLarge {
         /// The file.
         file: String,
@@ -61,7 +63,7 @@ pub enum SlotError {
         file: String,
     },
     /// The disk is full, and `Slots::save_once` doesn't wait. The value on disk is unknown. This error is permanent.
-    #[error("there is no room to write {file}")]
+    #[error("cannot write {file}: the disk is full")]
     Full {
         /// The file.
         file: String,
@@ -73,7 +75,7 @@ pub enum SlotError {
         doing: &'static str,
         /// The file.
         file: String,
-        /// The system's error.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -199,7 +201,7 @@ impl Inner {
                         if !std::mem::replace(&mut is_logged, true) {
                             tracing::warn!(
                                 file = name,
-                                "the disk is full: waiting for room to write this file"
+                                "the disk is full; waiting for free space to write this file"
                             );
                         }
                         tokio::time::sleep(FULL_RETRY).await;
@@ -235,7 +237,7 @@ impl Inner {
                 if !matches!(contents[at], Content::Value(s, _) if s == sequence) {
                     tracing::warn!(
                         file = self.files[at].0,
-                        "repaired from its twin after an unfinished write"
+                        "repairing this file from its other copy after an incomplete write"
                     );
                 }
                 // Rewrite even if both files agree. After a kill or a failed sync, the value may exist only in the page cache.
@@ -258,7 +260,7 @@ fn is_vote(file: &str) -> bool {
 }
 
 fn encode(sequence: u64, value: &Bytes) -> Bytes {
-    let mut file = BytesMut::with_capacity(HEAD_BYTES + value.len());
+    let mut file = BytesMut::with_capacity(HEADER_BYTES + value.len());
     file.put_slice(MAGIC);
     file.put_u8(FORMAT);
     file.put_u64_le(sequence);
@@ -282,18 +284,18 @@ fn decode(bytes: &Bytes) -> Content {
     if bytes.iter().all(|b| *b == 0) {
         return Content::Empty;
     }
-    if bytes.len() < HEAD_BYTES || &bytes[..7] != MAGIC {
-        return Content::Unreadable("it does not begin as such a file does");
+    if bytes.len() < HEADER_BYTES || &bytes[..7] != MAGIC {
+        return Content::Unreadable("invalid header");
     }
     let len = usize::try_from(number(16, 4)).unwrap_or(usize::MAX);
-    let Some(value) = HEAD_BYTES.checked_add(len).and_then(|end| bytes.get(HEAD_BYTES..end)) else {
-        return Content::Unreadable("it is shorter than it says");
+    let Some(value) = HEADER_BYTES.checked_add(len).and_then(|end| bytes.get(HEADER_BYTES..end)) else {
+        return Content::Unreadable("the file is truncated");
     };
     if number(20, 4) != u64::from(checksum(&bytes[..20], value)) {
-        return Content::Unreadable("it does not have its checksum");
+        return Content::Unreadable("checksum mismatch");
     }
     match bytes[7] {
-        FORMAT => Content::Value(number(8, 8), bytes.slice(HEAD_BYTES..HEAD_BYTES + len)),
+        FORMAT => Content::Value(number(8, 8), bytes.slice(HEADER_BYTES..HEADER_BYTES + len)),
         newer => Content::Newer(newer),
     }
 }

@@ -54,7 +54,8 @@ pub enum WalError {
     Damaged(#[from] Damage),
     /// A file was written by a newer version.
     #[error(
-        "{file} has format {found} at byte {offset}, this version reads up to {supported}; run the newer version"
+        "{file} has format {found} at byte {offset}, but this version supports formats up to {supported}; run a newer \
+         version"
     )]
     Newer {
         /// The file.
@@ -67,7 +68,7 @@ pub enum WalError {
         supported: u8,
     },
     /// The append is not contiguous with the end of the log.
-    #[error("an append at index {found} does not continue a log that ends before {expected}")]
+    #[error("cannot append at index {found}: the next log index is {expected}")]
     Gap {
         /// The next index of the log.
         expected: u64,
@@ -75,7 +76,7 @@ pub enum WalError {
         found: u64,
     },
     /// One record is larger than [`MAX_RECORD_BYTES`].
-    #[error("record {index} has {bytes} bytes, more than {MAX_RECORD_BYTES}")]
+    #[error("record {index} is too large: {bytes} bytes, but the limit is {MAX_RECORD_BYTES}")]
     TooLarge {
         /// Its index.
         index: u64,
@@ -87,7 +88,7 @@ pub enum WalError {
     Failed {
         /// The operation that failed, with its file.
         what: String,
-        /// The system's error.
+        /// The underlying I/O error.
         #[source]
         source: Arc<io::Error>,
     },
@@ -162,7 +163,7 @@ impl Drop for Handle {
 struct Shared {
     state: Mutex<State>,
     wake: Notify,
-    room: Notify,
+    queue_drained: Notify,
     durable: watch::Sender<Option<u64>>,
     space: watch::Sender<Space>,
     ended: watch::Sender<bool>,
@@ -238,7 +239,7 @@ impl Wal {
             sync_observer: OnceLock::new(),
             state: Mutex::new(state),
             wake: Notify::new(),
-            room: Notify::new(),
+            queue_drained: Notify::new(),
             durable,
             space,
             ended: watch::Sender::new(false),
@@ -273,9 +274,9 @@ impl Wal {
             return Err(WalError::TooLarge { index: index_of(at), bytes: record.len() });
         }
         loop {
-            let room = self.shared().room.notified();
-            tokio::pin!(room);
-            room.as_mut().enable();
+            let queue_drained = self.shared().queue_drained.notified();
+            tokio::pin!(queue_drained);
+            queue_drained.as_mut().enable();
             {
                 let mut state = self.shared().lock();
                 state.check()?;
@@ -285,7 +286,7 @@ impl Wal {
                     break;
                 }
             }
-            room.await;
+            queue_drained.await;
         }
         self.shared().wake.notify_one();
         Ok(())
@@ -445,7 +446,7 @@ impl State {
         done: AppendDone,
     ) -> Result<(), WalError> {
         let end = first_index.checked_add(records.len() as u64);
-        if end.is_none() || !(records.is_empty() || self.index.extent.takes(first_index)) {
+        if end.is_none() || !(records.is_empty() || self.index.extent.can_append(first_index)) {
             return Err(WalError::Gap { expected: self.index.extent.next, found: first_index });
         }
         let mut serial = None;

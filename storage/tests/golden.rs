@@ -1,7 +1,7 @@
 //! Golden files of each released format. This version must write the same bytes, and read the released ones. `UPDATE_GOLDEN=1`
 //! rewrites the files, which only a new format should require.
 
-#![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
+#![allow(clippy::unwrap_used, reason = "an error fails the test")]
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -129,14 +129,14 @@ fn unhex(text: &str) -> Vec<u8> {
 }
 
 /// sled's threads hold the files for a while after the database is dropped.
-fn let_go_and_open(dir: &Path) -> sled::Db {
+fn open_when_released(dir: &Path) -> sled::Db {
     for _ in 0..1_000 {
         if let Ok(db) = sled::open(dir) {
             return db;
         }
         std::thread::sleep(std::time::Duration::from_millis(5));
     }
-    panic!("sled does not let go of {}", dir.display());
+    panic!("sled does not release {}", dir.display());
 }
 
 /// sled owns the file format, so this compares the keys and values in the tree.
@@ -150,7 +150,7 @@ async fn rows_match_golden_file() {
     let changes = content.iter().map(|(k, v)| (k.clone(), Some(v.clone()))).collect();
     rows.write(RowsBatch { rows: changes, applied: 17, position: text("position") }).await.unwrap();
     drop(rows);
-    let dump: String = let_go_and_open(&dir.path().join("written"))
+    let dump: String = open_when_released(&dir.path().join("written"))
         .open_tree("rows")
         .unwrap()
         .iter()

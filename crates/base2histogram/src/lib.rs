@@ -13,7 +13,7 @@ pub struct Histogram<T = ()>(PhantomData<T>);
 
 impl<T> Histogram<T> {
     /// Creates a histogram, which always stays empty.
-    #[allow(clippy::new_without_default, reason = "openraft asks for nothing else")]
+    #[allow(clippy::new_without_default, reason = "openraft uses only `new`")]
     pub fn new() -> Self {
         Self(PhantomData)
     }
@@ -65,14 +65,14 @@ pub struct AsciiChart;
 
 impl AsciiChart {
     /// Creates a chart, which always stays empty.
-    #[allow(clippy::new_without_default, reason = "openraft asks for nothing else")]
+    #[allow(clippy::new_without_default, reason = "openraft uses only `new`")]
     pub fn new() -> Self {
         Self
     }
 
     /// Does nothing.
     #[must_use]
-    #[allow(clippy::should_implement_trait, reason = "openraft calls it so")]
+    #[allow(clippy::should_implement_trait, reason = "openraft requires this name")]
     pub fn add(self, _name: &str, _histogram: Histogram) -> Self {
         self
     }

@@ -40,7 +40,7 @@ mutants! {
     VoteNotSynced = "vote-not-synced",
     /// The stored rows may run ahead of what the log has synced.
     RowsAheadOfLog = "rows-ahead-of-log",
-    /// The log is purged up to the last applied entry, whatever the newest snapshot covers.
+    /// The log is purged up to the last applied entry, even if the latest snapshot doesn't cover it.
     PurgePastSnapshot = "purge-past-snapshot",
     /// A restarted leader resumes its term without an election.
     LeaderRestore = "leader-restore",

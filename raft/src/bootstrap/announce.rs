@@ -8,19 +8,19 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::phase::Phase;
-use super::seeds::{ASK_TIMEOUT, ask_hello, peer_url_of};
+use super::seeds::{REQUEST_TIMEOUT, peer_url_of, request_hello};
 use crate::codec;
 use crate::member::MemberInfo;
 use crate::node::core::Core;
 use crate::transport::RpcKind;
 
 /// The interval between announcements.
-pub(super) const ANNOUNCE_EVERY: Duration = Duration::from_millis(500);
+pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Announces the cluster for as long as this node is a member.
 pub(crate) async fn run(core: Arc<Core>) {
     loop {
-        tokio::time::sleep(ANNOUNCE_EVERY).await;
+        tokio::time::sleep(ANNOUNCE_INTERVAL).await;
         if *core.phase.borrow() == Phase::Running && !*core.removed.borrow() {
             let members: Vec<MemberInfo> = core.members().into_iter().map(|member| member.info).collect();
             let is_member = |seed: &str| {
@@ -36,12 +36,13 @@ pub(crate) async fn run(core: Arc<Core>) {
 
 /// Sends a hello with this member's addresses to a seed, if that seed belongs to no cluster.
 async fn announce(core: &Core, seed: &str) {
-    let Ok(hello) = ask_hello(core, seed).await else { return };
+    let Ok(hello) = request_hello(core, seed).await else { return };
     let Ok(body) = codec::encode("announcement", &core.info()) else { return };
     if hello.cluster_id.is_none() {
         let envelope = core.links.envelope(Some(hello.member.raft_id));
         let transport = core.links.transport();
-        let sent = transport.rpc(&hello.member.peer_url, RpcKind::Hello, envelope, body, ASK_TIMEOUT).await;
-        tracing::debug!(seed, is_answered = sent.is_ok(), "announced this cluster to a fresh control node");
+        let sent =
+            transport.rpc(&hello.member.peer_url, RpcKind::Hello, envelope, body, REQUEST_TIMEOUT).await;
+        tracing::debug!(seed, responded = sent.is_ok(), "announced this cluster to a fresh control node");
     }
 }

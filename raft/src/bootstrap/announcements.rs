@@ -5,8 +5,8 @@
 //! themselves to seeds that are not members (see [`super::announce`]). And until the old member is removed, messages for its Raft
 //! id arrive here and carry the cluster id.
 //!
-//! So a fresh node with a single seed listens for [`LISTEN`] before it proposes a cluster or promises to join one. A node with
-//! several seeds learns of the cluster from them, and may have an address that another cluster used before.
+//! So a fresh node with a single seed listens for [`LISTEN_PERIOD`] before it proposes a cluster or promises to join one. A node
+//! with several seeds learns of the cluster from them, and may have an address that another cluster used before.
 //!
 //! Caveat: if no member has this node as a seed, the cluster announces nothing once the old member is removed.
 
@@ -20,10 +20,10 @@ use super::promise::PromiseError;
 use crate::codec;
 use crate::member::MemberInfo;
 
-/// Covers two announcements from each member ([`super::announce::ANNOUNCE_EVERY`]) and their latency.
-const LISTEN: Duration = Duration::from_millis(1_200);
+/// Covers two announcements from each member ([`super::announce::ANNOUNCE_INTERVAL`]) and their latency.
+const LISTEN_PERIOD: Duration = Duration::from_millis(1_200);
 /// Announcements expire after this time, since their sender may be gone.
-const FORGET_AFTER: Duration = Duration::from_secs(10);
+const EXPIRY: Duration = Duration::from_secs(10);
 /// The maximum number of recorded members. No cluster has this many voters.
 const MAX_MEMBERS: usize = 16;
 
@@ -65,7 +65,7 @@ impl Announcements {
         }
         let Ok(member) = codec::decode::<MemberInfo>("announcement", body) else { return };
         let mut received = self.received();
-        received.members.retain(|_, (_, at)| at.elapsed() < FORGET_AFTER);
+        received.members.retain(|_, (_, at)| at.elapsed() < EXPIRY);
         if received.members.len() < MAX_MEMBERS || received.members.contains_key(&member.raft_id) {
             received.members.insert(member.raft_id, (member, Instant::now()));
         }
@@ -74,7 +74,7 @@ impl Announcements {
     /// Returns the client addresses (`host:port`) of the members that announced themselves recently.
     pub(super) fn member_addrs(&self) -> Vec<String> {
         let received = self.received();
-        let recent = received.members.values().filter(|(_, at)| at.elapsed() < FORGET_AFTER);
+        let recent = received.members.values().filter(|(_, at)| at.elapsed() < EXPIRY);
         let urls = recent.map(|(member, _)| member.client_url.trim_end_matches('/'));
         urls.filter_map(|url| url.split_once("://")).map(|(_, addr)| addr.to_owned()).collect()
     }
@@ -86,10 +86,10 @@ impl Announcements {
         }
         let received = self.received();
         match &received.cluster {
-            Some((cluster_id, at)) if at.elapsed() < FORGET_AFTER => {
+            Some((cluster_id, at)) if at.elapsed() < EXPIRY => {
                 Err(PromiseError::AddressOfMember(cluster_id.clone()))
             }
-            _ if self.since.elapsed() < LISTEN => Err(PromiseError::Listening),
+            _ if self.since.elapsed() < LISTEN_PERIOD => Err(PromiseError::Listening),
             _ => Ok(()),
         }
     }

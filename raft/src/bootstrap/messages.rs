@@ -45,7 +45,7 @@ pub(crate) struct Hello {
     pub(crate) command_version: u32,
     /// Whether the requester is a member of the responder's cluster. Absent if the responder is not sure.
     #[serde(default, rename = "knows_you", skip_serializing_if = "Option::is_none")]
-    pub(crate) asker_is_member: Option<bool>,
+    pub(crate) requester_is_member: Option<bool>,
 }
 
 fn first_command_version() -> u32 {
@@ -67,7 +67,8 @@ impl Proposal {
         let proposer = self.members.get(&self.proposer);
         let (name, url) = proposer.map_or(("?", "?"), |peer| (peer.name.as_str(), peer.peer_url.as_str()));
         format!(
-            "promised to the control node {name} at {url}, which has neither founded its cluster nor released this node"
+            "accepted the bootstrap proposal of control node {name} at {url}; waiting for it to bootstrap the cluster \
+             or withdraw the proposal"
         )
     }
 }
@@ -84,7 +85,7 @@ pub(crate) struct ReleaseRequest {
 
 /// The proposer's response to a release request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ReleaseAnswer {
+pub(crate) struct ReleaseResponse {
     /// Whether the proposer guarantees never to start that proposal.
     pub(crate) released: bool,
 }
@@ -105,7 +106,7 @@ pub(crate) struct JoinRequest {
 /// The response to a [`JoinRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
-pub(crate) enum JoinAnswer {
+pub(crate) enum JoinResponse {
     /// The sender is a member.
     Joined { cluster_id: String },
     /// Redirects to the leader. `None` if no leader is known.
@@ -135,7 +136,7 @@ mod tests {
             settings: Opaque(Bytes::from_static(b"s")),
             disk_full: false,
             command_version: 2,
-            asker_is_member: Some(true),
+            requester_is_member: Some(true),
         };
         let golden = r#"{"member":{"name":"n1","raft_id":7,"client_url":"http://c","peer_url":"http://p"},"cluster_id":null,"bootstrap_expect":3,"settings":"cw==","disk_full":false,"command_version":2,"knows_you":true}"#;
         assert_eq!(serde_json::to_string(&hello).unwrap(), golden);

@@ -30,7 +30,7 @@ impl From<PromiseError> for BootstrapError {
         match error {
             PromiseError::Storage(why) => Self::Fatal(FatalError::Storage(why)),
             PromiseError::Listening => Self::Listening,
-            other => Self::Waiting(format!("this control node cannot found a cluster: {other}")),
+            other => Self::Waiting(format!("this control node cannot bootstrap a cluster: {other}")),
         }
     }
 }

@@ -29,31 +29,32 @@ use crate::types::Peer;
 /// Why a node refused to promise.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PromiseError {
-    #[error("it belongs to cluster {0}")]
+    #[error("the node already belongs to cluster {0}")]
     Member(String),
-    #[error("it is promised to the control node with raft id {0}")]
+    #[error("the node already accepted the bootstrap proposal of the control node with raft id {0}")]
     Promised(u64),
-    #[error("it gave this proposal up for another one")]
-    GivenUp,
-    #[error("it is asking a running cluster to take it in")]
+    #[error("the node withdrew this proposal in favor of another")]
+    Withdrawn,
+    #[error("the node is joining a running cluster")]
     Joining,
-    #[error("it listens whether a cluster runs that knows its address")]
+    #[error("the node is still checking whether a running cluster has a member at its address")]
     Listening,
     #[error(
-        "cluster {0} runs and has a member at this address, with another data directory: remove that member there (DELETE \
-         /v1/members/NAME); if nobody of that cluster is found then, name one of its control nodes with --seeds"
+        "cluster {0} is running and has a member at this address with a different data directory; remove that member \
+         (DELETE /v1/members/NAME), and if this node then does not find the cluster, pass one of the cluster's control \
+         nodes in --seeds"
     )]
     AddressOfMember(String),
-    #[error("it is not among the proposed members")]
-    NotMentioned,
-    #[error("its flags disagree: {}", .0.join(", "))]
+    #[error("the node is not among the proposed members")]
+    NotProposed,
+    #[error("the flags disagree: {}", .0.join(", "))]
     Settings(Vec<String>),
-    #[error("its directory cannot be written: {0}")]
+    #[error("cannot write to the data directory: {0}")]
     Storage(String),
 }
 
 /// The bootstrap state of a data directory: its promise and its cluster binding.
-pub(crate) struct Founding {
+pub(crate) struct BootstrapState {
     raft_id: u64,
     settings: Bytes,
     settings_diff: SettingsDiff,
@@ -78,17 +79,17 @@ struct Draft {
     /// The members that were asked for a promise.
     members: Option<BTreeMap<u64, Peer>>,
     /// The end of the backoff, during which other proposers go first.
-    yields_until: Option<Instant>,
+    backoff_until: Option<Instant>,
     /// The length of the next backoff.
-    next_yield: Duration,
+    next_backoff: Duration,
 }
 
-const FIRST_YIELD: Duration = Duration::from_secs(1);
-const LONGEST_YIELD: Duration = Duration::from_secs(60);
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 impl Draft {
     fn new(cluster_id: u128) -> Self {
-        Self { cluster_id, members: None, yields_until: None, next_yield: FIRST_YIELD }
+        Self { cluster_id, members: None, backoff_until: None, next_backoff: FIRST_BACKOFF }
     }
 
     fn cluster_id(&self) -> String {
@@ -101,18 +102,18 @@ impl Draft {
         self.members = None;
     }
 
-    fn give_up(&mut self) {
+    fn withdraw(&mut self) {
         self.replace();
-        self.yields_until = Some(Instant::now() + self.next_yield);
-        self.next_yield = (self.next_yield * 2).min(LONGEST_YIELD);
+        self.backoff_until = Some(Instant::now() + self.next_backoff);
+        self.next_backoff = (self.next_backoff * 2).min(MAX_BACKOFF);
     }
 
-    fn is_yielding(&self) -> bool {
-        self.yields_until.is_some_and(|until| Instant::now() < until)
+    fn is_backing_off(&self) -> bool {
+        self.backoff_until.is_some_and(|until| Instant::now() < until)
     }
 }
 
-impl Founding {
+impl BootstrapState {
     pub(crate) async fn open(
         raft_id: u64,
         settings: Bytes,
@@ -154,7 +155,7 @@ impl Founding {
             draft.replace();
         }
         draft.members = Some(members.clone());
-        (!draft.is_yielding()).then(|| Proposal {
+        (!draft.is_backing_off()).then(|| Proposal {
             cluster_id: draft.cluster_id(),
             proposer: self.raft_id,
             members,
@@ -177,7 +178,7 @@ impl Founding {
             return Err(PromiseError::Member(cluster_id));
         }
         if !proposal.members.contains_key(&self.raft_id) {
-            return Err(PromiseError::NotMentioned);
+            return Err(PromiseError::NotProposed);
         }
         let differences = self.differences(&proposal.settings.0);
         if !differences.is_empty() {
@@ -194,7 +195,7 @@ impl Founding {
             None => {}
         }
         if proposal.proposer == self.raft_id && proposal.cluster_id != state.draft.cluster_id() {
-            return Err(PromiseError::GivenUp);
+            return Err(PromiseError::Withdrawn);
         }
         let bytes =
             codec::encode("promise", &proposal).map_err(|error| PromiseError::Storage(error.to_string()))?;
@@ -212,7 +213,7 @@ impl Founding {
     }
 
     /// Handles a release request on the proposer. Returns true if the proposal is withdrawn and will never start.
-    pub(crate) async fn give_up(&self, request: &ReleaseRequest) -> bool {
+    pub(crate) async fn withdraw(&self, request: &ReleaseRequest) -> bool {
         let mut state = self.state.lock().await;
         if let Some(bound) = self.cluster_id() {
             return bound != request.cluster_id;
@@ -220,20 +221,20 @@ impl Founding {
         if request.cluster_id != state.draft.cluster_id() {
             return true;
         }
-        let gives_up = match state.promise.as_ref().map(|promise| promise.proposer) {
+        let withdraws = match state.promise.as_ref().map(|promise| promise.proposer) {
             Some(proposer) => proposer != self.raft_id,
             None => request.joining || request.rival.is_some_and(|rival| rival < self.raft_id),
         };
-        if gives_up {
-            state.draft.give_up();
+        if withdraws {
+            state.draft.withdraw();
         }
-        gives_up
+        withdraws
     }
 
     /// Forgets the promise to a withdrawn proposal, in memory only. After a crash the node reloads the promise and asks again.
-    pub(crate) async fn release(&self, given_up: &ReleaseRequest) {
+    pub(crate) async fn release(&self, withdrawn: &ReleaseRequest) {
         let mut state = self.state.lock().await;
-        if state.promise.take_if(|promise| promise.cluster_id == given_up.cluster_id).is_some() {
+        if state.promise.take_if(|promise| promise.cluster_id == withdrawn.cluster_id).is_some() {
             state.rival = None;
         }
     }
@@ -252,8 +253,8 @@ impl Founding {
         Ok(true)
     }
 
-    /// Starts joining a running cluster, and refuses promises until [`Founding::stop_joining`]. If an existing promise prevents
-    /// joining, returns that proposal, which may still start.
+    /// Starts joining a running cluster, and refuses promises until [`BootstrapState::stop_joining`]. If an existing promise
+    /// prevents joining, returns that proposal, which may still start.
     pub(crate) async fn begin_joining(&self) -> Option<Proposal> {
         let mut state = self.state.lock().await;
         let promise = state.promise.clone().filter(|_| self.cluster_id().is_none());

@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::transport::{Refusal, RpcKind};
 
-const HEAD_BYTES: usize = 9;
+const HEADER_BYTES: usize = 9;
 /// Responses are split into parts of this size, so that a large one doesn't block small ones.
 pub(super) const PART_BYTES: usize = 32 << 10;
 
@@ -23,7 +23,7 @@ const REFUSED: u8 = 3;
 
 /// A message from the side that opened the stream.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Question {
+pub(super) enum Request {
     Ping,
     /// An RPC. `kind` is `None` if only a newer build knows it.
     Call {
@@ -35,7 +35,7 @@ pub(super) enum Question {
 
 /// A message from the side that accepted the stream.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum Response {
     Pong,
     Part { number: u64, part: Bytes },
     Last { number: u64, part: Bytes },
@@ -43,15 +43,15 @@ pub(super) enum Answer {
 }
 
 fn message(what: u8, number: u64, rest: &[u8]) -> Bytes {
-    let mut out = BytesMut::with_capacity(HEAD_BYTES + rest.len());
+    let mut out = BytesMut::with_capacity(HEADER_BYTES + rest.len());
     out.put_u8(what);
     out.put_u64_le(number);
     out.put_slice(rest);
     out.freeze()
 }
 
-fn take_head(message: &mut Bytes) -> Option<(u8, u64)> {
-    (message.len() >= HEAD_BYTES).then(|| (message.get_u8(), message.get_u64_le()))
+fn take_header(message: &mut Bytes) -> Option<(u8, u64)> {
+    (message.len() >= HEADER_BYTES).then(|| (message.get_u8(), message.get_u64_le()))
 }
 
 pub(super) fn ping() -> Bytes {
@@ -78,41 +78,41 @@ fn code(kind: RpcKind) -> Option<u8> {
     }
 }
 
-pub(super) fn question(kind: RpcKind, number: u64, body: &[u8]) -> Option<Bytes> {
+pub(super) fn encode_request(kind: RpcKind, number: u64, body: &[u8]) -> Option<Bytes> {
     Some(message(code(kind)?, number, body))
 }
 
-pub(super) fn read_question(mut message: Bytes) -> Option<Question> {
-    let (what, number) = take_head(&mut message)?;
+pub(super) fn decode_request(mut message: Bytes) -> Option<Request> {
+    let (what, number) = take_header(&mut message)?;
     let kind = match what {
-        PING => return Some(Question::Ping),
+        PING => return Some(Request::Ping),
         APP => Some(RpcKind::App),
         READ_INDEX => Some(RpcKind::ReadIndex),
         APPEND => Some(RpcKind::Append),
         _ => None,
     };
-    Some(Question::Call { number, kind, body: message })
+    Some(Request::Call { number, kind, body: message })
 }
 
-pub(super) fn answer(answer: &Answer) -> Bytes {
-    match answer {
-        Answer::Pong => message(PONG, 0, b""),
-        Answer::Part { number, part } => message(PART, *number, part),
-        Answer::Last { number, part } => message(LAST, *number, part),
-        Answer::Refused { number, refusal } => {
+pub(super) fn encode_response(response: &Response) -> Bytes {
+    match response {
+        Response::Pong => message(PONG, 0, b""),
+        Response::Part { number, part } => message(PART, *number, part),
+        Response::Last { number, part } => message(LAST, *number, part),
+        Response::Refused { number, refusal } => {
             // The caller can't parse an empty body, and treats it as no response.
             message(REFUSED, *number, &serde_json::to_vec(refusal).unwrap_or_default())
         }
     }
 }
 
-pub(super) fn read_answer(mut message: Bytes) -> Option<Answer> {
-    let (what, number) = take_head(&mut message)?;
+pub(super) fn decode_response(mut message: Bytes) -> Option<Response> {
+    let (what, number) = take_header(&mut message)?;
     match what {
-        PONG => Some(Answer::Pong),
-        PART => Some(Answer::Part { number, part: message }),
-        LAST => Some(Answer::Last { number, part: message }),
-        REFUSED => Some(Answer::Refused { number, refusal: serde_json::from_slice(&message).ok()? }),
+        PONG => Some(Response::Pong),
+        PART => Some(Response::Part { number, part: message }),
+        LAST => Some(Response::Last { number, part: message }),
+        REFUSED => Some(Response::Refused { number, refusal: serde_json::from_slice(&message).ok()? }),
         _ => None,
     }
 }
@@ -123,44 +123,47 @@ mod tests {
 
     #[test]
     fn wire_format_is_stable() {
-        assert_eq!(question(RpcKind::App, 0x0102, b"x").unwrap(), &[1, 2, 1, 0, 0, 0, 0, 0, 0, b'x'][..]);
-        assert_eq!(question(RpcKind::ReadIndex, 1, b"").unwrap(), &[2, 1, 0, 0, 0, 0, 0, 0, 0][..]);
-        assert_eq!(question(RpcKind::Append, 1, b"").unwrap(), &[3, 1, 0, 0, 0, 0, 0, 0, 0][..]);
+        assert_eq!(
+            encode_request(RpcKind::App, 0x0102, b"x").unwrap(),
+            &[1, 2, 1, 0, 0, 0, 0, 0, 0, b'x'][..]
+        );
+        assert_eq!(encode_request(RpcKind::ReadIndex, 1, b"").unwrap(), &[2, 1, 0, 0, 0, 0, 0, 0, 0][..]);
+        assert_eq!(encode_request(RpcKind::Append, 1, b"").unwrap(), &[3, 1, 0, 0, 0, 0, 0, 0, 0][..]);
         assert_eq!(ping(), &[0; 9][..]);
-        assert_eq!(question(RpcKind::Vote, 1, b""), None);
-        let refused = Answer::Refused { number: 3, refusal: Refusal::WrongNode };
+        assert_eq!(encode_request(RpcKind::Vote, 1, b""), None);
+        let refused = Response::Refused { number: 3, refusal: Refusal::WrongNode };
         let bytes = [&[3, 3, 0, 0, 0, 0, 0, 0, 0][..], br#"{"code":"wrong_node"}"#].concat();
-        assert_eq!(answer(&refused), &bytes[..]);
+        assert_eq!(encode_response(&refused), &bytes[..]);
         for (what, code) in [
-            (Answer::Pong, 0),
-            (Answer::Part { number: 0, part: Bytes::new() }, 1),
-            (Answer::Last { number: 0, part: Bytes::new() }, 2),
+            (Response::Pong, 0),
+            (Response::Part { number: 0, part: Bytes::new() }, 1),
+            (Response::Last { number: 0, part: Bytes::new() }, 2),
         ] {
-            assert_eq!(answer(&what), &[code, 0, 0, 0, 0, 0, 0, 0, 0][..]);
+            assert_eq!(encode_response(&what), &[code, 0, 0, 0, 0, 0, 0, 0, 0][..]);
         }
     }
 
     #[test]
     fn messages_round_trip_and_malformed_ones_are_rejected() {
-        let asked = question(RpcKind::App, 7, b"body").unwrap();
+        let encoded = encode_request(RpcKind::App, 7, b"body").unwrap();
         let body = Bytes::from_static(b"body");
-        let call = Question::Call { number: 7, kind: Some(RpcKind::App), body: body.clone() };
-        assert_eq!(read_question(asked), Some(call));
-        assert_eq!(read_question(ping()), Some(Question::Ping));
+        let call = Request::Call { number: 7, kind: Some(RpcKind::App), body: body.clone() };
+        assert_eq!(decode_request(encoded), Some(call));
+        assert_eq!(decode_request(ping()), Some(Request::Ping));
         let newer = message(9, 7, b"body");
         assert_eq!(
-            read_question(newer.clone()),
-            Some(Question::Call { number: 7, kind: None, body: body.clone() })
+            decode_request(newer.clone()),
+            Some(Request::Call { number: 7, kind: None, body: body.clone() })
         );
-        assert_eq!(read_answer(newer), None);
-        assert_eq!(read_question(Bytes::from_static(&[1; 8])), None);
+        assert_eq!(decode_response(newer), None);
+        assert_eq!(decode_request(Bytes::from_static(&[1; 8])), None);
         for message in [
-            Answer::Pong,
-            Answer::Part { number: 7, part: body.clone() },
-            Answer::Last { number: 7, part: body },
-            Answer::Refused { number: 7, refusal: Refusal::Unable("why".to_owned()) },
+            Response::Pong,
+            Response::Part { number: 7, part: body.clone() },
+            Response::Last { number: 7, part: body },
+            Response::Refused { number: 7, refusal: Refusal::Unable("why".to_owned()) },
         ] {
-            assert_eq!(read_answer(answer(&message)), Some(message));
+            assert_eq!(decode_response(encode_response(&message)), Some(message));
         }
     }
 }

@@ -4,33 +4,33 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use tokio::sync::watch;
 
-use super::message::{Answer, PART_BYTES};
+use super::message::{PART_BYTES, Response};
 use super::*;
 use crate::http::HttpTransport;
 use crate::memory::MemoryNetwork;
 use crate::transport::{Listening, Messages, PeerHandler, Refusal};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How the peer treats a multiplexed stream.
 #[derive(Clone, Copy, PartialEq)]
-enum Manner {
+enum Behavior {
     Serves,
     /// Refuses it, like a build that doesn't support such streams.
     Refuses,
     /// Never accepts it.
-    Hesitates,
+    NeverAccepts,
     /// Accepts it, and never responds.
     Silent,
     /// Accepts it, and never reads, so requests are not even written.
-    Deaf,
+    NeverReads,
 }
 
 /// A peer that answers "wait" once released, answers "large" with a large body, and echoes anything else.
 struct Peer {
     name: &'static str,
     scope: Arc<Scope>,
-    manner: watch::Sender<Manner>,
+    behavior: watch::Sender<Behavior>,
     opened: AtomicUsize,
     begun: Arc<watch::Sender<usize>>,
     released: Arc<watch::Sender<bool>>,
@@ -41,16 +41,16 @@ impl Peer {
         Arc::new(Self {
             name,
             scope: Scope::new(None),
-            manner: watch::Sender::new(Manner::Serves),
+            behavior: watch::Sender::new(Behavior::Serves),
             opened: AtomicUsize::new(0),
             begun: Arc::default(),
             released: Arc::default(),
         })
     }
 
-    async fn has_begun(&self, count: usize) {
+    async fn wait_for_calls(&self, count: usize) {
         let mut begun = self.begun.subscribe();
-        tokio::time::timeout(SOON, begun.wait_for(|begun| *begun >= count)).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, begun.wait_for(|begun| *begun >= count)).await.unwrap().unwrap();
     }
 
     fn serve(&self, lane: Lane, messages: Messages) -> Messages {
@@ -95,16 +95,16 @@ impl PeerHandler for Peer {
             return Err(Refusal::WrongNode);
         }
         let lane = if kind == RpcKind::AppStream { Lane::App } else { Lane::Urgent };
-        let manner = *self.manner.borrow();
-        match manner {
-            Manner::Serves => Ok(self.serve(lane, messages)),
-            Manner::Refuses => Err(Refusal::Malformed("an unknown kind of message".to_owned())),
-            Manner::Hesitates => std::future::pending().await,
-            Manner::Silent => {
+        let behavior = *self.behavior.borrow();
+        match behavior {
+            Behavior::Serves => Ok(self.serve(lane, messages)),
+            Behavior::Refuses => Err(Refusal::Malformed("unknown message kind".to_owned())),
+            Behavior::NeverAccepts => std::future::pending().await,
+            Behavior::Silent => {
                 self.scope.spawn(messages.for_each(|_| std::future::ready(())));
                 Ok(futures::stream::pending().boxed())
             }
-            Manner::Deaf => {
+            Behavior::NeverReads => {
                 drop(messages);
                 Ok(futures::stream::pending().boxed())
             }
@@ -138,7 +138,7 @@ impl Pair {
         [Self::in_memory().await, Self::over(Arc::new(HttpTransport::new().unwrap())).await]
     }
 
-    async fn ask_of(
+    async fn call_to(
         &self,
         to: u64,
         kind: RpcKind,
@@ -146,12 +146,12 @@ impl Pair {
         timeout: Duration,
     ) -> Result<String, TransportError> {
         let envelope = Envelope { from: 1, to: Some(to), cluster_id: None };
-        let asked = self.calls.ask(to, &self.url, kind, envelope, Bytes::copy_from_slice(body), timeout);
-        asked.await.map(|answer| String::from_utf8_lossy(&answer).into_owned())
+        let sent = self.calls.call(to, &self.url, kind, envelope, Bytes::copy_from_slice(body), timeout);
+        sent.await.map(|response| String::from_utf8_lossy(&response).into_owned())
     }
 
-    async fn ask(&self, body: &str, timeout: Duration) -> Result<String, TransportError> {
-        self.ask_of(2, RpcKind::App, body.as_bytes(), timeout).await
+    async fn call(&self, body: &str, timeout: Duration) -> Result<String, TransportError> {
+        self.call_to(2, RpcKind::App, body.as_bytes(), timeout).await
     }
 
     fn opened(&self) -> usize {
@@ -159,22 +159,22 @@ impl Pair {
     }
 }
 
-fn is_unreachable(answered: &Result<String, TransportError>) -> bool {
-    matches!(answered, Err(TransportError::Unreachable { .. }))
+fn is_unreachable(result: &Result<String, TransportError>) -> bool {
+    matches!(result, Err(TransportError::Unreachable { .. }))
 }
 
-fn is_no_answer(answered: &Result<String, TransportError>) -> bool {
-    matches!(answered, Err(TransportError::NoAnswer { .. }))
+fn is_no_response(result: &Result<String, TransportError>) -> bool {
+    matches!(result, Err(TransportError::NoAnswer { .. }))
 }
 
 #[tokio::test]
 async fn calls_share_one_stream_and_complete_in_any_order() {
     for pair in Pair::both().await {
-        let waiting = pair.ask("wait", SOON);
+        let waiting = pair.call("wait", TIMEOUT);
         let others = async {
-            pair.peer.has_begun(1).await;
+            pair.peer.wait_for_calls(1).await;
             for body in ["a", "", "c"] {
-                assert_eq!(pair.ask(body, SOON).await.unwrap(), format!("one app {body}"));
+                assert_eq!(pair.call(body, TIMEOUT).await.unwrap(), format!("one app {body}"));
             }
             pair.peer.released.send_replace(true);
         };
@@ -187,12 +187,12 @@ async fn calls_share_one_stream_and_complete_in_any_order() {
 #[tokio::test]
 async fn refused_call_does_not_affect_others() {
     for pair in Pair::both().await {
-        let refused = pair.ask("refuse", SOON).await;
+        let refused = pair.call("refuse", TIMEOUT).await;
         assert!(
             matches!(&refused, Err(TransportError::Refused { refusal: Refusal::Unable(why), .. }) if why == "not now"),
             "{refused:?}"
         );
-        assert_eq!(pair.ask("a", SOON).await.unwrap(), "one app a");
+        assert_eq!(pair.call("a", TIMEOUT).await.unwrap(), "one app a");
         assert_eq!(pair.opened(), 1);
     }
 }
@@ -202,13 +202,13 @@ async fn broken_stream_leaves_written_calls_unknown() {
     for mut pair in Pair::both().await {
         let listening = pair.listening.take();
         let cut = async {
-            pair.peer.has_begun(1).await;
+            pair.peer.wait_for_calls(1).await;
             drop(listening);
         };
-        let (waited, ()) = tokio::join!(pair.ask("wait", SOON), cut);
-        assert!(is_no_answer(&waited), "{waited:?}");
+        let (waited, ()) = tokio::join!(pair.call("wait", TIMEOUT), cut);
+        assert!(is_no_response(&waited), "{waited:?}");
         // The listener is gone.
-        let after = pair.ask("a", SOON).await;
+        let after = pair.call("a", TIMEOUT).await;
         assert!(is_unreachable(&after), "{after:?}");
     }
 }
@@ -216,7 +216,7 @@ async fn broken_stream_leaves_written_calls_unknown() {
 #[tokio::test]
 async fn refused_stream_fails_its_calls_with_the_reason() {
     for pair in Pair::both().await {
-        let refused = pair.ask_of(13, RpcKind::App, b"a", SOON).await;
+        let refused = pair.call_to(13, RpcKind::App, b"a", TIMEOUT).await;
         assert!(
             matches!(refused, Err(TransportError::Refused { refusal: Refusal::WrongNode, .. })),
             "{refused:?}"
@@ -228,11 +228,11 @@ async fn refused_stream_fails_its_calls_with_the_reason() {
 #[tokio::test]
 async fn unwritten_call_is_unreachable_and_never_delivered() {
     for pair in Pair::both().await {
-        pair.peer.manner.send_replace(Manner::Hesitates);
-        let late = pair.ask("a", Duration::from_millis(100)).await;
+        pair.peer.behavior.send_replace(Behavior::NeverAccepts);
+        let late = pair.call("a", Duration::from_millis(100)).await;
         assert!(is_unreachable(&late), "{late:?}");
-        pair.peer.manner.send_replace(Manner::Serves);
-        assert_eq!(pair.ask("b", SOON).await.unwrap(), "one app b");
+        pair.peer.behavior.send_replace(Behavior::Serves);
+        assert_eq!(pair.call("b", TIMEOUT).await.unwrap(), "one app b");
         assert_eq!(*pair.peer.begun.borrow(), 1);
     }
 }
@@ -240,12 +240,12 @@ async fn unwritten_call_is_unreachable_and_never_delivered() {
 #[tokio::test]
 async fn older_build_gets_separate_requests() {
     for pair in Pair::both().await {
-        pair.peer.manner.send_replace(Manner::Refuses);
+        pair.peer.behavior.send_replace(Behavior::Refuses);
         for _ in 0..3 {
-            assert_eq!(pair.ask("abc", SOON).await.unwrap(), "one rpc app of 3");
+            assert_eq!(pair.call("abc", TIMEOUT).await.unwrap(), "one rpc app of 3");
         }
-        assert_eq!(pair.opened(), 1, "it is not asked each time");
-        let refused = pair.ask_of(13, RpcKind::App, b"a", SOON).await;
+        assert_eq!(pair.opened(), 1, "the stream is not retried for each call");
+        let refused = pair.call_to(13, RpcKind::App, b"a", TIMEOUT).await;
         assert!(
             matches!(refused, Err(TransportError::Refused { refusal: Refusal::WrongNode, .. })),
             "{refused:?}"
@@ -256,22 +256,22 @@ async fn older_build_gets_separate_requests() {
 #[tokio::test(start_paused = true)]
 async fn upgraded_peer_gets_a_stream() {
     let pair = Pair::in_memory().await;
-    pair.peer.manner.send_replace(Manner::Refuses);
-    assert_eq!(pair.ask("abc", SOON).await.unwrap(), "one rpc app of 3");
-    pair.peer.manner.send_replace(Manner::Serves);
-    tokio::time::advance(UNKNOWN_FOR).await;
-    assert_eq!(pair.ask("abc", SOON).await.unwrap(), "one app abc");
+    pair.peer.behavior.send_replace(Behavior::Refuses);
+    assert_eq!(pair.call("abc", TIMEOUT).await.unwrap(), "one rpc app of 3");
+    pair.peer.behavior.send_replace(Behavior::Serves);
+    tokio::time::advance(UNSUPPORTED_RETRY).await;
+    assert_eq!(pair.call("abc", TIMEOUT).await.unwrap(), "one app abc");
 }
 
 #[tokio::test]
 async fn timed_out_call_does_not_affect_others() {
     for pair in Pair::both().await {
-        assert_eq!(pair.ask("open", SOON).await.unwrap(), "one app open");
-        let late = pair.ask("wait", Duration::from_millis(500)).await;
-        assert!(is_no_answer(&late), "{late:?}");
+        assert_eq!(pair.call("open", TIMEOUT).await.unwrap(), "one app open");
+        let late = pair.call("wait", Duration::from_millis(500)).await;
+        assert!(is_no_response(&late), "{late:?}");
         pair.peer.released.send_replace(true);
         for body in ["a", "b"] {
-            assert_eq!(pair.ask(body, SOON).await.unwrap(), format!("one app {body}"));
+            assert_eq!(pair.call(body, TIMEOUT).await.unwrap(), format!("one app {body}"));
         }
         assert_eq!(pair.opened(), 1);
     }
@@ -281,60 +281,60 @@ async fn timed_out_call_does_not_affect_others() {
 #[tokio::test]
 async fn timed_out_urgent_call_keeps_stream_open() {
     for pair in Pair::both().await {
-        assert_eq!(pair.ask_of(2, RpcKind::Append, b"open", SOON).await.unwrap(), "one append open");
-        let late = pair.ask_of(2, RpcKind::Append, b"wait", Duration::from_millis(50)).await;
-        assert!(is_no_answer(&late), "{late:?}");
+        assert_eq!(pair.call_to(2, RpcKind::Append, b"open", TIMEOUT).await.unwrap(), "one append open");
+        let late = pair.call_to(2, RpcKind::Append, b"wait", Duration::from_millis(50)).await;
+        assert!(is_no_response(&late), "{late:?}");
         pair.peer.released.send_replace(true);
-        let answer = pair.ask_of(2, RpcKind::Append, b"b", SOON).await.unwrap();
-        assert_eq!(answer, "one append b");
+        let response = pair.call_to(2, RpcKind::Append, b"b", TIMEOUT).await.unwrap();
+        assert_eq!(response, "one append b");
         assert_eq!(pair.opened(), 1);
     }
 }
 
-async fn an_urgent_conversation_is_begun_anew_after_one(manner: Manner) {
+async fn assert_urgent_stream_is_reopened(behavior: Behavior) {
     for pair in Pair::both().await {
-        pair.peer.manner.send_replace(manner);
+        pair.peer.behavior.send_replace(behavior);
         while pair.opened() == 0 {
-            let late = pair.ask_of(2, RpcKind::Append, b"a", Duration::from_millis(200)).await;
+            let late = pair.call_to(2, RpcKind::Append, b"a", Duration::from_millis(200)).await;
             assert!(late.is_err(), "{late:?}");
         }
-        pair.peer.manner.send_replace(Manner::Serves);
+        pair.peer.behavior.send_replace(Behavior::Serves);
         let begun = Instant::now();
-        let answer = loop {
-            match pair.ask_of(2, RpcKind::Append, b"b", Duration::from_millis(100)).await {
-                Ok(answer) => break answer,
+        let response = loop {
+            match pair.call_to(2, RpcKind::Append, b"b", Duration::from_millis(100)).await {
+                Ok(response) => break response,
                 Err(error) => assert!(begun.elapsed() < Duration::from_secs(30), "{error:?}"),
             }
         };
-        assert_eq!(answer, "one append b");
+        assert_eq!(response, "one append b");
         assert_eq!(pair.opened(), 2);
     }
 }
 
 #[tokio::test]
 async fn silent_urgent_stream_is_reopened_despite_short_timeouts() {
-    an_urgent_conversation_is_begun_anew_after_one(Manner::Silent).await;
+    assert_urgent_stream_is_reopened(Behavior::Silent).await;
 }
 
 /// Queued calls must count as outstanding. Otherwise heartbeats and read-index requests would wait forever to be written.
 #[tokio::test]
 async fn unread_stream_is_reopened() {
-    an_urgent_conversation_is_begun_anew_after_one(Manner::Deaf).await;
+    assert_urgent_stream_is_reopened(Behavior::NeverReads).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn silent_peer_times_out_but_slow_peer_does_not() {
     let pair = Pair::in_memory().await;
-    pair.peer.manner.send_replace(Manner::Silent);
+    pair.peer.behavior.send_replace(Behavior::Silent);
     let begun = Instant::now();
-    let given_up = pair.ask("a", Duration::from_secs(60)).await;
-    assert!(is_no_answer(&given_up) && begun.elapsed() < Duration::from_secs(10), "{given_up:?}");
-    pair.peer.manner.send_replace(Manner::Serves);
+    let given_up = pair.call("a", Duration::from_secs(60)).await;
+    assert!(is_no_response(&given_up) && begun.elapsed() < Duration::from_secs(10), "{given_up:?}");
+    pair.peer.behavior.send_replace(Behavior::Serves);
     let released = async {
         tokio::time::sleep(Duration::from_secs(30)).await;
         pair.peer.released.send_replace(true);
     };
-    let (waited, ()) = tokio::join!(pair.ask("wait", Duration::from_secs(60)), released);
+    let (waited, ()) = tokio::join!(pair.call("wait", Duration::from_secs(60)), released);
     assert_eq!(waited.unwrap(), "one app wait");
 }
 
@@ -346,29 +346,29 @@ async fn calls_follow_address_change() {
         let listening = pair.transport.listen(addr, other.clone()).await.unwrap();
         let old = pair.url.clone();
         let envelope = Envelope { from: 1, to: Some(2), cluster_id: None };
-        let moved = pair.calls.ask(2, &old, RpcKind::App, envelope, Bytes::from_static(b"wait"), SOON);
+        let moved = pair.calls.call(2, &old, RpcKind::App, envelope, Bytes::from_static(b"wait"), TIMEOUT);
         let mut moved = Box::pin(moved);
         assert!(futures::poll!(&mut moved).is_pending());
         let peer = pair.peer.clone();
-        let (waited, answer) = {
-            let begun = peer.has_begun(1);
+        let (waited, response) = {
+            let begun = peer.wait_for_calls(1);
             tokio::select! {
                 () = begun => {}
                 early = &mut moved => panic!("{early:?}"),
             }
             let envelope = Envelope { from: 1, to: Some(2), cluster_id: None };
             let url = format!("http://{}", listening.addr);
-            let there = pair.calls.ask(2, &url, RpcKind::App, envelope, Bytes::from_static(b"a"), SOON);
+            let there = pair.calls.call(2, &url, RpcKind::App, envelope, Bytes::from_static(b"a"), TIMEOUT);
             let there = async {
-                let answer = there.await;
+                let response = there.await;
                 peer.released.send_replace(true);
-                answer
+                response
             };
             tokio::join!(moved, there)
         };
         // The call sent to the old address is still answered there.
         assert_eq!(waited.unwrap(), "one app wait");
-        assert_eq!(answer.unwrap(), "other app a");
+        assert_eq!(response.unwrap(), "other app a");
         drop(pair.listening.take());
     }
 }
@@ -376,9 +376,9 @@ async fn calls_follow_address_change() {
 #[tokio::test]
 async fn large_request_is_sent_separately() {
     for pair in Pair::both().await {
-        let body = vec![b'x'; QUESTION_LIMIT_BYTES + 1];
-        let answer = pair.ask_of(2, RpcKind::App, &body, SOON).await.unwrap();
-        assert_eq!(answer, format!("one rpc app of {}", body.len()));
+        let body = vec![b'x'; REQUEST_LIMIT_BYTES + 1];
+        let response = pair.call_to(2, RpcKind::App, &body, TIMEOUT).await.unwrap();
+        assert_eq!(response, format!("one rpc app of {}", body.len()));
         assert_eq!(pair.opened(), 0);
     }
 }
@@ -387,77 +387,82 @@ async fn large_request_is_sent_separately() {
 async fn large_response_arrives_intact_without_blocking_small_ones() {
     for pair in Pair::both().await {
         let envelope = Envelope { from: 1, to: Some(2), cluster_id: None };
-        let asked = pair.calls.ask(2, &pair.url, RpcKind::App, envelope, Bytes::from_static(b"large"), SOON);
-        let (answer, small) = tokio::join!(asked, pair.ask("a", SOON));
-        assert_eq!(answer.unwrap(), large());
+        let sent =
+            pair.calls.call(2, &pair.url, RpcKind::App, envelope, Bytes::from_static(b"large"), TIMEOUT);
+        let (response, small) = tokio::join!(sent, pair.call("a", TIMEOUT));
+        assert_eq!(response.unwrap(), large());
         assert_eq!(small.unwrap(), "one app a");
     }
     let peer = Peer::new("one");
-    let question = |number, body: &[u8]| Ok(message::question(RpcKind::App, number, body).unwrap());
-    let questions = futures::stream::iter([question(1, b"large"), question(2, b"a")]);
-    let answers = peer.serve(Lane::App, questions.chain(futures::stream::pending()).boxed());
-    peer.has_begun(2).await;
-    let answers = answers.map(|answer| message::read_answer(answer.unwrap()).unwrap());
+    let request = |number, body: &[u8]| Ok(message::encode_request(RpcKind::App, number, body).unwrap());
+    let requests = futures::stream::iter([request(1, b"large"), request(2, b"a")]);
+    let responses = peer.serve(Lane::App, requests.chain(futures::stream::pending()).boxed());
+    peer.wait_for_calls(2).await;
+    let responses = responses.map(|response| message::decode_response(response.unwrap()).unwrap());
     let last: Vec<_> =
-        answers.filter(|a| std::future::ready(matches!(a, Answer::Last { .. }))).take(2).collect().await;
-    assert!(matches!(last[..], [Answer::Last { number: 2, .. }, Answer::Last { number: 1, .. }]), "{last:?}");
+        responses.filter(|a| std::future::ready(matches!(a, Response::Last { .. }))).take(2).collect().await;
+    assert!(
+        matches!(last[..], [Response::Last { number: 2, .. }, Response::Last { number: 1, .. }]),
+        "{last:?}"
+    );
 }
 
 #[tokio::test]
 async fn calls_over_limit_wait_and_time_out_as_unreachable() {
     let pair = Pair::in_memory().await;
-    let waiting = futures::future::join_all((0..CALLS_AT_ONCE).map(|_| pair.ask("wait", SOON)));
+    let waiting = futures::future::join_all((0..MAX_CALLS_IN_FLIGHT).map(|_| pair.call("wait", TIMEOUT)));
     let beyond = async {
-        pair.peer.has_begun(CALLS_AT_ONCE).await;
-        let beyond = pair.ask("a", Duration::from_millis(50)).await;
+        pair.peer.wait_for_calls(MAX_CALLS_IN_FLIGHT).await;
+        let beyond = pair.call("a", Duration::from_millis(50)).await;
         pair.peer.released.send_replace(true);
         beyond
     };
     let (waited, beyond) = tokio::join!(waiting, beyond);
     assert!(is_unreachable(&beyond), "{beyond:?}");
-    assert!(waited.iter().all(|answer| answer.as_deref().ok() == Some("one app wait")));
-    assert_eq!(pair.ask("a", SOON).await.unwrap(), "one app a");
-    assert_eq!(*pair.peer.begun.borrow(), CALLS_AT_ONCE + 1);
+    assert!(waited.iter().all(|response| response.as_deref().ok() == Some("one app wait")));
+    assert_eq!(pair.call("a", TIMEOUT).await.unwrap(), "one app a");
+    assert_eq!(*pair.peer.begun.borrow(), MAX_CALLS_IN_FLIGHT + 1);
 }
 
 #[tokio::test]
 async fn server_limits_calls_in_flight() {
     let peer = Peer::new("one");
-    let question = |number| message::question(RpcKind::App, number, b"wait").unwrap();
-    let asked = Arc::new(AtomicUsize::new(0));
-    let counted = asked.clone();
-    let questions = futures::stream::iter(1_u64..).map(move |number| {
+    let request = |number| message::encode_request(RpcKind::App, number, b"wait").unwrap();
+    let sent = Arc::new(AtomicUsize::new(0));
+    let counted = sent.clone();
+    let requests = futures::stream::iter(1_u64..).map(move |number| {
         counted.fetch_add(1, Ordering::SeqCst);
-        Ok(question(number))
+        Ok(request(number))
     });
-    let answers = peer.serve(Lane::App, questions.boxed());
-    peer.has_begun(CALLS_AT_ONCE).await;
+    let responses = peer.serve(Lane::App, requests.boxed());
+    peer.wait_for_calls(MAX_CALLS_IN_FLIGHT).await;
     // One more request is read, and waits for a permit.
-    while asked.load(Ordering::SeqCst) <= CALLS_AT_ONCE {
+    while sent.load(Ordering::SeqCst) <= MAX_CALLS_IN_FLIGHT {
         tokio::task::yield_now().await;
     }
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
-    assert_eq!((asked.load(Ordering::SeqCst), *peer.begun.borrow()), (CALLS_AT_ONCE + 1, CALLS_AT_ONCE));
-    drop(answers);
+    assert_eq!(
+        (sent.load(Ordering::SeqCst), *peer.begun.borrow()),
+        (MAX_CALLS_IN_FLIGHT + 1, MAX_CALLS_IN_FLIGHT)
+    );
+    drop(responses);
 }
 
 #[tokio::test]
 async fn unknown_kind_is_refused_without_closing_stream() {
     let peer = Peer::new("one");
     let newer = Bytes::from_static(&[9, 1, 0, 0, 0, 0, 0, 0, 0]);
-    let other_lane = message::question(RpcKind::Append, 2, b"").unwrap();
-    let known = message::question(RpcKind::App, 3, b"a").unwrap();
-    let questions =
+    let other_lane = message::encode_request(RpcKind::Append, 2, b"").unwrap();
+    let known = message::encode_request(RpcKind::App, 3, b"a").unwrap();
+    let requests =
         futures::stream::iter([newer, other_lane, known].map(Ok)).chain(futures::stream::pending());
-    let answers = peer.serve(Lane::App, questions.boxed()).take(3);
-    let answers: Vec<_> =
-        answers.map(|answer| message::read_answer(answer.unwrap()).unwrap()).collect().await;
-    let refused = |number| Answer::Refused {
-        number,
-        refusal: Refusal::Malformed("an unknown kind of message".to_owned()),
-    };
-    let answered = Answer::Last { number: 3, part: Bytes::from_static(b"one app a") };
-    assert_eq!(answers, [refused(1), refused(2), answered]);
+    let responses = peer.serve(Lane::App, requests.boxed()).take(3);
+    let responses: Vec<_> =
+        responses.map(|response| message::decode_response(response.unwrap()).unwrap()).collect().await;
+    let refused =
+        |number| Response::Refused { number, refusal: Refusal::Malformed("unknown message kind".to_owned()) };
+    let result = Response::Last { number: 3, part: Bytes::from_static(b"one app a") };
+    assert_eq!(responses, [refused(1), refused(2), result]);
 }

@@ -40,7 +40,7 @@ fn any_vote() -> VoteRequest<TypeConfig> {
 }
 
 /// Asserts that calls on a stopped core return openraft's fatal error instead of panicking.
-async fn assert_ended(consensus: &Consensus) {
+async fn assert_stopped(consensus: &Consensus) {
     let read = consensus.get_read_linearizer(ReadPolicy::ReadIndex).await;
     assert!(matches!(read, Err(RaftError::Fatal(_))), "{:?}", read.map(drop));
     let voted = consensus.vote(any_vote()).await;
@@ -50,19 +50,19 @@ async fn assert_ended(consensus: &Consensus) {
 
 /// Blocks the core's task from exiting after its failure is visible, until the test drops the channel's sender.
 #[derive(Debug)]
-struct HoldsTheEnd {
+struct ExitBlocker {
     ending: Mutex<Option<oneshot::Sender<()>>>,
-    goes_on: Mutex<mpsc::Receiver<()>>,
+    resumed: Mutex<mpsc::Receiver<()>>,
 }
 
-impl Drop for HoldsTheEnd {
+impl Drop for ExitBlocker {
     fn drop(&mut self) {
         self.ending.get_mut().unwrap().take().unwrap().send(()).ok();
-        self.goes_on.get_mut().unwrap().recv().unwrap_err();
+        self.resumed.get_mut().unwrap().recv().unwrap_err();
     }
 }
 
-impl MetricsRecorder for HoldsTheEnd {
+impl MetricsRecorder for ExitBlocker {
     fn record_apply_batch(&self, _: u64) {}
     fn record_append_batch(&self, _: u64) {}
     fn record_write_batch(&self, _: u64) {}
@@ -81,19 +81,19 @@ impl MetricsRecorder for HoldsTheEnd {
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn call_dropped_while_core_fails_does_not_break_later_calls() {
     let Started { consensus, disk, .. } = start().await;
-    let ((ending, mut ends), (go_on, goes_on)) = (oneshot::channel(), mpsc::channel());
-    let holds = HoldsTheEnd { ending: Mutex::new(Some(ending)), goes_on: Mutex::new(goes_on) };
+    let ((ending, mut ends), (resume, resumed)) = (oneshot::channel(), mpsc::channel());
+    let holds = ExitBlocker { ending: Mutex::new(Some(ending)), resumed: Mutex::new(resumed) };
     consensus.raft.set_metrics_recorder(Some(Arc::new(holds))).await.unwrap();
     disk.fail_writes();
     let mut dropped = Box::pin(consensus.vote(any_vote()));
     tokio::select! {
-        answer = &mut dropped => panic!("the core has not ended: {answer:?}"),
+        response = &mut dropped => panic!("the core has not ended: {response:?}"),
         ending = &mut ends => ending.unwrap(),
     }
     assert!(futures::poll!(&mut dropped).is_pending(), "it waits for the end");
     drop(dropped);
-    drop(go_on);
-    assert_ended(&consensus).await;
+    drop(resume);
+    assert_stopped(&consensus).await;
 }
 
 /// This happens when the disk hangs during shutdown.
@@ -110,5 +110,5 @@ async fn cancelled_shutdown_does_not_break_later_calls() {
     drop(end);
     scope.end();
     assert!(matches!(voting.await, Err(RaftError::Fatal(_))));
-    assert_ended(&consensus).await;
+    assert_stopped(&consensus).await;
 }

@@ -65,8 +65,8 @@ pub(super) fn frames<E: Send + 'static>(
 ) -> BoxStream<'static, Result<Bytes, E>> {
     let writer = Writer { messages, failed: None, ended: false };
     futures::stream::unfold(writer, |mut writer| async {
-        let piece = writer.next().await?;
-        Some((piece, writer))
+        let chunk = writer.next().await?;
+        Some((chunk, writer))
     })
     .boxed()
 }
@@ -89,7 +89,7 @@ impl Reader {
             if let Some(len) = self.buffer.get(..4) {
                 let len = u32::from_le_bytes(len.try_into().expect("it has four bytes")) as usize;
                 if len > MESSAGE_LIMIT_BYTES {
-                    return Some(Err(self.broken("a message over the limit")));
+                    return Some(Err(self.broken("a message exceeds the size limit")));
                 }
                 if self.buffer.len() >= 4 + len {
                     self.buffer.advance(4);
@@ -103,7 +103,7 @@ impl Reader {
                     return Some(Err(error));
                 }
                 None if self.buffer.is_empty() => self.done = true,
-                None => return Some(Err(self.broken("the stream ends inside a message"))),
+                None => return Some(Err(self.broken("the stream ended in the middle of a message"))),
             }
         }
         None
@@ -124,7 +124,7 @@ pub(super) fn messages(peer: String, bytes: BoxStream<'static, Result<Bytes, Tra
 mod tests {
     use super::*;
 
-    type Piece = Result<Bytes, TransportError>;
+    type Chunk = Result<Bytes, TransportError>;
 
     fn broke() -> TransportError {
         TransportError::NoAnswer { peer: "p".to_owned(), why: "it broke".to_owned() }
@@ -133,10 +133,10 @@ mod tests {
     #[tokio::test]
     async fn ready_messages_share_a_chunk_and_precede_the_error() {
         let texts = [&b"a"[..], b"", b"ccc"].map(Bytes::from_static);
-        let sent: Vec<Piece> = texts.iter().cloned().map(Ok).chain([Err(broke())]).collect();
-        let pieces: Vec<Piece> = frames(futures::stream::iter(sent).boxed()).collect().await;
-        assert_eq!(pieces.len(), 2, "{pieces:?}");
-        let mut read = messages("p".to_owned(), futures::stream::iter(pieces).boxed());
+        let sent: Vec<Chunk> = texts.iter().cloned().map(Ok).chain([Err(broke())]).collect();
+        let chunks: Vec<Chunk> = frames(futures::stream::iter(sent).boxed()).collect().await;
+        assert_eq!(chunks.len(), 2, "{chunks:?}");
+        let mut read = messages("p".to_owned(), futures::stream::iter(chunks).boxed());
         for text in texts {
             assert_eq!(read.next().await.unwrap().unwrap(), text);
         }
@@ -149,10 +149,10 @@ mod tests {
         let large = Bytes::from(vec![7; CHUNK_BYTES]);
         let sent = [large.clone(), large.clone(), Bytes::from_static(b"x")].map(Ok::<_, TransportError>);
         let open = futures::stream::iter(sent).chain(futures::stream::pending());
-        let mut pieces = frames(open.boxed());
+        let mut chunks = frames(open.boxed());
         for len in [4 + CHUNK_BYTES, 4 + CHUNK_BYTES, 5] {
-            assert_eq!(pieces.next().now_or_never().unwrap().unwrap().unwrap().len(), len);
+            assert_eq!(chunks.next().now_or_never().unwrap().unwrap().unwrap().len(), len);
         }
-        assert!(pieces.next().now_or_never().is_none());
+        assert!(chunks.next().now_or_never().is_none());
     }
 }

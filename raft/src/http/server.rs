@@ -24,7 +24,7 @@ const MAX_CONNECTIONS: usize = 256;
 const MAX_STREAMS: u32 = 200;
 /// The timeout for receiving a body. It allows for the largest message at a few MiB per second.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-const BIND_PATIENCE: Duration = Duration::from_secs(1);
+const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 const BIND_RETRY: Duration = Duration::from_millis(10);
 
 #[derive(Clone)]
@@ -53,11 +53,12 @@ pub(super) async fn listen(
 
 /// Binds with retries, because a listener just closed by this process or its predecessor may still hold the port.
 async fn bind(addr: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
-    let give_up = tokio::time::Instant::now() + BIND_PATIENCE;
+    let deadline = tokio::time::Instant::now() + BIND_TIMEOUT;
     loop {
         match tokio::net::TcpListener::bind(addr).await {
             Err(error)
-                if error.kind() == std::io::ErrorKind::AddrInUse && tokio::time::Instant::now() < give_up =>
+                if error.kind() == std::io::ErrorKind::AddrInUse
+                    && tokio::time::Instant::now() < deadline =>
             {
                 tokio::time::sleep(BIND_RETRY).await;
             }
@@ -68,7 +69,7 @@ async fn bind(addr: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
 
 async fn receive(State(server): State<Server>, Path(kind): Path<String>, request: Request) -> Response {
     let closed = server.closed.clone();
-    match closed.run_until_cancelled(answer(server, &kind, request)).await {
+    match closed.run_until_cancelled(handle(server, &kind, request)).await {
         Some(Ok(response)) => response,
         Some(Err(refusal)) => refused(&refusal),
         None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
@@ -82,9 +83,9 @@ fn refused(refusal: &Refusal) -> Response {
     }
 }
 
-async fn answer(server: Server, kind: &str, request: Request) -> Result<Response, Refusal> {
+async fn handle(server: Server, kind: &str, request: Request) -> Result<Response, Refusal> {
     let kind = RpcKind::ALL.into_iter().find(|other| other.name() == kind);
-    let kind = kind.ok_or_else(|| Refusal::Malformed("an unknown kind of message".to_owned()))?;
+    let kind = kind.ok_or_else(|| Refusal::Malformed("unknown message kind".to_owned()))?;
     let envelope = envelope(request.headers())?;
     if kind.is_conversation() {
         let bytes = request.into_body().into_data_stream();
@@ -93,13 +94,13 @@ async fn answer(server: Server, kind: &str, request: Request) -> Result<Response
             .map_err(move |error| TransportError::NoAnswer { peer: peer.clone(), why: error.to_string() });
         let messages = framing::messages(envelope.from.to_string(), bytes.boxed());
         let messages = messages.take_until(server.closed.clone().cancelled_owned()).boxed();
-        let answers = server.handler.duplex(kind, envelope, messages).await?;
-        let answers = answers.take_until(server.closed.cancelled_owned());
-        return Ok(Body::from_stream(framing::frames(answers.boxed())).into_response());
+        let responses = server.handler.duplex(kind, envelope, messages).await?;
+        let responses = responses.take_until(server.closed.cancelled_owned());
+        return Ok(Body::from_stream(framing::frames(responses.boxed())).into_response());
     }
     let arriving = axum::body::to_bytes(request.into_body(), MESSAGE_LIMIT_BYTES);
     let arrived = tokio::time::timeout(BODY_TIMEOUT, arriving).await;
-    let body = arrived.map_err(|_| Refusal::Malformed("the message did not arrive in time".to_owned()))?;
+    let body = arrived.map_err(|_| Refusal::Malformed("timed out reading the request body".to_owned()))?;
     let body = body.map_err(|error| Refusal::Malformed(error.to_string()))?;
     let body: Bytes = server.handler.rpc(kind, envelope, body).await?;
     Ok(body.into_response())
@@ -110,20 +111,22 @@ const BROWSER_HEADERS: [&str; 2] = ["origin", "sec-fetch-site"];
 
 fn envelope(headers: &HeaderMap) -> Result<Envelope, Refusal> {
     if BROWSER_HEADERS.iter().any(|name| headers.contains_key(*name)) {
-        return Err(Refusal::Malformed("control nodes alone ask here, and no web page".to_owned()));
+        return Err(Refusal::Malformed("the peer port serves only control nodes, not browsers".to_owned()));
     }
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let number = |name: &str| {
-        let parse =
-            |text: &str| text.parse::<u64>().map_err(|_| Refusal::Malformed(format!("{name} is a number")));
+        let parse = |text: &str| {
+            text.parse::<u64>().map_err(|_| Refusal::Malformed(format!("{name} must be a number")))
+        };
         text(name).map(parse).transpose()
     };
     let theirs = number(HEADER_WIRE)?;
     if theirs != Some(u64::from(WIRE_VERSION)) {
         let theirs =
-            theirs.map_or("none (is this a control node's peer?)".to_owned(), |theirs| theirs.to_string());
+            theirs.map_or("none (is the sender a control node?)".to_owned(), |theirs| theirs.to_string());
         return Err(Refusal::WrongVersion(format!(
-            "it speaks wire version {WIRE_VERSION}, and the message names {theirs}: run builds whose wire versions fit"
+            "the receiver uses wire version {WIRE_VERSION}, but the message has version {theirs}; run builds with the \
+             same wire version"
         )));
     }
     Ok(Envelope {

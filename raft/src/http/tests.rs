@@ -31,15 +31,16 @@ fn from(from: u64) -> Envelope {
     Envelope { from, to: None, cluster_id: Some("c1".to_owned()) }
 }
 
-const SOON: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tokio::test]
 async fn envelope_and_refusal_reason_are_transmitted() {
     let (transport, _listening, url) = served().await;
-    let answer = transport.rpc(&url, RpcKind::App, from(5), Bytes::from_static(b"hi"), SOON).await.unwrap();
-    assert_eq!(answer, r#"app 5 Some("c1") hi"#);
+    let response =
+        transport.rpc(&url, RpcKind::App, from(5), Bytes::from_static(b"hi"), TIMEOUT).await.unwrap();
+    assert_eq!(response, r#"app 5 Some("c1") hi"#);
     let wrong = Envelope { to: Some(13), ..from(5) };
-    let refused = transport.rpc(&url, RpcKind::App, wrong, Bytes::new(), SOON).await.unwrap_err();
+    let refused = transport.rpc(&url, RpcKind::App, wrong, Bytes::new(), TIMEOUT).await.unwrap_err();
     assert!(matches!(refused, TransportError::Refused { refusal: Refusal::WrongNode, .. }), "{refused:?}");
 }
 
@@ -48,13 +49,14 @@ async fn open_stream_responds_to_each_message() {
     let (transport, _listening, url) = served().await;
     let (send, receive) = tokio::sync::mpsc::channel(1);
     let messages = tokio_stream::wrappers::ReceiverStream::new(receive).boxed();
-    let mut answers = transport.duplex(&url, RpcKind::AppendStream, from(5), messages, SOON).await.unwrap();
+    let mut responses =
+        transport.duplex(&url, RpcKind::AppendStream, from(5), messages, TIMEOUT).await.unwrap();
     for text in ["a", "", "ccc"] {
         send.send(Bytes::from(text)).await.unwrap();
-        assert_eq!(answers.next().await.unwrap().unwrap(), format!("<{text}>"));
+        assert_eq!(responses.next().await.unwrap().unwrap(), format!("<{text}>"));
     }
     drop(send);
-    assert!(answers.next().await.is_none());
+    assert!(responses.next().await.is_none());
 }
 
 #[tokio::test]
@@ -68,7 +70,7 @@ async fn missing_listener_differs_from_timeout() {
     drop(listening);
     let fresh = HttpTransport::new().unwrap();
     loop {
-        match fresh.rpc(&url, RpcKind::App, from(5), Bytes::new(), SOON).await {
+        match fresh.rpc(&url, RpcKind::App, from(5), Bytes::new(), TIMEOUT).await {
             Err(TransportError::Unreachable { .. }) => break,
             _ => tokio::task::yield_now().await,
         }
@@ -80,12 +82,13 @@ async fn closing_listener_aborts_requests_in_flight() {
     let (transport, listening, url) = served().await;
     let (_send, receive) = tokio::sync::mpsc::channel(1);
     let messages = tokio_stream::wrappers::ReceiverStream::new(receive).boxed();
-    let mut answers = transport.duplex(&url, RpcKind::AppendStream, from(5), messages, SOON).await.unwrap();
-    let vote = transport.rpc(&url, RpcKind::Vote, from(5), Bytes::new(), SOON);
+    let mut responses =
+        transport.duplex(&url, RpcKind::AppendStream, from(5), messages, TIMEOUT).await.unwrap();
+    let vote = transport.rpc(&url, RpcKind::Vote, from(5), Bytes::new(), TIMEOUT);
     let ended = async {
         tokio::task::yield_now().await;
         drop(listening);
-        while let Some(Ok(_)) = answers.next().await {}
+        while let Some(Ok(_)) = responses.next().await {}
     };
     let (vote, ()) = tokio::join!(vote, ended);
     vote.unwrap_err();
@@ -95,8 +98,8 @@ async fn closing_listener_aborts_requests_in_flight() {
 async fn request_aborted_by_closing_listener_is_not_reported_as_refused() {
     let (transport, listening, url) = served().await;
     // Open the connection first, so that the message is delivered before the listener closes.
-    transport.rpc(&url, RpcKind::Hello, from(5), Bytes::new(), SOON).await.unwrap();
-    let begun = transport.rpc(&url, RpcKind::Vote, from(5), Bytes::new(), SOON);
+    transport.rpc(&url, RpcKind::Hello, from(5), Bytes::new(), TIMEOUT).await.unwrap();
+    let begun = transport.rpc(&url, RpcKind::Vote, from(5), Bytes::new(), TIMEOUT);
     let closed = async {
         tokio::time::sleep(Duration::from_millis(200)).await;
         drop(listening);
@@ -137,7 +140,7 @@ async fn browser_requests_are_refused() {
         let request = client.post(format!("{url}/peer/v1/app")).header(name, value);
         let request = request.header(HEADER_WIRE, WIRE_VERSION).header(HEADER_FROM, 1);
         let refused = accepted(&url, request.send().await.unwrap()).await.unwrap_err();
-        assert!(refused.to_string().contains("no web page"), "{refused}");
+        assert!(refused.to_string().contains("not browsers"), "{refused}");
     }
 }
 
@@ -148,22 +151,23 @@ async fn heartbeats_share_no_connection_with_client_requests() {
     let (transport, _listening, url) = served().await;
     let transport = Arc::new(transport);
     let clients = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let (asking, addr) = (transport.clone(), url.clone());
+    let (caller, addr) = (transport.clone(), url.clone());
     let clients = tokio::task::spawn_blocking(move || {
         clients.block_on(async {
             for kind in [RpcKind::Hello, RpcKind::Promise, RpcKind::Release, RpcKind::Join] {
-                asking.rpc(&addr, kind, from(5), Bytes::new(), SOON).await.unwrap();
+                caller.rpc(&addr, kind, from(5), Bytes::new(), TIMEOUT).await.unwrap();
             }
-            asking.hello(addr.trim_start_matches("http://"), SOON).await.unwrap_err();
+            caller.hello(addr.trim_start_matches("http://"), TIMEOUT).await.unwrap_err();
         });
         clients
     });
     let clients = clients.await.unwrap();
     for kind in [RpcKind::Append, RpcKind::PreVote, RpcKind::ReadIndex, RpcKind::TransferLeader] {
-        transport.rpc(&url, kind, from(5), Bytes::new(), SOON).await.unwrap();
+        transport.rpc(&url, kind, from(5), Bytes::new(), TIMEOUT).await.unwrap();
     }
     let messages = futures::stream::iter([Bytes::from_static(b"a")]).boxed();
-    let mut answers = transport.duplex(&url, RpcKind::UrgentStream, from(5), messages, SOON).await.unwrap();
-    assert_eq!(answers.next().await.unwrap().unwrap(), "<a>");
+    let mut responses =
+        transport.duplex(&url, RpcKind::UrgentStream, from(5), messages, TIMEOUT).await.unwrap();
+    assert_eq!(responses.next().await.unwrap().unwrap(), "<a>");
     clients.shutdown_background();
 }

@@ -21,7 +21,7 @@ use super::read_queue::ReadQueue;
 use crate::bootstrap::announcements::Announcements;
 use crate::bootstrap::messages::{Hello, Opaque, Proposal};
 use crate::bootstrap::phase::Phase;
-use crate::bootstrap::promise::{Founding, PromiseError};
+use crate::bootstrap::promise::{BootstrapState, PromiseError};
 use crate::config::NodeConfig;
 use crate::consensus::Consensus;
 use crate::error::FatalError;
@@ -50,7 +50,7 @@ pub(crate) struct Core {
     pub(crate) raft: Consensus,
     pub(crate) saved_vote: SavedVote,
     pub(crate) links: Arc<Links>,
-    pub(crate) founding: Founding,
+    pub(crate) bootstrap: BootstrapState,
     pub(crate) snapshots: SnapshotStore,
     pub(crate) app: Arc<dyn AppHandler>,
     pub(crate) scope: Arc<Scope>,
@@ -100,7 +100,7 @@ impl Core {
             settings: Opaque(self.config.bootstrap_settings.clone()),
             disk_full: *self.space.borrow() == Space::Full,
             command_version: self.config.command_version,
-            asker_is_member: None,
+            requester_is_member: None,
         }
     }
 
@@ -174,18 +174,19 @@ impl Core {
         }
     }
 
-    /// Runs [`Founding::promise`] to completion even if the caller is cancelled. A cancelled save would block all later saves.
+    /// Runs [`BootstrapState::promise`] to completion even if the caller is cancelled. A cancelled save would block all later
+    /// saves.
     pub(crate) async fn promise(self: &Arc<Self>, proposal: Proposal) -> Result<(), PromiseError> {
         let core = self.clone();
-        self.complete_save(async move { core.founding.promise(proposal).await }).await
+        self.complete_save(async move { core.bootstrap.promise(proposal).await }).await
     }
 
-    /// Runs [`Founding::adopt`] to completion even if the caller is cancelled. Returns whether this node now belongs to that
-    /// cluster.
+    /// Runs [`BootstrapState::adopt`] to completion even if the caller is cancelled. Returns whether this node now belongs to
+    /// that cluster.
     pub(crate) async fn adopt(self: &Arc<Self>, cluster_id: &str) -> Result<bool, PromiseError> {
         let (core, cluster_id) = (self.clone(), cluster_id.to_owned());
         self.complete_save(async move {
-            let adopted = core.founding.adopt(&cluster_id).await?;
+            let adopted = core.bootstrap.adopt(&cluster_id).await?;
             if adopted {
                 core.links.set_cluster_id(cluster_id);
             }
@@ -200,7 +201,8 @@ impl Core {
         save: impl Future<Output = Result<T, PromiseError>> + Send + 'static,
     ) -> Result<T, PromiseError> {
         let saved = self.scope.spawn(save).await;
-        let saved = saved.unwrap_or_else(|_| Err(PromiseError::Storage("it is stopping".to_owned())));
+        let saved =
+            saved.unwrap_or_else(|_| Err(PromiseError::Storage("this control node is stopping".to_owned())));
         if let Err(PromiseError::Storage(why)) = &saved {
             self.stop_with(FatalError::Storage(why.clone()));
         }

@@ -44,8 +44,8 @@ impl Node {
         let links = &self.core.links;
         let request =
             links.transport().rpc(peer_url, RpcKind::Hello, links.envelope(None), Bytes::new(), timeout);
-        let answer = request.await.map_err(call_failed)?;
-        let hello: Hello = codec::decode("hello", &answer).map_err(|error| {
+        let response = request.await.map_err(call_failed)?;
+        let hello: Hello = codec::decode("hello", &response).map_err(|error| {
             CallError::NoAnswer(TransportError::NoAnswer {
                 peer: peer_url.to_owned(),
                 why: error.to_string(),
@@ -69,8 +69,8 @@ impl Node {
         let others = core.members().into_iter().map(|member| member.info);
         let others = others.filter(|other| other.raft_id != core.raft_id);
         let versions = join_all(others.map(async |other| {
-            let answer = core.probe(&other).await.ok();
-            let hello = answer.and_then(|answer| codec::decode::<Hello>("hello", &answer).ok());
+            let response = core.probe(&other).await.ok();
+            let hello = response.and_then(|response| codec::decode::<Hello>("hello", &response).ok());
             hello.map(|hello| hello.command_version).ok_or(other)
         }));
         let own = core.config.command_version;
@@ -80,14 +80,14 @@ impl Node {
     /// Sends an application message to a member, and returns its response.
     ///
     /// # Errors
-    /// [`CallError`], which tells whether the peer may have processed the message.
+    /// [`CallError`], which shows whether the peer may have processed the message.
     pub async fn call(&self, to_raft_id: u64, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
         let core = &self.core;
         if to_raft_id == core.raft_id {
             return Ok(core.app.handle(core.raft_id, body).await);
         }
         let peer = core.links.peer(to_raft_id).ok_or(CallError::UnknownMember { raft_id: to_raft_id })?;
-        let request = core.links.ask(to_raft_id, &peer.peer_url, RpcKind::App, body, timeout);
+        let request = core.links.call(to_raft_id, &peer.peer_url, RpcKind::App, body, timeout);
         request.await.map_err(call_failed)
     }
 }

@@ -21,7 +21,7 @@ pub(super) const MAX_PROPOSALS: usize = 8_192;
 const COMMAND_LIMIT_BYTES: usize = 16 << 20;
 /// How long to retry while the leader lease is expired. A leader whose followers are briefly late rejects writes without
 /// appending them, until it renews the lease or loses leadership.
-const LEASE_PATIENCE: Duration = Duration::from_millis(1_000);
+const LEASE_TIMEOUT: Duration = Duration::from_millis(1_000);
 const LEASE_RETRY: Duration = Duration::from_millis(5);
 
 /// A command that was committed and applied here.
@@ -92,7 +92,7 @@ impl Node {
             match attempt {
                 Attempt::Done(committed) => return Ok(committed),
                 Attempt::Failed(error) => return Err(error),
-                Attempt::LeaseExpired if begun.elapsed() < LEASE_PATIENCE => {
+                Attempt::LeaseExpired if begun.elapsed() < LEASE_TIMEOUT => {
                     tokio::time::sleep(LEASE_RETRY).await;
                 }
                 Attempt::LeaseExpired => return Err(ProposeError::NotLeader { leader: None }),

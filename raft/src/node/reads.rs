@@ -89,7 +89,7 @@ pub(super) async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Reader>) {
                 Ok(index) => core_of_round.wait_published(index, deadline).await.map(|()| index),
                 Err(error) => Err(error),
             };
-            answer(readers, &published);
+            respond(readers, &published);
         });
     }
 }
@@ -97,19 +97,19 @@ pub(super) async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Reader>) {
 /// A deliberate bug for mutation tests: readers that arrive during a round get that round's index.
 async fn join_older_round(core: &Arc<Core>, mut readers: Vec<Reader>, queue: &mut mpsc::Receiver<Reader>) {
     let deadline = Instant::now() + Duration::from_millis(core.config.timing.read_timeout_ms);
-    let mut answered = core.find_read_index(deadline).await;
+    let mut result = core.find_read_index(deadline).await;
     while let Ok(reader) = queue.try_recv() {
         readers.push(reader);
     }
-    if let Ok(index) = answered {
-        answered = core.wait_published(index, deadline).await.map(|()| index);
+    if let Ok(index) = result {
+        result = core.wait_published(index, deadline).await.map(|()| index);
     }
-    answer(readers, &answered);
+    respond(readers, &result);
 }
 
-fn answer(readers: Vec<Reader>, published: &Result<u64, ReadError>) {
+fn respond(readers: Vec<Reader>, published: &Result<u64, ReadError>) {
     for reader in readers {
-        let answer = match published {
+        let response = match published {
             Ok(index) => Ok(*index),
             Err(ReadError::NoLeader) => Err(ReadError::NoLeader),
             Err(ReadError::Timeout) => Err(ReadError::Timeout),
@@ -118,7 +118,7 @@ fn answer(readers: Vec<Reader>, published: &Result<u64, ReadError>) {
             Err(ReadError::Removed) => Err(ReadError::Removed),
         };
         // The reader may have been cancelled.
-        drop(reader.send(answer));
+        drop(reader.send(response));
     }
 }
 
@@ -149,9 +149,9 @@ impl Core {
         let leader = leader.filter(|leader| *leader != self.raft_id).ok_or(NoReadIndex::NoLeader)?;
         let peer = self.links.peer(leader).ok_or(NoReadIndex::NoLeader)?;
         let timeout = Duration::from_millis(self.config.timing.election_max_ms * 2);
-        let request = self.links.ask(leader, &peer.peer_url, RpcKind::ReadIndex, Bytes::new(), timeout);
-        let answer = request.await.map_err(|_| NoReadIndex::NoQuorum)?;
-        codec::decode(RpcKind::ReadIndex.name(), &answer).map_err(|_| NoReadIndex::NoQuorum)
+        let request = self.links.call(leader, &peer.peer_url, RpcKind::ReadIndex, Bytes::new(), timeout);
+        let response = request.await.map_err(|_| NoReadIndex::NoQuorum)?;
+        codec::decode(RpcKind::ReadIndex.name(), &response).map_err(|_| NoReadIndex::NoQuorum)
     }
 
     async fn wait_published(&self, index: u64, deadline: Instant) -> Result<(), ReadError> {

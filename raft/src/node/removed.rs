@@ -1,10 +1,10 @@
 //! Detects and reports that the cluster has removed this node.
 //!
 //! The cluster doesn't notify a removed node. The leader stops replicating to it, often before it has the entry that removes it.
-//! The node then remains a voter without a leader, and its pre-votes are rejected. So a node that hasn't heard from a leader for
-//! a while asks its peers whether it is still a member (see [`super::standing`]).
+//! The node then remains a voter without a leader, and its pre-votes are rejected. So a node that has had no leader contact for
+//! a while asks its peers whether it is still a member (see [`super::membership_query`]).
 //!
-//! A node counts as a member again once it hears from a leader and is in the membership. A node that was removed before its
+//! A node counts as a member again once it has leader contact and is in the membership. A node that was removed before its
 //! process started stops with a fatal error.
 
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use tokio::sync::watch;
 
 use super::Node;
 use super::core::Core;
-use crate::bootstrap::moved::announce_addresses_again;
+use crate::bootstrap::address_change::announce_addresses_again;
 use crate::bootstrap::phase::Phase;
 use crate::error::{FatalError, REMOVED, REMOVED_BEFORE};
 
 /// The check interval, and how long the leader may be silent before this node asks its peers. Covers many election timeouts.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Subscribes to whether the cluster has removed this node, as far as the node knows.
@@ -34,12 +34,12 @@ impl Node {
 pub(super) async fn run(core: Arc<Core>) {
     let mut was_member_in_this_run = false;
     loop {
-        tokio::time::sleep(CHECK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         // During bootstrap, the phase already reports what the node is waiting for.
         if *core.phase.borrow() != Phase::Running {
             continue;
         }
-        let Some(is_member) = standing(&core).await else { continue };
+        let Some(is_member) = check_membership(&core).await else { continue };
         was_member_in_this_run |= is_member;
         if !was_member_in_this_run && core.leader_contact.borrow().is_none() {
             core.stop_with(FatalError::Refused(REMOVED_BEFORE.to_owned()));
@@ -48,27 +48,29 @@ pub(super) async fn run(core: Arc<Core>) {
         let was_member = !core.removed.send_replace(!is_member);
         match (was_member, is_member) {
             (true, false) => tracing::error!(node = core.config.name, "{REMOVED}"),
-            (false, true) => tracing::warn!(node = core.config.name, "a member of its cluster again"),
+            (false, true) => {
+                tracing::warn!(node = core.config.name, "this control node is a member of the cluster again")
+            }
             (true, true) | (false, false) => {}
         }
     }
 }
 
 /// Returns whether this node is a member, or `None` if no responding peer is sure.
-async fn standing(core: &Core) -> Option<bool> {
+async fn check_membership(core: &Core) -> Option<bool> {
     if !core.is_member() {
         return Some(false);
     }
-    let has_leader = core.leader_contact.borrow().is_some_and(|contact| contact.elapsed() < CHECK_EVERY);
+    let has_leader = core.leader_contact.borrow().is_some_and(|contact| contact.elapsed() < CHECK_INTERVAL);
     if has_leader || core.leadership().mine.is_some() {
         return Some(true);
     }
     let others = core.members().into_iter().map(|member| member.info);
-    let standing = core.ask_for_standing(others.filter(|other| other.raft_id != core.raft_id)).await;
-    if standing == Some(true) {
+    let is_member = core.query_own_membership(others.filter(|other| other.raft_id != core.raft_id)).await;
+    if is_member == Some(true) {
         announce_addresses_again(core).await;
     }
-    standing
+    is_member
 }
 
 /// Records in the data directory that this node is a member, once the entry that adds it is committed.
@@ -95,7 +97,7 @@ pub(super) async fn save_membership(core: Arc<Core>) {
             break;
         }
     }
-    if let Err(error) = core.founding.remember_member().await {
+    if let Err(error) = core.bootstrap.remember_member().await {
         core.stop_with(FatalError::Storage(error.to_string()));
     }
 }

@@ -21,10 +21,10 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use super::core::{AppHandler, Core, Files};
 use super::propose::MAX_PROPOSALS;
 use super::read_queue::{ReadQueue, Reader};
-use super::{Node, hand_over, raft_config, reads, removed, watch_leader};
+use super::{Node, full_disk, raft_config, reads, removed, watch_leader};
 use crate::bootstrap::announcements::Announcements;
 use crate::bootstrap::phase::Phase;
-use crate::bootstrap::promise::Founding;
+use crate::bootstrap::promise::BootstrapState;
 use crate::bootstrap::{self, announce};
 use crate::config::NodeConfig;
 use crate::consensus::Consensus;
@@ -61,7 +61,7 @@ impl Node {
         if started.is_err()
             && let Err(error) = wal.close().await
         {
-            tracing::warn!(%error, "the log was not closed");
+            tracing::warn!(%error, "cannot close the log");
         }
         started
     }
@@ -93,20 +93,21 @@ impl Node {
         let network = Network::new(links.clone());
         let saved_vote = recovered.log.saved_vote();
         let starting = Raft::new(identity.raft_id, raft_config, network, recovered.log, recovered.machine);
-        let raft = scope.enter(starting).await.map_err(storage_failed("start the consensus core"))?;
+        let raft = scope.enter(starting).await.map_err(storage_failed("start the Raft core"))?;
         let stopping = watch::Sender::new(false);
         let raft = Consensus::new(raft, stopping.subscribe());
         let (settings, diff) = (config.bootstrap_settings.clone(), config.settings_diff.clone());
         let (identity_file, promise) = (storage.identity.clone(), storage.promise.clone());
-        let draft = u128::from(scope.draw()) << 64 | u128::from(scope.draw());
-        let founding = Founding::open(identity.raft_id, settings, diff, identity_file, promise, draft).await;
+        let draft = u128::from(scope.next_random()) << 64 | u128::from(scope.next_random());
+        let bootstrap =
+            BootstrapState::open(identity.raft_id, settings, diff, identity_file, promise, draft).await;
         let (read_queue, readers) = ReadQueue::new();
         let core = Arc::new(Core {
             raft_id: identity.raft_id,
             raft,
             saved_vote,
             links,
-            founding: founding.map_err(storage_failed("read the promise"))?,
+            bootstrap: bootstrap.map_err(storage_failed("read the bootstrap promise"))?,
             snapshots: storage.snapshots.clone(),
             app,
             phase: watch::Sender::new(Phase::Waiting { why: "starting".to_owned() }),
@@ -145,7 +146,7 @@ fn spawn_tasks(core: &Arc<Core>, readers: mpsc::Receiver<Reader>) {
         storing.stop_with(FatalError::Storage(error.to_string()));
     });
     scope.spawn(watch_leader::run(core.clone()));
-    scope.spawn(hand_over::run(core.clone()));
+    scope.spawn(full_disk::run(core.clone()));
     scope.spawn(removed::run(core.clone()));
     scope.spawn(removed::save_membership(core.clone()));
     scope.spawn(reads::run(core.clone(), readers));

@@ -1,18 +1,18 @@
 //! Clusters in one process, over the in-memory network and over real sockets.
 
+mod address_change;
+mod bootstrap;
 mod cluster;
-mod crowd;
 mod damage;
 mod disk_use;
 mod durability;
 mod failover;
-mod founding;
 mod full_disk;
-mod half_way;
-mod installs;
-mod life;
-mod moved;
+mod joint_change;
+mod lifecycle;
+mod read_limit;
 mod restored;
+mod snapshot_install;
 mod versions;
 
 use cluster::{Cluster, eventually};

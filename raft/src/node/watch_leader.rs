@@ -30,7 +30,8 @@ pub(super) async fn run(core: Arc<Core>) {
         };
         if !changed {
             let ended = core.raft.metrics().borrow_watched().running_state.clone();
-            let why = ended.err().map_or_else(|| "it ended".to_owned(), |error| error.to_string());
+            let why =
+                ended.err().map_or_else(|| "no cause was reported".to_owned(), |error| error.to_string());
             core.leadership.send_modify(|state| state.mine = None);
             core.stop_with(FatalError::Core(why));
             return;

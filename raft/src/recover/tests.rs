@@ -148,17 +148,17 @@ async fn without_rows_the_state_is_rebuilt_from_the_snapshot() {
 }
 
 #[tokio::test]
-async fn a_received_snapshot_that_contradicts_the_log_replaces_it_at_a_restart() {
-    is_replaced_by_a_snapshot((1..=3).map(|index| entry(1, index, "x=0")).collect()).await;
+async fn received_snapshot_replaces_conflicting_log_on_restart() {
+    assert_snapshot_replaces((1..=3).map(|index| entry(1, index, "x=0")).collect()).await;
 }
 
 #[tokio::test]
-async fn a_received_snapshot_replaces_a_shorter_log_of_a_later_term_at_a_restart() {
-    is_replaced_by_a_snapshot(vec![entry(3, 1, "x=0")]).await;
+async fn received_snapshot_replaces_shorter_log_of_later_term_on_restart() {
+    assert_snapshot_replaces(vec![entry(3, 1, "x=0")]).await;
 }
 
 /// Asserts that a restart replaces `log` with a received snapshot that ends at index 2 of term 2.
-async fn is_replaced_by_a_snapshot(log: Vec<Entry>) {
+async fn assert_snapshot_replaces(log: Vec<Entry>) {
     let (other, disk) = (SimDisk::new(), SimDisk::new());
     let (mut leader, _leader_storage) =
         open(Arc::new(other), Arc::new(MemRows::new()), KvView::default()).await;
@@ -221,7 +221,7 @@ async fn log_without_vote_is_rejected() {
         disk.remove(&name).await.unwrap();
     }
     let refused = refused(disk.kill()).await;
-    assert!(refused.contains("vote-0.slot is damaged at byte 0: it and its twin hold no vote"), "{refused}");
+    assert!(refused.contains("vote-0.slot is damaged at byte 0: neither copy holds a vote"), "{refused}");
     assert!(refused.contains("let it join again"), "{refused}");
 }
 
@@ -239,9 +239,9 @@ async fn bootstrap_entry_needs_no_vote() {
     let disk = SimDisk::new();
     let (mut first, storage) =
         open(Arc::new(disk.clone()), Arc::new(MemRows::new()), KvView::default()).await;
-    let founding = Entry { log_id: LogId::new(0.into(), 0), payload: Payload::Blank };
+    let bootstrap = Entry { log_id: LogId::new(0.into(), 0), payload: Payload::Blank };
     use openraft::storage::RaftLogStorageExt;
-    first.log.blocking_append([founding]).await.unwrap();
+    first.log.blocking_append([bootstrap]).await.unwrap();
     storage.wal.close().await.unwrap();
     drop((first, storage));
     open(Arc::new(disk.kill()), Arc::new(MemRows::new()), KvView::default()).await;
@@ -341,7 +341,7 @@ async fn purged_log_with_foreign_rows_is_rejected_without_writes() {
         Storage::open(Arc::new(disk.clone()), Arc::new(rows.clone()), OpenOptions::new("n1")).await.unwrap();
     let machine = Box::new(KvMachine::new(KvView::default()));
     let refused = recover(&mut storage, machine).await.err().expect("refused").to_string();
-    assert!(refused.contains("has no state to begin from: the log begins after entry 2"), "{refused}");
+    assert!(refused.contains("cannot be recovered: the log starts after entry 2"), "{refused}");
     assert!(refused.contains("let it join again"), "{refused}");
     assert_eq!(rows.load().await.unwrap().unwrap().applied, 3);
     assert!(storage.snapshots.latest().is_none());

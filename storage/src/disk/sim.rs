@@ -273,7 +273,7 @@ impl SimDisk {
 
 impl State {
     /// Checks the capacity. Removed files don't count, since a real disk frees them when their last handle is closed.
-    fn check_room(&self, id: u64, len: usize) -> io::Result<()> {
+    fn check_space(&self, id: u64, len: usize) -> io::Result<()> {
         let Some(capacity) = self.faults.capacity_bytes else { return Ok(()) };
         match self.content.bytes_when_grown(id, len) {
             Some(bytes) if bytes > capacity => Err(io::Error::from(io::ErrorKind::StorageFull)),
@@ -285,7 +285,7 @@ impl State {
         if self.faults.fail_writes {
             return Err(io::Error::other("injected write error"));
         }
-        self.check_room(id, len)?;
+        self.check_space(id, len)?;
         self.content.inode(id)
     }
 
@@ -348,7 +348,7 @@ impl Disk for SimDisk {
 
     async fn sync_dir(&self) -> io::Result<()> {
         self.run(Kind::SyncDir, |state| {
-            state.content.settle_names();
+            state.content.sync_names();
             Ok(())
         })
         .await
@@ -408,10 +408,10 @@ impl DiskFile for SimFile {
                 let failing = state.faults.fail_syncs;
                 let inode = state.content.inode(self.inode)?;
                 if failing {
-                    inode.forget();
+                    inode.drop_pending();
                     return Err(io::Error::other("injected sync error"));
                 }
-                inode.settle(covered);
+                inode.sync_changes(covered);
                 state.counts.syncs += 1;
                 Ok(())
             })

@@ -1,7 +1,7 @@
 use super::*;
 
 /// Checks that both disks behave alike.
-async fn keeps_the_contract(disk: &dyn Disk) {
+async fn assert_contract(disk: &dyn Disk) {
     disk.lock().await.unwrap();
     disk.restrict().await.unwrap();
     assert_eq!(disk.open("a", OpenMode::Existing).await.err().unwrap().kind(), io::ErrorKind::NotFound);
@@ -31,8 +31,8 @@ async fn keeps_the_contract(disk: &dyn Disk) {
 #[tokio::test]
 async fn real_and_simulated_disk_behave_alike() {
     let parent = tempfile::tempdir().unwrap();
-    keeps_the_contract(&RealDisk::new(parent.path().join("deeper/data"))).await;
-    keeps_the_contract(&SimDisk::new()).await;
+    assert_contract(&RealDisk::new(parent.path().join("deeper/data"))).await;
+    assert_contract(&SimDisk::new()).await;
 }
 
 #[tokio::test]

@@ -109,13 +109,16 @@ async fn open(disk: &SimDisk, rows: &MemRows) -> Storage {
 }
 
 async fn begin(disk: &SimDisk, rows: &MemRows, acked: Option<u64>) -> Node {
-    let in_doubt = rows.doubt().await.is_some();
+    let is_suspect = rows.doubt().await.is_some();
     let storage = open(disk, rows).await;
     assert!(end(&storage) >= acked || storage.snapshots.latest().map(|s| s.index) >= acked);
     let purged = storage.wal.purged().map(|p| p.0);
     let base = storage.snapshots.latest().map(|s| s.index).max(storage.image.as_ref().map(|i| i.applied));
     assert!(base >= purged);
-    assert!(!in_doubt || storage.image.is_none(), "snapshot and log are enough, and the rows may be damaged");
+    assert!(
+        !is_suspect || storage.image.is_none(),
+        "snapshot and log are enough, and the rows may be damaged"
+    );
     if let Some(first) = storage.wal.first_index() {
         assert!(first <= base.map_or(0, |b| b + 1) || first == 0);
         let entries = storage.wal.read(0..u64::MAX, u64::MAX).await.unwrap();
@@ -143,14 +146,14 @@ async fn begin(disk: &SimDisk, rows: &MemRows, acked: Option<u64>) -> Node {
 proptest! {
     #[test]
     fn a_directory_opens_again_whenever_the_power_fails(
-        lives in proptest::collection::vec((proptest::collection::vec(step(), 1..40), 0..200_u32, any::<u64>()), 1..6),
+        runs in proptest::collection::vec((proptest::collection::vec(step(), 1..40), 0..200_u32, any::<u64>()), 1..6),
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let (mut disk, mut rows, mut acked) = (SimDisk::new(), MemRows::new(), None);
-            for (steps, yields, seed) in lives {
+            for (steps, yields, seed) in runs {
                 let reached = Arc::new(Mutex::new(acked));
-                let life = async {
+                let process = async {
                     let mut node = begin(&disk, &rows, acked).await;
                     let acknowledged = Arc::clone(&reached);
                     for step in steps {
@@ -168,7 +171,7 @@ proptest! {
                 tokio::select! {
                     biased;
                     () = power => {}
-                    _ = life => {}
+                    _ = process => {}
                 }
                 acked = *reached.lock().unwrap();
                 (disk, rows) = (disk.crash(seed), rows.lose_power(seed >> 7));

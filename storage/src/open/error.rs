@@ -10,13 +10,13 @@ use crate::wal::WalError;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process holds the directory's lock.
-    #[error("{dir} is in use by another process; stop that one, or use another directory")]
+    #[error("{dir} is in use by another process; stop that process, or use another directory")]
     Locked {
         /// The directory.
         dir: String,
     },
     /// The directory contains another program's files.
-    #[error("{dir} is not a data directory of a control node: it holds {found:?}; use an empty directory")]
+    #[error("{dir} is not a control node's data directory: it contains {found:?}; use an empty directory")]
     NotOurs {
         /// The directory.
         dir: String,
@@ -24,7 +24,7 @@ pub enum OpenError {
         found: String,
     },
     /// The target directory of a restore is not empty.
-    #[error("{dir} is not empty: it holds {found:?}; restore into an empty or missing directory")]
+    #[error("{dir} is not empty: it contains {found:?}; restore into an empty or missing directory")]
     NotEmpty {
         /// The directory.
         dir: String,
@@ -48,7 +48,9 @@ pub enum OpenError {
         asked: String,
     },
     /// Written by a newer version.
-    #[error("{file} has format {found}, this version reads up to {supported}; run the newer version")]
+    #[error(
+        "{file} has format {found}, but this version supports formats up to {supported}; run a newer version"
+    )]
     Newer {
         /// The file.
         file: String,
@@ -62,8 +64,8 @@ pub enum OpenError {
     Damaged(#[from] Damage),
     /// The log starts after the end of the snapshots and rows.
     #[error(
-        "{dir} has no state to begin from: the log begins after entry {purged}, \
-         the newest snapshot and the rows end before; {REMEDY_REJOIN}"
+        "{dir} cannot be recovered: the log starts after entry {purged}, but neither a snapshot nor the stored state \
+         reaches that entry; {REMEDY_REJOIN}"
     )]
     NoBase {
         /// The directory.
@@ -73,8 +75,8 @@ pub enum OpenError {
     },
     /// Only the rows hold the state before the log, and they can't be opened because the disk is full.
     #[error(
-        "there is no room to open the rows in {dir}, and without them there is no state to begin from: the log begins after \
-         entry {purged}, and the newest snapshot ends before; free space there and start again"
+        "the disk is too full to open the stored state in {dir}, which recovery needs: the log starts after entry \
+         {purged}, and no snapshot reaches that entry; free disk space and restart"
     )]
     NoRoom {
         /// The directory.
@@ -101,7 +103,7 @@ pub enum OpenError {
         doing: &'static str,
         /// The directory.
         dir: String,
-        /// The system's error.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },

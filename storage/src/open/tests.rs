@@ -265,7 +265,7 @@ async fn rows_from_earlier_boot_are_not_opened() {
 }
 
 #[tokio::test]
-async fn a_voter_whose_log_files_are_gone_is_refused() {
+async fn vote_without_log_files_is_rejected() {
     let (disk, _) = directory(None, None, None).await;
     let storage = open_sim(&disk, &MemRows::new()).await.unwrap();
     storage.vote.save(body("vote")).await.unwrap();
@@ -309,9 +309,9 @@ async fn full_disk_is_reported_if_only_rows_have_the_state() {
     let (disk, rows) = directory(Some(6), Some(4), Some(5)).await;
     rows.set_full(true);
     let refused = refusal(open_sim(&disk, &rows).await);
-    assert!(refused.starts_with("there is no room to open the rows in"), "{refused}");
+    assert!(refused.starts_with("the disk is too full to open the stored state in"), "{refused}");
     assert!(
-        refused.contains("after entry 5") && refused.ends_with("free space there and start again"),
+        refused.contains("after entry 5") && refused.ends_with("free disk space and restart"),
         "{refused}"
     );
     rows.set_full(false);

@@ -43,16 +43,18 @@ impl Folder {
     }
 
     /// Returns why the files may be corrupt, or `None` if they are safe to open.
-    pub(super) fn doubt(&self) -> Option<&'static str> {
+    pub(super) fn why_suspect(&self) -> Option<&'static str> {
         if !self.path.exists() {
             return None;
         }
         if self.opening_mark().exists() {
-            return Some("an earlier open of them did not end");
+            return Some("an earlier attempt to open the stored state did not finish");
         }
         let written_under = fs::read_to_string(self.boot_mark()).ok();
         if self.boot.is_none() || written_under != self.boot {
-            return Some("the machine has started since they were written, maybe after a power failure");
+            return Some(
+                "the machine rebooted since the stored state was written, possibly after a power failure",
+            );
         }
         None
     }
@@ -79,7 +81,7 @@ impl Folder {
             return;
         }
         if let Err(error) = fs::write(self.boot_mark(), boot) {
-            tracing::debug!(%error, "the rows are not marked, and the next start builds them anew");
+            tracing::debug!(%error, "cannot record the boot id; the next start will rebuild the stored state");
         }
     }
 
@@ -97,14 +99,14 @@ impl Folder {
                 Ok(()) => return db.unlock(),
             }
         }
-        Err(io::Error::new(ErrorKind::WouldBlock, "the rows are still open"))
+        Err(io::Error::new(ErrorKind::WouldBlock, "the stored state is still open"))
     }
 
     /// Removes the files, then the marker of unfinished opens.
     pub(super) fn remove(&self) -> io::Result<()> {
         self.wait_closed()?;
-        gone(fs::remove_dir_all(&self.path))?;
-        gone(fs::remove_file(self.opening_mark()))
+        ignore_not_found(fs::remove_dir_all(&self.path))?;
+        ignore_not_found(fs::remove_file(self.opening_mark()))
     }
 
     /// Removes `snap.*.generating`. A process killed while opening can leave one, and the next open would treat it as a snapshot
@@ -125,7 +127,7 @@ impl Folder {
     }
 }
 
-fn gone(removed: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
     match removed {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => Ok(()),

@@ -39,7 +39,7 @@ struct Inner {
     /// Whether the last load failed because the disk was full.
     unopened: bool,
     /// Whether the power failed since the rows were written.
-    in_doubt: bool,
+    is_suspect: bool,
 }
 
 impl MemRows {
@@ -65,7 +65,7 @@ impl MemRows {
     /// Simulates a power failure. Like [`MemRows::crash`], but the next process must treat the rows as suspect.
     pub fn lose_power(&self, seed: u64) -> Self {
         let rows = self.crash(seed);
-        rows.inner().in_doubt = true;
+        rows.inner().is_suspect = true;
         rows
     }
 
@@ -83,7 +83,7 @@ impl MemRows {
 }
 
 impl Inner {
-    fn check_room(&self) -> Result<(), RowsError> {
+    fn check_space(&self) -> Result<(), RowsError> {
         match self.full || self.unopened {
             true => Err(RowsError::Full { dir: "memory".to_owned() }),
             false => Ok(()),
@@ -101,14 +101,14 @@ impl Inner {
 #[async_trait]
 impl Rows for MemRows {
     async fn doubt(&self) -> Option<&'static str> {
-        self.inner().in_doubt.then_some("the power failed since they were written")
+        self.inner().is_suspect.then_some("the power failed since the stored state was written")
     }
 
     async fn begin_anew(&self) -> Result<(), RowsError> {
         {
             let mut inner = self.inner();
             inner.content = Content::default();
-            inner.in_doubt = false;
+            inner.is_suspect = false;
         }
         self.load().await.map(drop)
     }
@@ -116,7 +116,7 @@ impl Rows for MemRows {
     async fn load(&self) -> Result<Option<RowsImage>, RowsError> {
         let mut inner = self.inner();
         inner.unopened = inner.full;
-        inner.check_room()?;
+        inner.check_space()?;
         let Some((applied, position)) = inner.content.meta.clone() else {
             inner.content = Content::default();
             inner.invalidated = false;
@@ -134,7 +134,7 @@ impl Rows for MemRows {
         for (key, value) in &batch.rows {
             check_size(key, value.as_deref().unwrap_or_default())?;
         }
-        inner.check_room()?;
+        inner.check_space()?;
         inner.remember();
         for (key, value) in batch.rows {
             match value {
@@ -149,7 +149,7 @@ impl Rows for MemRows {
 
     async fn invalidate(&self) -> Result<(), RowsError> {
         let mut inner = self.inner();
-        inner.check_room()?;
+        inner.check_space()?;
         inner.remember();
         inner.invalidated = true;
         inner.batched = None;
@@ -165,7 +165,7 @@ impl Rows for MemRows {
             replaced.insert(key, value);
         }
         let mut inner = self.inner();
-        inner.check_room()?;
+        inner.check_space()?;
         // A later crash may also roll the rows back to their invalidated state.
         inner.remember();
         inner.content = Content { rows: replaced, meta: Some((applied, position)) };

@@ -95,7 +95,7 @@ impl SledRows {
     }
 
     /// Disables writes if opening failed because the disk is full.
-    fn keep_away<T>(&self, opening: Result<T, RowsError>) -> Result<T, RowsError> {
+    fn disable_if_full<T>(&self, opening: Result<T, RowsError>) -> Result<T, RowsError> {
         if let Err(RowsError::Full { .. }) = opening {
             *self.opened.lock().unwrap_or_else(PoisonError::into_inner) = Opened::Full;
         }
@@ -128,7 +128,7 @@ impl Opened {
         }
     }
 
-    fn begin_anew(&mut self, folder: &Folder) -> Result<(), RowsError> {
+    fn reset(&mut self, folder: &Folder) -> Result<(), RowsError> {
         *self = Self::No;
         folder.remove().map_err(|e| failed_io(&folder.path, e))?;
         self.load(folder).map(drop)
@@ -159,7 +159,7 @@ impl Rows for SledRows {
     async fn doubt(&self) -> Option<&'static str> {
         let folder = self.folder.clone();
         // If the check itself fails, loading reports the cause.
-        tokio::task::spawn_blocking(move || folder.doubt()).await.ok().flatten()
+        tokio::task::spawn_blocking(move || folder.why_suspect()).await.ok().flatten()
     }
 
     async fn load(&self) -> Result<Option<RowsImage>, RowsError> {
@@ -167,14 +167,14 @@ impl Rows for SledRows {
         if let Err(RowsError::Failed { source, .. }) = &loaded
             && is_unreadable(source.as_ref())
         {
-            tracing::warn!(error = %source, "the rows can't be read; they are built anew");
+            tracing::warn!(error = %source, "cannot read the stored state; rebuilding it");
             return self.begin_anew().await.map(|()| None);
         }
-        self.keep_away(loaded)
+        self.disable_if_full(loaded)
     }
 
     async fn begin_anew(&self) -> Result<(), RowsError> {
-        self.keep_away(self.blocking(|folder, opened| opened.begin_anew(folder)).await)
+        self.disable_if_full(self.blocking(|folder, opened| opened.reset(folder)).await)
     }
 
     async fn write(&self, batch: RowsBatch) -> Result<(), RowsError> {
@@ -211,7 +211,7 @@ fn open(folder: &Folder) -> Result<Option<Tree>, RowsError> {
     let io = |e: io::Error| failed_io(dir, e);
     folder.wait_closed().map_err(io)?;
     if !folder.begin_open().map_err(io)? {
-        tracing::error!(dir = %dir.display(), "the rows can't be opened: no earlier attempt has ended");
+        tracing::error!(dir = %dir.display(), "not opening the stored state: repeated attempts never finished");
         return Ok(None);
     }
     folder.remove_half_snapshots().map_err(io)?;
@@ -296,7 +296,7 @@ impl Tree {
             Ok(image) => Ok(Some(image)),
             Err(why) => {
                 if let Some(why) = why {
-                    tracing::warn!(dir = %dir.display(), why, "the stored rows can't be used; they are built anew");
+                    tracing::warn!(dir = %dir.display(), why, "the stored state is invalid; rebuilding it");
                 }
                 self.tree.clear().map_err(|e| failed_sled(dir, e))?;
                 self.meta = Meta { valid: true, ..Meta::default() };
@@ -309,23 +309,23 @@ impl Tree {
     fn read_valid(&mut self, dir: &Path) -> Result<Result<RowsImage, Option<&'static str>>, RowsError> {
         let meta = match self.tree.get(META_KEY) {
             Ok(Some(meta)) => meta,
-            Ok(None) => return Ok(Err((!self.tree.is_empty()).then_some("they have no position"))),
-            Err(_) => return Ok(Err(Some("their position is unreadable"))),
+            Ok(None) => return Ok(Err((!self.tree.is_empty()).then_some("the log position is missing"))),
+            Err(_) => return Ok(Err(Some("the log position is unreadable"))),
         };
         let meta = match Meta::decode(&meta) {
             Ok(Some(meta)) => meta,
-            Ok(None) => return Ok(Err(Some("their position does not have its checksum"))),
+            Ok(None) => return Ok(Err(Some("checksum mismatch in the log position"))),
             Err(found) => {
                 return Err(RowsError::Newer { dir: dir.display().to_string(), found, supported: FORMAT });
             }
         };
         if !meta.valid {
-            return Ok(Err(Some("they were being replaced")));
+            return Ok(Err(Some("a snapshot installation or rebuild was interrupted")));
         }
         let Some(rows) = self.read_rows() else { return Ok(Err(Some("a row is unreadable"))) };
         let sum = rows.iter().fold(0_u64, |sum, (key, value)| sum.wrapping_add(row_hash(key, value)));
         if (rows.len() as u64, sum) != (meta.rows, meta.sum) {
-            return Ok(Err(Some("they do not have their checksum")));
+            return Ok(Err(Some("checksum mismatch in the rows")));
         }
         let image = RowsImage { rows, applied: meta.applied, position: meta.position.clone() };
         self.meta = meta;

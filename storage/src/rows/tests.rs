@@ -22,7 +22,7 @@ fn image(applied: u64, rows: &[(&str, &str)]) -> RowsImage {
     RowsImage { rows, applied, position: Bytes::from(format!("position {applied}")) }
 }
 
-async fn keeps_the_contract(rows: &dyn Rows) {
+async fn assert_contract(rows: &dyn Rows) {
     assert_eq!(rows.load().await.unwrap(), None);
     rows.write(batch(1, vec![row("b", "1"), row("aa", "2"), row("a", "3")])).await.unwrap();
     rows.write(batch(2, vec![row("b", "4"), gone("aa"), gone("never"), row("c", "x"), row("c", "5")]))
@@ -57,8 +57,8 @@ async fn keeps_the_contract(rows: &dyn Rows) {
 #[tokio::test]
 async fn sled_and_model_behave_alike() {
     let dir = tempfile::tempdir().unwrap();
-    keeps_the_contract(&SledRows::new(dir.path().join("rows"))).await;
-    keeps_the_contract(&MemRows::new()).await;
+    assert_contract(&SledRows::new(dir.path().join("rows"))).await;
+    assert_contract(&MemRows::new()).await;
 }
 
 /// Writes one batch to a new store, and closes it.
@@ -157,7 +157,7 @@ async fn rows_are_suspect_after_unfinished_open_or_reboot() {
 
     std::fs::write(dir.with_extension("opening"), b"").unwrap();
     let rows = SledRows::new(dir.clone());
-    assert_eq!(rows.doubt().await, Some("an earlier open of them did not end"));
+    assert_eq!(rows.doubt().await, Some("an earlier attempt to open the stored state did not finish"));
     rows.begin_anew().await.unwrap();
     assert_eq!(rows.doubt().await, None);
     rows.write(batch(1, vec![row("a", "1")])).await.unwrap();

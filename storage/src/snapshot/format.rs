@@ -10,11 +10,11 @@ const MAGIC: &[u8; 7] = b"ruvcsnp";
 const FORMAT: u8 = 1;
 /// Magic, format, index and the meta's length.
 const FIXED_BYTES: usize = 20;
-/// Length and checksum before a part.
-pub(super) const PART_BYTES: usize = 8;
+/// Length and checksum before a block.
+pub(super) const BLOCK_HEADER_BYTES: usize = 8;
 const END_BYTES: usize = 24;
-/// The maximum size of a part, in bytes. A reader holds a whole part in memory.
-pub(super) const MAX_PART_BYTES: usize = 1 << 20;
+/// The maximum size of a block, in bytes. A reader holds a whole block in memory.
+pub(super) const MAX_BLOCK_BYTES: usize = 1 << 20;
 /// The maximum size of the metadata, in bytes.
 const MAX_META_BYTES: usize = 1 << 20;
 
@@ -30,15 +30,15 @@ pub(super) fn encode_header(index: u64, meta: &[u8]) -> Bytes {
     header.freeze()
 }
 
-pub(super) fn encode_part(bytes: &[u8], out: &mut BytesMut) {
+pub(super) fn encode_block(bytes: &[u8], out: &mut BytesMut) {
     out.put_u32_le(bytes.len() as u32);
     out.put_u32_le(crc32fast::hash(bytes));
     out.put_slice(bytes);
 }
 
-pub(super) fn encode_end(parts: u64, bytes: u64, out: &mut BytesMut) {
+pub(super) fn encode_end(blocks: u64, bytes: u64, out: &mut BytesMut) {
     let mut totals = [0; 16];
-    totals[..8].copy_from_slice(&parts.to_le_bytes());
+    totals[..8].copy_from_slice(&blocks.to_le_bytes());
     totals[8..].copy_from_slice(&bytes.to_le_bytes());
     out.put_u32_le(0);
     out.put_u32_le(crc32fast::hash(&totals));
@@ -50,7 +50,7 @@ pub(super) fn encode_end(parts: u64, bytes: u64, out: &mut BytesMut) {
 pub(super) struct Header {
     pub(super) index: u64,
     pub(super) meta: Bytes,
-    /// Offset of the first part.
+    /// Offset of the first block.
     pub(super) content_at: u64,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct Scan {
     /// Offset of the first pending byte in the file.
     offset: u64,
     header: Option<Header>,
-    parts: u64,
+    blocks: u64,
     bytes: u64,
     ended: bool,
     /// The content so far, if the caller wants it.
@@ -76,7 +76,7 @@ impl Scan {
             pending,
             offset: 0,
             header: None,
-            parts: 0,
+            blocks: 0,
             bytes: 0,
             ended: false,
             content: None,
@@ -84,7 +84,7 @@ impl Scan {
     }
 
     /// Creates a verifier that also collects the content.
-    pub(super) fn keeping(path: &str) -> Self {
+    pub(super) fn collecting(path: &str) -> Self {
         Self { content: Some(BytesMut::new()), ..Self::new(path) }
     }
 
@@ -99,9 +99,9 @@ impl Scan {
             let taken = match self.header {
                 None => self.take_header()?,
                 Some(_) if self.ended && !self.pending.is_empty() => {
-                    return Err(self.damage("something follows the end of the snapshot"));
+                    return Err(self.damage("unexpected data after the end of the snapshot"));
                 }
-                Some(_) => self.take_part()?,
+                Some(_) => self.take_block()?,
             };
             if taken == 0 {
                 return Ok(());
@@ -117,7 +117,7 @@ impl Scan {
         }
         let mut fixed = &self.pending[..FIXED_BYTES];
         if fixed[..7] != *MAGIC {
-            return Err(self.damage("it does not begin as a snapshot does"));
+            return Err(self.damage("not a snapshot file (wrong magic number)"));
         }
         fixed.advance(7);
         let format = fixed.get_u8();
@@ -126,45 +126,45 @@ impl Scan {
         }
         let (index, meta_len) = (fixed.get_u64_le(), fixed.get_u32_le() as usize);
         if format != FORMAT || meta_len > MAX_META_BYTES {
-            return Err(self.damage("its head is unreadable"));
+            return Err(self.damage("invalid header"));
         }
         let end = FIXED_BYTES + meta_len;
         if self.pending.len() < end + 4 {
             return Ok(0);
         }
         if (&self.pending[end..end + 4]).get_u32_le() != crc32fast::hash(&self.pending[..end]) {
-            return Err(self.damage("its head does not have its checksum"));
+            return Err(self.damage("checksum mismatch in the header"));
         }
         let meta = Bytes::copy_from_slice(&self.pending[FIXED_BYTES..end]);
         self.header = Some(Header { index, meta, content_at: end as u64 + 4 });
         Ok(end + 4)
     }
 
-    fn take_part(&mut self) -> Result<usize, SnapshotError> {
-        if self.pending.len() < PART_BYTES {
+    fn take_block(&mut self) -> Result<usize, SnapshotError> {
+        if self.pending.len() < BLOCK_HEADER_BYTES {
             return Ok(0);
         }
-        let mut head = &self.pending[..PART_BYTES];
+        let mut head = &self.pending[..BLOCK_HEADER_BYTES];
         let (len, crc) = (head.get_u32_le() as usize, head.get_u32_le());
-        if len > MAX_PART_BYTES {
-            return Err(self.damage("the length of a part is out of bounds"));
+        if len > MAX_BLOCK_BYTES {
+            return Err(self.damage("a block length is out of bounds"));
         }
-        let total = if len == 0 { END_BYTES } else { PART_BYTES + len };
-        let Some(body) = self.pending.get(PART_BYTES..total) else { return Ok(0) };
+        let total = if len == 0 { END_BYTES } else { BLOCK_HEADER_BYTES + len };
+        let Some(body) = self.pending.get(BLOCK_HEADER_BYTES..total) else { return Ok(0) };
         if crc != crc32fast::hash(body) {
-            return Err(self.damage("a part does not have its checksum"));
+            return Err(self.damage("checksum mismatch in a block"));
         }
         if len == 0 {
             let mut totals = body;
-            if (totals.get_u64_le(), totals.get_u64_le()) != (self.parts, self.bytes) {
-                return Err(self.damage("parts are missing"));
+            if (totals.get_u64_le(), totals.get_u64_le()) != (self.blocks, self.bytes) {
+                return Err(self.damage("blocks are missing"));
             }
             self.ended = true;
         } else {
             if let Some(content) = &mut self.content {
                 content.extend_from_slice(body);
             }
-            self.parts += 1;
+            self.blocks += 1;
             self.bytes += len as u64;
         }
         Ok(total)
@@ -180,7 +180,7 @@ impl Scan {
         match &self.header {
             Some(header) if self.ended => Ok(header.clone()),
             _ => {
-                Err(Damage::new(&self.path, self.offset + self.pending.len() as u64, "it ends too early")
+                Err(Damage::new(&self.path, self.offset + self.pending.len() as u64, "the file is truncated")
                     .into())
             }
         }
@@ -192,28 +192,29 @@ impl Scan {
     }
 }
 
-/// Reads the part at offset `at` of a file. Returns `None` at the end marker.
-pub(super) async fn read_part(
+/// Reads the block at offset `at` of a file. Returns `None` at the end marker.
+pub(super) async fn read_block(
     file: &dyn DiskFile,
     path: &str,
     at: u64,
 ) -> Result<Option<Bytes>, SnapshotError> {
     let damage = |why: &str| SnapshotError::from(Damage::new(path, at, why));
-    let head = file.read_at(at, PART_BYTES).await.map_err(SnapshotError::io("read", path))?;
-    if head.len() < PART_BYTES {
-        return Err(damage("it ends too early"));
+    let head = file.read_at(at, BLOCK_HEADER_BYTES).await.map_err(SnapshotError::io("read", path))?;
+    if head.len() < BLOCK_HEADER_BYTES {
+        return Err(damage("the file is truncated"));
     }
     let mut head = &head[..];
     let (len, crc) = (head.get_u32_le() as usize, head.get_u32_le());
     if len == 0 {
         return Ok(None);
     }
-    if len > MAX_PART_BYTES {
-        return Err(damage("the length of a part is out of bounds"));
+    if len > MAX_BLOCK_BYTES {
+        return Err(damage("a block length is out of bounds"));
     }
-    let body = file.read_at(at + PART_BYTES as u64, len).await.map_err(SnapshotError::io("read", path))?;
+    let body =
+        file.read_at(at + BLOCK_HEADER_BYTES as u64, len).await.map_err(SnapshotError::io("read", path))?;
     if body.len() < len || crc32fast::hash(&body) != crc {
-        return Err(damage("a part does not have its checksum"));
+        return Err(damage("checksum mismatch in a block"));
     }
     Ok(Some(body))
 }

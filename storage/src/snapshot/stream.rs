@@ -4,28 +4,28 @@
 use bytes::{Bytes, BytesMut};
 
 use super::SnapshotError;
-use super::format::{self, MAX_PART_BYTES, Scan};
+use super::format::{self, MAX_BLOCK_BYTES, Scan};
 
 /// Encodes a snapshot incrementally. The caller must concatenate the returned chunks in order.
 #[derive(Debug)]
 pub struct SnapshotEncoder {
-    parts: u64,
+    blocks: u64,
     bytes: u64,
 }
 
 impl SnapshotEncoder {
     /// Returns an encoder and the file header. `meta` must be at most 1 MiB.
     pub fn begin(index: u64, meta: &[u8]) -> (Self, Bytes) {
-        (Self { parts: 0, bytes: 0 }, format::encode_header(index, meta))
+        (Self { blocks: 0, bytes: 0 }, format::encode_header(index, meta))
     }
 
     /// Encodes the next chunk of content.
     pub fn content(&mut self, content: &[u8]) -> Bytes {
-        let mut out = BytesMut::with_capacity(content.len() + format::PART_BYTES);
-        for part in content.chunks(MAX_PART_BYTES) {
-            format::encode_part(part, &mut out);
-            self.parts += 1;
-            self.bytes += part.len() as u64;
+        let mut out = BytesMut::with_capacity(content.len() + format::BLOCK_HEADER_BYTES);
+        for block in content.chunks(MAX_BLOCK_BYTES) {
+            format::encode_block(block, &mut out);
+            self.blocks += 1;
+            self.bytes += block.len() as u64;
         }
         out.freeze()
     }
@@ -33,7 +33,7 @@ impl SnapshotEncoder {
     /// Returns the end marker, without which the file counts as truncated.
     pub fn end(self) -> Bytes {
         let mut out = BytesMut::new();
-        format::encode_end(self.parts, self.bytes, &mut out);
+        format::encode_end(self.blocks, self.bytes, &mut out);
         out.freeze()
     }
 }
@@ -57,7 +57,7 @@ pub struct SnapshotDecoder {
 impl SnapshotDecoder {
     /// Creates a decoder. Error messages refer to the input as `name`.
     pub fn new(name: &str) -> Self {
-        Self { scan: Scan::keeping(name) }
+        Self { scan: Scan::collecting(name) }
     }
 
     /// Decodes the next bytes.

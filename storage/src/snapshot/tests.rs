@@ -17,7 +17,7 @@ async fn write(store: &SnapshotStore, index: u64) -> SnapshotFile {
     writer.finish().await.unwrap()
 }
 
-async fn assert_whole(snapshot: &SnapshotFile) {
+async fn assert_intact(snapshot: &SnapshotFile) {
     assert_eq!(snapshot.meta, format!("meta {}", snapshot.index));
     assert_eq!(snapshot.reader().read_to_end().await.unwrap(), content(snapshot.index));
 }
@@ -27,21 +27,21 @@ fn files(names: Vec<String>) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn the_two_newest_are_kept_and_readable() {
+async fn two_latest_snapshots_are_retained_and_readable() {
     let disk = SimDisk::new();
     let store = open(&disk).await.unwrap();
     assert!(store.latest().is_none());
     let first = write(&store, 10).await;
     for index in [20, 30, 30] {
-        assert_whole(&write(&store, index).await).await;
+        assert_intact(&write(&store, index).await).await;
     }
     assert_eq!(files(disk.list().await.unwrap()), [30, 30]);
-    assert_whole(&first).await;
+    assert_intact(&first).await;
     let disk = disk.crash(0);
     let store = open(&disk).await.unwrap();
     let latest = store.latest().unwrap();
     assert_eq!(latest.index, 30);
-    assert_whole(&latest).await;
+    assert_intact(&latest).await;
     assert_eq!(latest.raw(0, 7).await.unwrap(), &b"ruvcsnp"[..]);
     assert!(latest.raw(latest.len, 7).await.unwrap().is_empty());
 }
@@ -138,8 +138,8 @@ async fn sent_snapshot_arrives_intact() {
             receiver.write(bytes).await.unwrap();
             assert_eq!(receiver.header(), Some((7, Bytes::from_static(b"meta 7"))));
         }
-        assert_whole(&receiver.finish().await.unwrap()).await;
-        assert_whole(&open(&disk.crash(4)).await.unwrap().latest().unwrap()).await;
+        assert_intact(&receiver.finish().await.unwrap()).await;
+        assert_intact(&open(&disk.crash(4)).await.unwrap().latest().unwrap()).await;
     }
 }
 
@@ -184,6 +184,6 @@ async fn local_snapshot_waits_for_free_space() {
     assert!(!writing.is_finished());
     assert!(store.latest().is_none());
     disk.set_capacity(None);
-    assert_whole(&writing.await.unwrap()).await;
-    assert_whole(&open(&disk.crash(1)).await.unwrap().latest().unwrap()).await;
+    assert_intact(&writing.await.unwrap()).await;
+    assert_intact(&open(&disk.crash(1)).await.unwrap().latest().unwrap()).await;
 }

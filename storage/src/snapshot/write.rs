@@ -6,19 +6,19 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
-use super::format::{self, MAX_PART_BYTES, Scan};
+use super::format::{self, MAX_BLOCK_BYTES, Scan};
 use super::{SnapshotError, SnapshotFile, SnapshotStore};
 use crate::disk::{DiskFile, is_full};
 
 /// The size of the write buffer, in bytes.
-const GATHER_BYTES: usize = 256 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 /// The maximum unsynced bytes of a local snapshot. A log sync could otherwise have to wait for a much larger write-back.
 const SYNC_BYTES: u64 = 4 << 20;
 /// Throttles a local snapshot, which is background work. After each chunk, the writer sleeps for this multiple of the time that
 /// it took to produce and write the chunk.
-const REST: u32 = 3;
+const THROTTLE_FACTOR: u32 = 3;
 /// The maximum sleep between chunks.
-const MAX_REST: Duration = Duration::from_millis(100);
+const MAX_THROTTLE: Duration = Duration::from_millis(100);
 /// The retry interval on a full disk.
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
@@ -31,7 +31,7 @@ struct SpaceWait {
 impl SpaceWait {
     async fn pause(&mut self, file: &str) {
         if self.tries == 0 {
-            tracing::warn!(file, "the disk is full: the snapshot waits for room");
+            tracing::warn!(file, "the disk is full; waiting for free space to write the snapshot");
         }
         self.tries = self.tries.saturating_add(1);
         tokio::time::sleep(FULL_RETRY).await;
@@ -39,7 +39,7 @@ impl SpaceWait {
 
     fn end(self, file: &str) {
         if self.tries > 0 {
-            tracing::info!(file, tries = self.tries, "there is room for the snapshot again");
+            tracing::info!(file, tries = self.tries, "disk space is available again; resuming the snapshot");
         }
     }
 }
@@ -68,7 +68,7 @@ impl Output {
     }
 
     /// Like [`Output::write`], but waits while the disk is full. The node keeps running without the new snapshot.
-    async fn write_when_room(&mut self, bytes: Bytes) -> Result<(), SnapshotError> {
+    async fn write_waiting_for_space(&mut self, bytes: Bytes) -> Result<(), SnapshotError> {
         let mut waiting = SpaceWait::default();
         loop {
             match self.write(bytes.clone()).await {
@@ -100,8 +100,8 @@ impl Output {
 pub struct SnapshotWriter {
     output: Output,
     index: u64,
-    gathered: BytesMut,
-    parts: u64,
+    buffer: BytesMut,
+    blocks: u64,
     bytes: u64,
     /// The bytes written since the last sync.
     unsynced: u64,
@@ -121,9 +121,9 @@ impl SnapshotWriter {
             }
         };
         waiting.end("a new file");
-        output.write_when_room(format::encode_header(index, &meta)).await?;
-        let (gathered, since) = (BytesMut::new(), Instant::now());
-        Ok(Self { output, index, gathered, parts: 0, bytes: 0, unsynced: 0, since })
+        output.write_waiting_for_space(format::encode_header(index, &meta)).await?;
+        let (buffer, since) = (BytesMut::new(), Instant::now());
+        Ok(Self { output, index, buffer, blocks: 0, bytes: 0, unsynced: 0, since })
     }
 
     /// Adds content.
@@ -131,35 +131,35 @@ impl SnapshotWriter {
     /// # Errors
     /// [`SnapshotError::Io`].
     pub async fn write(&mut self, content: &[u8]) -> Result<(), SnapshotError> {
-        for part in content.chunks(MAX_PART_BYTES) {
-            self.gathered.extend_from_slice(part);
-            if self.gathered.len() >= GATHER_BYTES {
+        for block in content.chunks(MAX_BLOCK_BYTES) {
+            self.buffer.extend_from_slice(block);
+            if self.buffer.len() >= BUFFER_BYTES {
                 self.flush().await?;
-                self.rest().await?;
+                self.throttle().await?;
             }
         }
         Ok(())
     }
 
     async fn flush(&mut self) -> Result<(), SnapshotError> {
-        let mut out = BytesMut::with_capacity(self.gathered.len() + format::PART_BYTES);
-        for part in self.gathered.chunks(MAX_PART_BYTES) {
-            format::encode_part(part, &mut out);
-            self.parts += 1;
-            self.bytes += part.len() as u64;
+        let mut out = BytesMut::with_capacity(self.buffer.len() + format::BLOCK_HEADER_BYTES);
+        for block in self.buffer.chunks(MAX_BLOCK_BYTES) {
+            format::encode_block(block, &mut out);
+            self.blocks += 1;
+            self.bytes += block.len() as u64;
         }
-        self.gathered.clear();
+        self.buffer.clear();
         self.unsynced += out.len() as u64;
-        self.output.write_when_room(out.freeze()).await
+        self.output.write_waiting_for_space(out.freeze()).await
     }
 
     /// Throttles the writer, to leave disk bandwidth and CPU time to other work.
-    async fn rest(&mut self) -> Result<(), SnapshotError> {
+    async fn throttle(&mut self) -> Result<(), SnapshotError> {
         if self.unsynced >= SYNC_BYTES {
             self.output.sync().await?;
             self.unsynced = 0;
         }
-        tokio::time::sleep((self.since.elapsed() * REST).min(MAX_REST)).await;
+        tokio::time::sleep((self.since.elapsed() * THROTTLE_FACTOR).min(MAX_THROTTLE)).await;
         self.since = Instant::now();
         Ok(())
     }
@@ -171,8 +171,8 @@ impl SnapshotWriter {
     pub async fn finish(mut self) -> Result<SnapshotFile, SnapshotError> {
         self.flush().await?;
         let mut end = BytesMut::new();
-        format::encode_end(self.parts, self.bytes, &mut end);
-        self.output.write_when_room(end.freeze()).await?;
+        format::encode_end(self.blocks, self.bytes, &mut end);
+        self.output.write_waiting_for_space(end.freeze()).await?;
         self.output.adopt(self.index).await
     }
 }

@@ -85,7 +85,7 @@ async fn two_damaged_files_are_refused_by_name() {
     disk.damage("vote-0.slot", 9, b"?");
     disk.damage("vote-1.slot", 0, b"?");
     let refused = open(&disk).await.err().unwrap().to_string();
-    assert!(refused.starts_with("sim/vote-1.slot is damaged at byte 0: it does not begin as"), "{refused}");
+    assert!(refused.starts_with("sim/vote-1.slot is damaged at byte 0: invalid header"), "{refused}");
 }
 
 #[tokio::test]

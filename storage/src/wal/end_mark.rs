@@ -33,13 +33,13 @@ impl EndMark {
 
     /// Durably saves the frame count. All those frames must already be durable. On a full disk the previous count remains, which
     /// is still a lower bound.
-    pub(super) async fn save(&self, parts: u64) -> Result<(), WalError> {
+    pub(super) async fn save(&self, frames: u64) -> Result<(), WalError> {
         let mut bytes = BytesMut::with_capacity(BYTES);
         bytes.put_u8(FORMAT);
-        bytes.put_u64_le(parts);
+        bytes.put_u64_le(frames);
         match self.slots.save_once(bytes.freeze()).await {
             Err(SlotError::Full { file }) => {
-                tracing::warn!(file, "the disk is full: where the log ends is not marked");
+                tracing::warn!(file, "the disk is full; cannot record the end of the log");
                 Ok(())
             }
             saved => saved.map_err(|e| failed(&self.file, e)),
@@ -53,17 +53,17 @@ fn failed(file: &str, error: SlotError) -> WalError {
         SlotError::Newer { file, found } => WalError::Newer { file, offset: 7, found, supported: FORMAT },
         other => {
             let source = Arc::new(std::io::Error::other(other));
-            WalError::Failed { what: format!("cannot keep the log's end in {file}"), source }
+            WalError::Failed { what: format!("cannot record the end of the log in {file}"), source }
         }
     }
 }
 
 fn decode(bytes: &Bytes, file: &str) -> Result<u64, WalError> {
     match (bytes.first(), <[u8; 8]>::try_from(bytes.get(1..).unwrap_or_default())) {
-        (Some(&FORMAT), Ok(parts)) => Ok(u64::from_le_bytes(parts)),
+        (Some(&FORMAT), Ok(frames)) => Ok(u64::from_le_bytes(frames)),
         (Some(newer), _) if *newer > FORMAT => {
             Err(WalError::Newer { file: file.to_owned(), offset: 24, found: *newer, supported: FORMAT })
         }
-        _ => Err(Damage::new(file, 24, "it does not hold a number of parts").into()),
+        _ => Err(Damage::new(file, 24, "invalid frame count").into()),
     }
 }

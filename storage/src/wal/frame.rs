@@ -6,8 +6,6 @@
 //! frame:   magic "RVWF" | payload length u32 | sequence u64 | records u32 | crc32 u32 | payload
 //! record:  format u8 | kind u8 | 0 u16 | body length u32 | index u64 | crc32 u32 | body
 //! ```
-//!
-//! A frame is one write and one sync, and the next is written only after that sync. So a frame that can't be read is
 //! Each frame takes one write and one sync, and the next frame is written only after that sync. So an unreadable frame is a torn
 //! write only if no valid frame follows it. Otherwise it had been synced, and is corrupt. Each frame's checksum includes the salt
 //! (the directory's Raft id), so neither a record's body nor a segment from another directory can be mistaken for a frame.
@@ -17,13 +15,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 /// The newest format that this version writes, and the only one that it reads.
 pub(crate) const FORMAT: u8 = 1;
 /// The length of a segment header.
-pub(crate) const HEAD_BYTES: usize = 32;
+pub(crate) const SEGMENT_HEADER_BYTES: usize = 32;
 /// The length of a frame header.
 pub(crate) const FRAME_BYTES: usize = 24;
 /// The length of a record header.
 pub(crate) const RECORD_BYTES: usize = 20;
 
-const HEAD_MAGIC: &[u8; 7] = b"ruvcwal";
+const SEGMENT_MAGIC: &[u8; 7] = b"ruvcwal";
 const FRAME_MAGIC: &[u8; 4] = b"RVWF";
 
 /// A log record. Replaying the records in order yields the log's bounds and entries.
@@ -79,20 +77,20 @@ impl Record {
 }
 
 /// Encodes a segment header.
-pub(crate) fn encode_head(salt: u64, number: u64) -> [u8; HEAD_BYTES] {
-    let mut head = [0; HEAD_BYTES];
-    head[..7].copy_from_slice(HEAD_MAGIC);
-    head[7] = FORMAT;
-    head[8..16].copy_from_slice(&salt.to_le_bytes());
-    head[16..24].copy_from_slice(&number.to_le_bytes());
-    let crc = crc32fast::hash(&head[..24]);
-    head[24..28].copy_from_slice(&crc.to_le_bytes());
-    head
+pub(crate) fn encode_header(salt: u64, number: u64) -> [u8; SEGMENT_HEADER_BYTES] {
+    let mut header = [0; SEGMENT_HEADER_BYTES];
+    header[..7].copy_from_slice(SEGMENT_MAGIC);
+    header[7] = FORMAT;
+    header[8..16].copy_from_slice(&salt.to_le_bytes());
+    header[16..24].copy_from_slice(&number.to_le_bytes());
+    let crc = crc32fast::hash(&header[..24]);
+    header[24..28].copy_from_slice(&crc.to_le_bytes());
+    header
 }
 
 /// The result of decoding a segment header.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Head {
+pub(crate) enum SegmentHeader {
     /// Valid, with this directory's salt and the expected segment number.
     Ours,
     /// Written by a newer version.
@@ -103,17 +101,17 @@ pub(crate) enum Head {
     Unreadable,
 }
 
-pub(crate) fn decode_head(bytes: &[u8], salt: u64, number: u64) -> Head {
-    if bytes.len() < HEAD_BYTES || &bytes[..7] != HEAD_MAGIC {
-        return Head::Unreadable;
+pub(crate) fn decode_header(bytes: &[u8], salt: u64, number: u64) -> SegmentHeader {
+    if bytes.len() < SEGMENT_HEADER_BYTES || &bytes[..7] != SEGMENT_MAGIC {
+        return SegmentHeader::Unreadable;
     }
     if u32_at(bytes, 24) != crc32fast::hash(&bytes[..24]) || u32_at(bytes, 28) != 0 {
-        return Head::Unreadable;
+        return SegmentHeader::Unreadable;
     }
     match bytes[7] {
-        FORMAT if u64_at(bytes, 8) == salt && u64_at(bytes, 16) == number => Head::Ours,
-        FORMAT => Head::Foreign,
-        newer => Head::Newer(newer),
+        FORMAT if u64_at(bytes, 8) == salt && u64_at(bytes, 16) == number => SegmentHeader::Ours,
+        FORMAT => SegmentHeader::Foreign,
+        newer => SegmentHeader::Newer(newer),
     }
 }
 
@@ -145,9 +143,9 @@ pub(crate) fn encode_frame(salt: u64, sequence: u64, records: &[Record]) -> (Byt
     (frame.freeze(), offsets)
 }
 
-fn record_crc(head: &[u8], body: &[u8]) -> u32 {
+fn record_crc(header: &[u8], body: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
-    crc.update(&head[..16]);
+    crc.update(&header[..16]);
     crc.update(body);
     crc.finalize()
 }
@@ -208,14 +206,14 @@ pub(crate) fn decode_frame(bytes: &Bytes, offset: usize, salt: u64) -> Result<Fr
 
 /// Decodes the record at offset `at`. Returns it with its end offset.
 pub(crate) fn decode_record(bytes: &Bytes, at: usize) -> Result<(Record, usize), Unreadable> {
-    let head = bytes.get(at..at + RECORD_BYTES).ok_or(Unreadable::NoFrame)?;
-    let body_len = u32_at(head, 4) as usize;
+    let header = bytes.get(at..at + RECORD_BYTES).ok_or(Unreadable::NoFrame)?;
+    let body_len = u32_at(header, 4) as usize;
     let start = at + RECORD_BYTES;
     let end = start.checked_add(body_len).filter(|e| *e <= bytes.len()).ok_or(Unreadable::NoFrame)?;
-    if u32_at(head, 16) != record_crc(head, &bytes[start..end]) {
+    if u32_at(header, 16) != record_crc(header, &bytes[start..end]) {
         return Err(Unreadable::NoFrame);
     }
-    let (format, kind, index) = (head[0], head[1], u64_at(head, 8));
+    let (format, kind, index) = (header[0], header[1], u64_at(header, 8));
     let newer = Unreadable::Newer { offset: at, format, kind };
     if format != FORMAT {
         return Err(newer);

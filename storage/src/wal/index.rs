@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The entries are contiguous.
-//! - Every entry is cached in memory, has a file location (`Place`), or both.
+//! - Every entry is cached in memory, has a file location, or both.
 //! - The cached entries are the newest ones.
 //! - The first `durable` entries have a file location.
 
@@ -23,7 +23,7 @@ pub(crate) struct Extent {
 
 impl Extent {
     /// Returns whether an entry can be appended at `index`. An empty log that was never purged can start at any index.
-    pub(crate) fn takes(&self, index: u64) -> bool {
+    pub(crate) fn can_append(&self, index: u64) -> bool {
         index == self.next || (self.first == self.next && self.purged.is_none())
     }
 
@@ -43,7 +43,7 @@ impl Extent {
                 (self.first, self.next) = (*first, *next);
             }
             Record::Entry { index, .. } => {
-                if !self.takes(*index) || *index == u64::MAX {
+                if !self.can_append(*index) || *index == u64::MAX {
                     return false;
                 }
                 if self.first == self.next {
@@ -74,7 +74,7 @@ impl Extent {
 
 /// The file location of an entry's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     /// Number of the segment.
     pub(crate) segment: u64,
     /// The record's offset in the segment.
@@ -87,7 +87,7 @@ pub(crate) struct Slot {
     pub(crate) serial: u64,
     /// Length of the entry in bytes.
     pub(crate) len: u32,
-    pub(crate) place: Option<Place>,
+    pub(crate) location: Option<Location>,
     pub(crate) body: Option<Bytes>,
 }
 
@@ -105,10 +105,10 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Applies a record, with its `place` if it is already on disk. Returns the serial for an entry, or `None` if the record is
-    /// inconsistent with the log.
+    /// Applies a record, with its `location` if it is already on disk. Returns the serial for an entry, or `None` if the record
+    /// is inconsistent with the log.
     #[must_use]
-    pub(crate) fn apply(&mut self, record: &Record, place: Option<Place>) -> Option<u64> {
+    pub(crate) fn apply(&mut self, record: &Record, location: Option<Location>) -> Option<u64> {
         let old_first = self.extent.first;
         let was_empty = self.slots.is_empty();
         if !self.extent.apply(record) {
@@ -118,23 +118,23 @@ impl Index {
         match record {
             Record::State { first, next } => {
                 self.clear();
-                let missing = Slot { serial, len: 0, place: None, body: None };
+                let missing = Slot { serial, len: 0, location: None, body: None };
                 self.slots = (*first..*next).map(|_| missing.clone()).collect();
             }
             Record::Entry { body, .. } => {
                 self.next_serial += 1;
-                let cached = place.is_none().then(|| body.clone());
+                let cached = location.is_none().then(|| body.clone());
                 if cached.is_some() {
                     self.cached += 1;
                     self.cached_bytes += body.len() as u64;
                 }
-                self.slots.push_back(Slot { serial, len: body.len() as u32, place, body: cached });
+                self.slots.push_back(Slot { serial, len: body.len() as u32, location, body: cached });
             }
             Record::Truncate { .. } => {
                 let keep = usize::try_from(self.extent.next - self.extent.first).unwrap_or(usize::MAX);
                 while self.slots.len() > keep {
                     let slot = self.slots.pop_back();
-                    self.forget(slot);
+                    self.uncache(slot);
                 }
                 self.durable = self.durable.min(self.slots.len());
             }
@@ -145,7 +145,7 @@ impl Index {
                     .min(self.slots.len());
                 for _ in 0..gone {
                     let slot = self.slots.pop_front();
-                    self.forget(slot);
+                    self.uncache(slot);
                 }
                 self.durable = self.durable.saturating_sub(gone);
             }
@@ -160,7 +160,7 @@ impl Index {
         (self.durable, self.cached, self.cached_bytes) = (0, 0, 0);
     }
 
-    fn forget(&mut self, slot: Option<Slot>) {
+    fn uncache(&mut self, slot: Option<Slot>) {
         if let Some(body) = slot.and_then(|s| s.body) {
             self.cached -= 1;
             self.cached_bytes -= body.len() as u64;
@@ -190,24 +190,24 @@ impl Index {
     }
 
     /// Records an entry's file location, unless the entry was removed or replaced.
-    pub(crate) fn set_place(&mut self, index: u64, serial: u64, place: Place) {
+    pub(crate) fn set_location(&mut self, index: u64, serial: u64, location: Location) {
         let Some(at) = index.checked_sub(self.extent.first).and_then(|n| usize::try_from(n).ok()) else {
             return;
         };
         if let Some(slot) = self.slots.get_mut(at).filter(|s| s.serial == serial) {
-            slot.place = Some(place);
+            slot.location = Some(location);
         }
     }
 
     /// Returns the first entry that is neither cached nor in a file.
     pub(crate) fn first_missing(&self) -> Option<u64> {
-        let at = self.slots.iter().position(|s| s.place.is_none() && s.body.is_none())?;
+        let at = self.slots.iter().position(|s| s.location.is_none() && s.body.is_none())?;
         Some(self.extent.first + at as u64)
     }
 
     /// Returns the highest index up to which all entries are on disk.
     pub(crate) fn durable(&mut self) -> Option<u64> {
-        while self.slots.get(self.durable).is_some_and(|s| s.place.is_some()) {
+        while self.slots.get(self.durable).is_some_and(|s| s.location.is_some()) {
             self.durable += 1;
         }
         match self.durable {
@@ -220,7 +220,7 @@ impl Index {
     pub(crate) fn evict(&mut self, limit_bytes: u64) {
         while self.cached_bytes > limit_bytes {
             let oldest = self.slots.len() - self.cached;
-            let Some(slot) = self.slots.get_mut(oldest).filter(|s| s.place.is_some()) else { return };
+            let Some(slot) = self.slots.get_mut(oldest).filter(|s| s.location.is_some()) else { return };
             if let Some(body) = slot.body.take() {
                 self.cached -= 1;
                 self.cached_bytes -= body.len() as u64;

@@ -60,22 +60,22 @@ fn plan(shared: &Shared, range: Range<u64>, max_bytes: u64) -> Result<Vec<Piece>
             pieces.push(Piece::Cached(index, body.clone()));
             continue;
         }
-        let stored = slot.place.and_then(|p| state.segments.get(&p.segment).map(|s| (p, s)));
-        let Some((place, segment)) = stored else {
-            return Err(Damage::new("the log", 0, format!("entry {index} has no place in any file")).into());
+        let stored = slot.location.and_then(|p| state.segments.get(&p.segment).map(|s| (p, s)));
+        let Some((location, segment)) = stored else {
+            return Err(Damage::new("the log", 0, format!("entry {index} is not in any segment")).into());
         };
-        let end = place.offset + RECORD_BYTES as u64 + u64::from(slot.len);
+        let end = location.offset + RECORD_BYTES as u64 + u64::from(slot.len);
         match pieces.last_mut() {
-            Some(Piece::Stored(run)) if run.takes(place.segment, place.offset, end) => {
+            Some(Piece::Stored(run)) if run.can_extend(location.segment, location.offset, end) => {
                 run.end = end;
-                run.entries.push((index, place.offset));
+                run.entries.push((index, location.offset));
             }
             _ => pieces.push(Piece::Stored(Run {
                 segment: segment.clone(),
-                number: place.segment,
-                start: place.offset,
+                number: location.segment,
+                start: location.offset,
                 end,
-                entries: vec![(index, place.offset)],
+                entries: vec![(index, location.offset)],
             })),
         }
     }
@@ -83,7 +83,7 @@ fn plan(shared: &Shared, range: Range<u64>, max_bytes: u64) -> Result<Vec<Piece>
 }
 
 impl Run {
-    fn takes(&self, segment: u64, offset: u64, end: u64) -> bool {
+    fn can_extend(&self, segment: u64, offset: u64, end: u64) -> bool {
         self.number == segment && offset >= self.end && end - self.start <= RUN_BYTES
     }
 
@@ -101,7 +101,7 @@ impl Run {
                     found.push((*index, body))
                 }
                 _ => {
-                    let why = format!("entry {index} does not have its checksum");
+                    let why = format!("checksum mismatch in entry {index}");
                     return Err(Damage::new(&self.segment.name, *offset, why).into());
                 }
             }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::frame::{self, FORMAT, HEAD_BYTES, Head, Unreadable};
-use super::index::{Index, Place};
+use super::frame::{self, FORMAT, SEGMENT_HEADER_BYTES, SegmentHeader, Unreadable};
+use super::index::{Index, Location};
 use super::{Record, Segment, WalError, WalOptions};
 use crate::disk::{Disk, OpenMode, read_all};
 use crate::error::Damage;
@@ -60,7 +60,7 @@ pub(super) async fn recover(
     let mut replay = Replay {
         disk,
         salt: options.salt,
-        required: RequiredEnd { entry: options.floor, parts: marked.unwrap_or(0) },
+        required: RequiredEnd { entry: options.floor, frames: marked.unwrap_or(0) },
         recovered: Recovered {
             index: Index::default(),
             segments: BTreeMap::new(),
@@ -72,7 +72,7 @@ pub(super) async fn recover(
     };
     let (leftover, live) = numbers.split_at(contiguous_from(&numbers));
     let unused = replay.unused_last(live).await?;
-    check_active_is_there(disk, &numbers, live.len() - usize::from(unused))?;
+    check_active_exists(disk, &numbers, live.len() - usize::from(unused))?;
     replay.recovered.next_number = numbers.last().map_or(1, |last| last + u64::from(!unused));
     for (at, number) in live[..live.len() - usize::from(unused)].iter().enumerate() {
         let last = at + 1 + usize::from(unused) == live.len();
@@ -82,7 +82,9 @@ pub(super) async fn recover(
     if let Some(missing) = recovered.index.first_missing() {
         let first = live.first().copied().unwrap_or(1);
         let file = disk.describe(&segment_name(first.saturating_sub(1)));
-        return Err(Damage::new(file, 0, format!("the file with log entry {missing} is missing")).into());
+        return Err(
+            Damage::new(file, 0, format!("the segment that holds log entry {missing} is missing")).into()
+        );
     }
     required.check(disk, &recovered)?;
     // Only now is it certain that the segments before a gap are unneeded, and were left by an interrupted removal.
@@ -93,6 +95,10 @@ pub(super) async fn recover(
     }
     recovered.index.durable();
     Ok(recovered)
+}
+
+fn count_frames(count: u64) -> String {
+    if count == 1 { "1 frame".to_owned() } else { format!("{count} frames") }
 }
 
 /// Returns the start of the last run of contiguous numbers.
@@ -106,11 +112,11 @@ fn contiguous_from(numbers: &[u64]) -> usize {
 
 /// Rejects an unused last segment without a predecessor, which means that the end of the log was deleted. A segment is allocated
 /// only once its predecessor is active, and the predecessor stays until a later segment is active.
-fn check_active_is_there(disk: &Arc<dyn Disk>, numbers: &[u64], in_use: usize) -> Result<(), WalError> {
+fn check_active_exists(disk: &Arc<dyn Disk>, numbers: &[u64], in_use: usize) -> Result<(), WalError> {
     match numbers.last() {
         Some(last) if in_use == 0 && *last > 1 => {
             let file = disk.describe(&segment_name(last - 1));
-            Err(Damage::new(file, 0, "the file with the end of the log is missing").into())
+            Err(Damage::new(file, 0, "the last segment of the log is missing").into())
         }
         _ => Ok(()),
     }
@@ -121,7 +127,7 @@ struct RequiredEnd {
     /// An entry that was committed or applied.
     entry: Option<u64>,
     /// The frame count at the last clean close.
-    parts: u64,
+    frames: u64,
 }
 
 impl RequiredEnd {
@@ -136,9 +142,12 @@ impl RequiredEnd {
             let ends = extent.end().map_or("is empty".to_owned(), |end| format!("ends at entry {end}"));
             return refuse(format!("the log {ends}, but entry {entry} was committed"));
         }
-        if recovered.sequence < self.parts {
-            let lost = self.parts - recovered.sequence;
-            return refuse(format!("the last {lost} parts that the log had when it was closed are missing"));
+        if recovered.sequence < self.frames {
+            let lost = self.frames - recovered.sequence;
+            return refuse(format!(
+                "the log is missing {} that it had at its last clean shutdown",
+                count_frames(lost)
+            ));
         }
         Ok(())
     }
@@ -167,19 +176,19 @@ impl Replay<'_> {
     async fn unused_last(&self, live: &[u64]) -> Result<bool, WalError> {
         let Some(number) = live.last() else { return Ok(false) };
         let (segment, bytes) = self.load(*number).await?;
-        if frame::decode_head(&bytes, self.salt, *number) != Head::Unreadable
-            && frame::check_frame(&bytes[HEAD_BYTES..], self.salt).is_some()
+        if frame::decode_header(&bytes, self.salt, *number) != SegmentHeader::Unreadable
+            && frame::check_frame(&bytes[SEGMENT_HEADER_BYTES..], self.salt).is_some()
         {
             return Ok(false);
         }
-        match frame::decode_head(&bytes, self.salt, *number) {
-            Head::Newer(_) | Head::Foreign => return Ok(false),
-            Head::Ours | Head::Unreadable => {}
+        match frame::decode_header(&bytes, self.salt, *number) {
+            SegmentHeader::Newer(_) | SegmentHeader::Foreign => return Ok(false),
+            SegmentHeader::Ours | SegmentHeader::Unreadable => {}
         }
         match frame::find_frame(&bytes, 0, self.salt) {
             None => Ok(true),
             Some(at) => {
-                let why = format!("the segment's head is unreadable, but a later part at byte {at} is whole");
+                let why = format!("the segment header is corrupt, but an intact frame follows at byte {at}");
                 Err(Damage::new(&segment.name, 0, why).into())
             }
         }
@@ -187,20 +196,20 @@ impl Replay<'_> {
 
     async fn segment(&mut self, number: u64, first: bool, last: bool) -> Result<(), WalError> {
         let (mut segment, bytes) = self.load(number).await?;
-        match frame::decode_head(&bytes, self.salt, number) {
-            Head::Ours => {}
-            Head::Newer(found) => {
+        match frame::decode_header(&bytes, self.salt, number) {
+            SegmentHeader::Ours => {}
+            SegmentHeader::Newer(found) => {
                 return Err(WalError::Newer { file: segment.name, offset: 7, found, supported: FORMAT });
             }
-            Head::Foreign => {
-                let why = "it is a log segment of another directory, or was renamed";
+            SegmentHeader::Foreign => {
+                let why = "the segment belongs to another directory, or was renamed";
                 return Err(Damage::new(&segment.name, 8, why).into());
             }
-            Head::Unreadable => {
-                return Err(Damage::new(&segment.name, 0, "the segment's head is unreadable").into());
+            SegmentHeader::Unreadable => {
+                return Err(Damage::new(&segment.name, 0, "the segment header is corrupt").into());
             }
         }
-        let (mut offset, mut last_frame) = (HEAD_BYTES, 0);
+        let (mut offset, mut last_frame) = (SEGMENT_HEADER_BYTES, 0);
         let mut begun = false;
         loop {
             match frame::decode_frame(&bytes, offset, self.salt) {
@@ -212,7 +221,7 @@ impl Replay<'_> {
                 }
                 Ok(found) if begun => {
                     let why = format!(
-                        "part {} stands where part {} should",
+                        "found frame {}, but expected frame {}",
                         found.sequence, self.recovered.sequence
                     );
                     return Err(Damage::new(&segment.name, offset as u64, why).into());
@@ -220,12 +229,11 @@ impl Replay<'_> {
                 Ok(found) => {
                     let lost = found.sequence.saturating_sub(self.recovered.sequence);
                     let (file, offset) = self.previous_end.clone();
-                    return Err(
-                        Damage::new(file, offset, format!("its last {lost} parts are missing")).into()
-                    );
+                    let why = format!("the segment is missing {} at its end", count_frames(lost));
+                    return Err(Damage::new(file, offset, why).into());
                 }
                 Err(Unreadable::Newer { offset: at, format, kind }) => {
-                    tracing::error!(file = segment.name, kind, "record of a newer version");
+                    tracing::error!(file = segment.name, kind, "a log record was written by a newer version");
                     let offset = (offset + at) as u64;
                     return Err(WalError::Newer {
                         file: segment.name,
@@ -241,7 +249,7 @@ impl Replay<'_> {
             self.end(&segment, number, &bytes, offset).await?;
             self.make_durable(&segment, last_frame as u64, bytes.slice(last_frame..offset)).await?;
         } else if frame::written_bytes(&bytes) > offset {
-            return Err(Damage::new(&segment.name, offset as u64, "a part of the log is unreadable").into());
+            return Err(Damage::new(&segment.name, offset as u64, "a frame is corrupt").into());
         }
         self.previous_end = (segment.name.clone(), offset as u64);
         self.recovered.segments.insert(number, segment);
@@ -280,8 +288,8 @@ impl Replay<'_> {
                 segment.max_index = None;
                 self.recovered.segments.values_mut().for_each(|s| s.max_index = None);
             }
-            if self.recovered.index.apply(record, Some(Place { segment: number, offset })).is_none() {
-                let why = "a record does not continue the log";
+            if self.recovered.index.apply(record, Some(Location { segment: number, offset })).is_none() {
+                let why = "a record is not contiguous with the log";
                 return Err(Damage::new(&segment.name, offset, why).into());
             }
         }
@@ -310,13 +318,13 @@ impl Replay<'_> {
             return Ok(());
         }
         if let Some(at) = frame::find_frame(bytes, offset, self.salt) {
-            let why = format!("a part of the log is unreadable, but a later one at byte {at} is whole");
+            let why = format!("a frame is corrupt, but an intact frame follows at byte {at}");
             return Err(Damage::new(&segment.name, offset as u64, why).into());
         }
         // Check before truncating, so that a rejected log is left unchanged.
         self.required.check(self.disk, &self.recovered)?;
-        tracing::warn!(file = segment.name, offset, "cut an unfinished write at the end of the log");
-        let what = failed(format!("cannot cut {}", segment.name));
+        tracing::warn!(file = segment.name, offset, "truncating a torn write at the end of the log");
+        let what = failed(format!("cannot truncate {}", segment.name));
         // Zero the bytes in place. If the file shrank, a full disk might not give the space back.
         let zeros = Bytes::from(vec![0; unfinished]);
         segment.file.write_synced(offset as u64, zeros).await.map_err(|e| what(e.into()))

@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::oneshot;
 
 use super::end_mark::EndMark;
-use super::frame::{self, HEAD_BYTES, Record};
-use super::index::{Extent, Place};
+use super::frame::{self, Record, SEGMENT_HEADER_BYTES};
+use super::index::{Extent, Location};
 use super::recover::{Recovered, failed, segment_name};
 use super::{AppendDone, Op, Segment, Shared, Space, State, WalError, WalOptions};
 use crate::disk::{Disk, OpenMode, WriteSyncError, is_full};
@@ -90,7 +90,7 @@ impl Writer {
             end_mark,
         };
         if fresh {
-            let begin = writer.encode_beginning();
+            let begin = writer.encode_segment_start();
             let file = Arc::clone(&writer.active.segment.file);
             let what = failed(format!("cannot write {}", writer.active.segment.name));
             file.write_synced(0, begin.clone()).await.map_err(|e| what(e.into()))?;
@@ -109,15 +109,15 @@ impl Writer {
 
     /// Encodes the active segment's header and first frame. The frame repeats the log's state, so that older segments can be
     /// deleted.
-    fn encode_beginning(&mut self) -> Bytes {
+    fn encode_segment_start(&mut self) -> Bytes {
         let extent = &self.written;
         let mut records = vec![Record::State { first: extent.first, next: extent.next }];
         records.extend(extent.purged.clone().map(|(upto, meta)| Record::Purge { upto, meta }));
         records.extend(extent.committed.clone().map(|(index, meta)| Record::Committed { index, meta }));
         let (first, _) = frame::encode_frame(self.salt, self.sequence, &records);
         self.sequence += 1;
-        let mut bytes = BytesMut::with_capacity(HEAD_BYTES + first.len());
-        bytes.extend_from_slice(&frame::encode_head(self.salt, self.active.number));
+        let mut bytes = BytesMut::with_capacity(SEGMENT_HEADER_BYTES + first.len());
+        bytes.extend_from_slice(&frame::encode_header(self.salt, self.active.number));
         bytes.extend_from_slice(&first);
         bytes.freeze()
     }
@@ -147,7 +147,7 @@ impl Writer {
                 // The batch was blocked on a full disk until the close. It was never acknowledged, and the end mark must not
                 // count it.
                 Err(WalError::Closed) => {
-                    tracing::warn!("the log is closed on a full disk, without what waited for room");
+                    tracing::warn!("closing the log on a full disk; dropping unacknowledged writes");
                     batch.fail(&WalError::Closed);
                     return Ok(());
                 }
@@ -208,25 +208,33 @@ impl Writer {
     /// Writes and syncs one frame, and returns each record's offset. Waits while the disk is full, unless the log is closing.
     async fn write(&mut self, shared: &Shared, records: &[Record]) -> Result<Vec<u64>, WalError> {
         let (mut bytes, mut offsets) = frame::encode_frame(self.salt, self.sequence, records);
-        let used = self.active.offset > HEAD_BYTES as u64;
+        let used = self.active.offset > SEGMENT_HEADER_BYTES as u64;
         if used && self.active.offset + bytes.len() as u64 > self.segment_bytes && !records.is_empty() {
             self.roll(shared).await?;
             // The new segment's first frame took the sequence number.
             (bytes, offsets) = frame::encode_frame(self.salt, self.sequence, records);
         }
-        self.write_held(shared, self.active.offset, bytes.clone()).await?;
+        self.write_waiting_for_space(shared, self.active.offset, bytes.clone()).await?;
         self.sequence += 1;
         let start = self.active.offset;
         self.active.offset += bytes.len() as u64;
         for record in records {
             if !self.written.apply(record) {
-                tracing::error!(?record, "a record that the index took does not fit the log");
+                tracing::error!(
+                    ?record,
+                    "a record that the index accepted is inconsistent with the log on disk"
+                );
             }
         }
         Ok(offsets.into_iter().map(|o| start + u64::from(o)).collect())
     }
 
-    async fn write_held(&self, shared: &Shared, offset: u64, bytes: Bytes) -> Result<(), WalError> {
+    async fn write_waiting_for_space(
+        &self,
+        shared: &Shared,
+        offset: u64,
+        bytes: Bytes,
+    ) -> Result<(), WalError> {
         let segment = &self.active.segment;
         loop {
             let begun = tokio::time::Instant::now();
@@ -240,7 +248,7 @@ impl Writer {
             }
             match written {
                 Ok(()) => return Ok(()),
-                Err(WriteSyncError::Write(e)) if is_full(&e) => hold(shared, &segment.name).await?,
+                Err(WriteSyncError::Write(e)) if is_full(&e) => wait_for_space(shared, &segment.name).await?,
                 Err(WriteSyncError::Write(e)) => {
                     return Err(failed(format!("cannot write {}", segment.name))(e));
                 }
@@ -256,13 +264,13 @@ impl Writer {
         while self.spare.is_none() {
             self.prepare_spare(shared).await?;
             if self.spare.is_none() {
-                hold(shared, &segment_name(self.next_number)).await?;
+                wait_for_space(shared, &segment_name(self.next_number)).await?;
             }
         }
         let Some((number, segment)) = self.spare.take() else { return Ok(()) };
         self.active = Active { number, segment: segment.clone(), offset: 0 };
-        let begin = self.encode_beginning();
-        self.write_held(shared, 0, begin.clone()).await?;
+        let begin = self.encode_segment_start();
+        self.write_waiting_for_space(shared, 0, begin.clone()).await?;
         self.active.offset = begin.len() as u64;
         shared.lock().segments.insert(number, segment);
         Ok(())
@@ -294,7 +302,7 @@ impl Writer {
     async fn finish(&mut self, shared: &Shared, batch: Batch, offsets: &[u64]) -> Result<(), WalError> {
         let unneeded = {
             let mut state = shared.lock();
-            state.place(&batch, self.active.number, offsets);
+            state.record_locations(&batch, self.active.number, offsets);
             state.queued_bytes -= batch.bytes;
             state.written.syncs += 1;
             state.written.entries += batch.entries.len() as u64;
@@ -305,7 +313,7 @@ impl Writer {
             state.take_unneeded(self.active.number, &self.written)
         };
         batch.succeed();
-        shared.room.notify_waiters();
+        shared.queue_drained.notify_waiters();
         for segment in &unneeded {
             self.disk
                 .remove(segment)
@@ -317,7 +325,7 @@ impl Writer {
 }
 
 fn panicked() -> WalError {
-    failed("the log's writing task panicked".to_owned())(std::io::Error::other("panic"))
+    failed("the log's writer task panicked".to_owned())(std::io::Error::other("panic"))
 }
 
 /// Marks the log as ended and fails all queued operations when the task exits, for any reason.
@@ -351,7 +359,7 @@ impl Drop for EndGuard {
             }
         }
         self.shared.ended.send_replace(true);
-        self.shared.room.notify_waiters();
+        self.shared.queue_drained.notify_waiters();
     }
 }
 
@@ -360,19 +368,22 @@ fn set_space(shared: &Shared, space: Space) {
         let changed = *now != space;
         *now = space;
         if changed {
-            tracing::warn!(?space, "room for the log");
+            match space {
+                Space::Full => tracing::warn!(?space, "the log's disk is full"),
+                Space::Ok => tracing::warn!(?space, "the log's disk has free space again"),
+            }
         }
         changed
     });
 }
 
 /// Reports a full disk and sleeps before a retry. Fails if the log is closing.
-async fn hold(shared: &Shared, name: &str) -> Result<(), WalError> {
+async fn wait_for_space(shared: &Shared, name: &str) -> Result<(), WalError> {
     set_space(shared, Space::Full);
     if shared.lock().closing {
         return Err(WalError::Closed);
     }
-    tracing::debug!(name, "waiting for room");
+    tracing::debug!(name, "waiting for free disk space");
     tokio::time::sleep(FULL_RETRY).await;
     Ok(())
 }
@@ -391,7 +402,7 @@ async fn create(disk: &Arc<dyn Disk>, number: u64, bytes: u64) -> Result<Segment
 /// Sends the outcome of a change, unless the caller has stopped waiting.
 fn reply(done: oneshot::Sender<Result<(), WalError>>, outcome: Result<(), WalError>) {
     if done.send(outcome).is_err() {
-        tracing::trace!("nobody waits for a change of the log any more");
+        tracing::trace!("the caller stopped waiting for a log change");
     }
 }
 
@@ -436,12 +447,12 @@ impl Batch {
 }
 
 impl State {
-    fn place(&mut self, batch: &Batch, segment: u64, offsets: &[u64]) {
+    fn record_locations(&mut self, batch: &Batch, segment: u64, offsets: &[u64]) {
         for (serial, at) in &batch.entries {
             if let (Some(Record::Entry { index, .. }), Some(offset)) =
                 (batch.records.get(*at), offsets.get(*at))
             {
-                self.index.set_place(*index, *serial, Place { segment, offset: *offset });
+                self.index.set_location(*index, *serial, Location { segment, offset: *offset });
             }
         }
         for record in &batch.records {

@@ -17,19 +17,19 @@ use crate::model::{KvMachine, KvView};
 use crate::node::{AppHandler, Committed, Node};
 use crate::transport::Transport;
 
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Answers calls with its own name, the message and the sender.
+/// Responds with its own name, the message and the sender.
 struct Echo(String);
 
 #[async_trait::async_trait]
 impl AppHandler for Echo {
     async fn handle(&self, from: u64, body: Bytes) -> Bytes {
-        format!("{} heard {} from {from}", self.0, String::from_utf8_lossy(&body)).into()
+        format!("{} received {} from {from}", self.0, String::from_utf8_lossy(&body)).into()
     }
 }
 
-enum Wires {
+enum TestNetwork {
     Memory(MemoryNetwork),
     Http(Vec<std::net::TcpListener>),
 }
@@ -43,7 +43,7 @@ pub(super) struct Member {
 
 /// Nodes indexed from 0. Their client ports are unused: discovery finds each peer port at the client port + 1,000.
 pub(super) struct Cluster {
-    wires: Wires,
+    network: TestNetwork,
     base_port: u16,
     pub(super) size: usize,
     pub(super) members: BTreeMap<usize, Member>,
@@ -69,14 +69,14 @@ impl Drop for Cluster {
 pub(super) async fn eventually(what: &str, mut check: impl AsyncFnMut() -> bool) {
     let begun = Instant::now();
     while !check().await {
-        assert!(begun.elapsed() < PATIENCE, "never happened: {what}");
+        assert!(begun.elapsed() < TIMEOUT, "never happened: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 impl Cluster {
     pub(super) fn in_memory(size: usize) -> Self {
-        Self::new(Wires::Memory(MemoryNetwork::new()), 7_000, size)
+        Self::new(TestNetwork::Memory(MemoryNetwork::new()), 7_000, size)
     }
 
     /// Creates a cluster on real sockets. Reserves a range of free ports until each node binds its own.
@@ -89,17 +89,17 @@ impl Cluster {
                 std::net::TcpListener::bind(("127.0.0.1", base + 1_000 + u16::try_from(at).unwrap()))
             };
             if let Ok(held) = (0..size).map(bind).collect::<Result<Vec<_>, _>>() {
-                return Self::new(Wires::Http(held), base, size);
+                return Self::new(TestNetwork::Http(held), base, size);
             }
         }
         panic!("no free ports");
     }
 
-    fn new(wires: Wires, base_port: u16, size: usize) -> Self {
+    fn new(network: TestNetwork, base_port: u16, size: usize) -> Self {
         // Keep segments small: a simulated disk holds several copies of each file in memory.
         let segment_bytes = 256 << 10;
         Self {
-            wires,
+            network,
             base_port,
             size,
             members: BTreeMap::new(),
@@ -121,16 +121,16 @@ impl Cluster {
     }
 
     pub(super) fn set_isolated(&self, at: usize, isolated: bool) {
-        match &self.wires {
-            Wires::Memory(network) => network.set_isolated(&self.peer(at), isolated),
-            Wires::Http(_) => panic!("sockets are not cut here"),
+        match &self.network {
+            TestNetwork::Memory(network) => network.set_isolated(&self.peer(at), isolated),
+            TestNetwork::Http(_) => panic!("sockets are not cut here"),
         }
     }
 
     pub(super) fn cut(&self, one: usize, other: usize) {
-        match &self.wires {
-            Wires::Memory(network) => network.set_cut(&self.peer(one), &self.peer(other), true),
-            Wires::Http(_) => panic!("sockets are not cut here"),
+        match &self.network {
+            TestNetwork::Memory(network) => network.set_cut(&self.peer(one), &self.peer(other), true),
+            TestNetwork::Http(_) => panic!("sockets are not cut here"),
         }
     }
 
@@ -198,9 +198,9 @@ impl Cluster {
     /// Starts the node on its open files.
     pub(super) async fn start_on(&mut self, at: usize, storage: Storage) -> Result<(), StartError> {
         let peer = self.peer(at);
-        let transport: Arc<dyn Transport> = match &mut self.wires {
-            Wires::Memory(network) => network.transport(&peer),
-            Wires::Http(held) => {
+        let transport: Arc<dyn Transport> = match &mut self.network {
+            TestNetwork::Memory(network) => network.transport(&peer),
+            TestNetwork::Http(held) => {
                 let port = self.base_port + 1_000 + at as u16;
                 held.retain(|listener| listener.local_addr().unwrap().port() != port);
                 Arc::new(HttpTransport::new().unwrap())
@@ -259,7 +259,7 @@ impl Cluster {
             if let Some((_, at)) = leader {
                 return at;
             }
-            assert!(begun.elapsed() < PATIENCE, "no leader: {:?}", self.describe());
+            assert!(begun.elapsed() < TIMEOUT, "no leader: {:?}", self.describe());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -297,7 +297,7 @@ impl Cluster {
                 Err(ProposeError::NotLeader { .. } | ProposeError::Unknown) => {}
                 Err(error) => panic!("{error}"),
             }
-            assert!(begun.elapsed() < PATIENCE, "never committed");
+            assert!(begun.elapsed() < TIMEOUT, "never committed");
         }
     }
 
@@ -311,7 +311,7 @@ impl Cluster {
     pub(super) async fn converge(&self, key: &str, value: &str) {
         let (begun, mut is_printed) = (Instant::now(), false);
         eventually("all nodes show the same state", async || {
-            if begun.elapsed() > PATIENCE / 2 && !std::mem::replace(&mut is_printed, true) {
+            if begun.elapsed() > TIMEOUT / 2 && !std::mem::replace(&mut is_printed, true) {
                 eprintln!("no equal states: {:?}", self.describe());
             }
             let states: Vec<_> = self.running().map(|(at, _)| self.members[&at].view.state()).collect();

@@ -18,8 +18,8 @@ use crate::config::Compaction;
 
 const CASES: u64 = 520;
 /// The minimum number of cases with each outcome for the run to be meaningful.
-const LEAST_REFUSED: u64 = 100;
-const LEAST_REJOINED: u64 = 80;
+const MIN_REFUSED: u64 = 100;
+const MIN_REJOINED: u64 = 80;
 /// The node that is damaged.
 const VICTIM: usize = 2;
 
@@ -75,7 +75,7 @@ fn change(file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 /// Returns the offsets of the frames in a segment.
-fn parts(bytes: &[u8]) -> Vec<usize> {
+fn frames(bytes: &[u8]) -> Vec<usize> {
     let mut at = 32;
     let mut found = Vec::new();
     while bytes.get(at..at + 4) == Some(b"RVWF".as_slice()) {
@@ -88,7 +88,7 @@ fn parts(bytes: &[u8]) -> Vec<usize> {
 /// Truncates the log at a frame boundary and deletes the later segments. Sometimes keeps the preallocated one.
 fn shorten_log(dir: &Path, files: &[PathBuf], random: &mut StdRng) -> String {
     let segments = named(files, dir, "wal-");
-    let used: Vec<_> = segments.iter().filter(|file| !parts(&fs::read(file).unwrap()).is_empty()).collect();
+    let used: Vec<_> = segments.iter().filter(|file| !frames(&fs::read(file).unwrap()).is_empty()).collect();
     let chosen = random.random_range(0..used.len());
     let keep_unused = random.random_range(0..4) == 0;
     let behind = |file: &&&PathBuf| file.as_path() > used[chosen].as_path();
@@ -99,8 +99,8 @@ fn shorten_log(dir: &Path, files: &[PathBuf], random: &mut StdRng) -> String {
     }
     let mut cut = 0;
     change(used[chosen], |bytes| {
-        let parts = parts(bytes);
-        cut = parts[random.random_range(0..parts.len())];
+        let frames = frames(bytes);
+        cut = frames[random.random_range(0..frames.len())];
         bytes[cut..].fill(0);
     });
     format!(
@@ -191,8 +191,8 @@ fn damage(dir: &Path, random: &mut StdRng) -> String {
         }
         7 => {
             let slot = ["vote-", "identity-", "promise-", "log-end-"][random.random_range(0..4)];
-            let twins = named(&files, dir, slot);
-            twins.iter().map(|twin| damage_one_file(twin, random)).collect::<Vec<_>>().join("; ")
+            let copies = named(&files, dir, slot);
+            copies.iter().map(|slot_file| damage_one_file(slot_file, random)).collect::<Vec<_>>().join("; ")
         }
         8 => {
             let kind = ["snapshot-", "vote-", "wal-"][random.random_range(0..3)];
@@ -253,7 +253,7 @@ async fn stopped(base: &Path) -> Cluster {
 
 /// Transfers leadership between the other two nodes. An openraft leader remembers a follower's progress, which each case rolls
 /// back.
-async fn forget_the_victim(cluster: &Cluster) {
+async fn reset_replication_progress(cluster: &Cluster) {
     let leader = cluster.leader().await;
     let to = cluster.node(1 - leader).raft_id();
     cluster.node(leader).transfer(Some(to)).await.unwrap();
@@ -270,7 +270,7 @@ async fn one_case(cluster: &mut Cluster, dir: &Path) -> End {
         Ok(storage) => storage,
         Err(error) => return End::Refused(with_causes(&error)),
     };
-    forget_the_victim(cluster).await;
+    reset_replication_progress(cluster).await;
     if let Err(error) = cluster.start_on(VICTIM, storage).await {
         return End::Refused(with_causes(&error));
     }
@@ -285,7 +285,7 @@ async fn one_case(cluster: &mut Cluster, dir: &Path) -> End {
         if states.windows(2).all(|pair| pair[0] == pair[1]) {
             break;
         }
-        assert!(begun.elapsed() < cluster::PATIENCE, "it never caught up: {:?}", cluster.describe());
+        assert!(begun.elapsed() < cluster::TIMEOUT, "it never caught up: {:?}", cluster.describe());
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     cluster.members.get_mut(&VICTIM).unwrap().node.take().unwrap().abort();
@@ -308,7 +308,7 @@ async fn random_damage_is_refused_or_repaired_and_never_changes_the_state() {
         let dir = folder.path().join(format!("case-{seed}"));
         copy(&base, &dir);
         let what = damage(&dir, &mut StdRng::seed_from_u64(seed));
-        let ended = tokio::time::timeout(cluster::PATIENCE * 2, one_case(&mut cluster, &dir)).await;
+        let ended = tokio::time::timeout(cluster::TIMEOUT * 2, one_case(&mut cluster, &dir)).await;
         match ended.unwrap_or_else(|_| panic!("seed {seed}: {what}: it hangs")) {
             End::Refused(why) => {
                 refused += 1;
@@ -329,9 +329,6 @@ async fn random_damage_is_refused_or_repaired_and_never_changes_the_state() {
     );
     refusals.iter().for_each(|(kind, count)| println!("{count:5} {kind}"));
     if cases >= CASES {
-        assert!(
-            refused >= LEAST_REFUSED && rejoined >= LEAST_REJOINED,
-            "{refused} refused, {rejoined} rejoined"
-        );
+        assert!(refused >= MIN_REFUSED && rejoined >= MIN_REJOINED, "{refused} refused, {rejoined} rejoined");
     }
 }

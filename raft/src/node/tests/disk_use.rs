@@ -18,16 +18,16 @@ const VALUE_BYTES: usize = 100;
 const IN_FLIGHT: usize = 4_000;
 /// The limit on the total size of all files, in bytes. The two snapshots and the log tail are small here, so nearly all of it is
 /// preallocated segments (4 MiB each) and sled's files.
-const MOST_BYTES: u64 = 48 << 20;
+const MAX_BYTES: u64 = 48 << 20;
 
 #[derive(Debug, Default, Clone, Copy)]
-struct Use {
+struct Usage {
     log: u64,
     snapshots: u64,
     rows: u64,
 }
 
-impl Use {
+impl Usage {
     fn of(dir: &Path) -> Self {
         let mut all = Self::default();
         for entry in std::fs::read_dir(dir).unwrap() {
@@ -75,41 +75,41 @@ async fn disk_use_is_bounded_however_often_rows_are_overwritten() {
     cluster.put("first", "1").await;
     let node = cluster.node(0).clone();
     let begun = Instant::now();
-    let mut most = Use::default();
+    let mut peak = Usage::default();
     let command = |n: u64| Bytes::from(format!("k{:02}={n:010}{}", n % KEYS, "x".repeat(VALUE_BYTES - 10)));
     let written: u64 = (0..overwrites).map(|n| command(n).len() as u64).sum();
-    let mut answers = futures::stream::iter(0..overwrites)
+    let mut responses = futures::stream::iter(0..overwrites)
         .map(|n| {
             let (node, command) = (node.clone(), command(n));
             async move { node.propose(command).await }
         })
         .buffer_unordered(IN_FLIGHT);
     let mut done = 0_u64;
-    while let Some(answer) = answers.next().await {
-        answer.unwrap();
+    while let Some(response) = responses.next().await {
+        response.unwrap();
         done += 1;
         if done.is_multiple_of(2_000) {
-            let now = Use::of(&dir);
-            if now.total() > most.total() {
-                most = now;
+            let now = Usage::of(&dir);
+            if now.total() > peak.total() {
+                peak = now;
             }
         }
     }
-    drop(answers);
+    drop(responses);
     drop(node);
     let logical = KEYS * (VALUE_BYTES as u64 + 3);
     println!(
         "{overwrites} overwrites of {KEYS} rows ({logical} bytes of rows, {written} bytes of commands) in {:.1} s; most on \
          disk: {} bytes, of these log {}, snapshots {}, rows {}; {:.1} % of what was written",
         begun.elapsed().as_secs_f64(),
-        most.total(),
-        most.log,
-        most.snapshots,
-        most.rows,
-        100.0 * most.total() as f64 / written as f64
+        peak.total(),
+        peak.log,
+        peak.snapshots,
+        peak.rows,
+        100.0 * peak.total() as f64 / written as f64
     );
-    assert!(most.total() > 0 && most.total() < MOST_BYTES, "{most:?}");
+    assert!(peak.total() > 0 && peak.total() < MAX_BYTES, "{peak:?}");
     if overwrites >= 1_000_000 {
-        assert!(most.total() < written, "{most:?} for {written} bytes of commands");
+        assert!(peak.total() < written, "{peak:?} for {written} bytes of commands");
     }
 }

@@ -14,7 +14,7 @@ use crate::types::Payload;
 /// Long enough to catch a premature acknowledgement, and short compared to the election timeout.
 const HELD: Duration = Duration::from_millis(60);
 
-async fn founded() -> Cluster {
+async fn bootstrapped() -> Cluster {
     let mut cluster = Cluster::in_memory(3);
     cluster.start_all(&[0, 1, 2]).await;
     cluster.put("first", "1").await;
@@ -45,7 +45,7 @@ fn hold(cluster: &Cluster, at: usize, held: bool) {
 
 #[tokio::test]
 async fn nothing_is_acknowledged_before_a_majority_has_synced_it() {
-    let cluster = founded().await;
+    let cluster = bootstrapped().await;
     let mut held_back = 0;
     for round in 0..24_usize {
         let leader = cluster.leader().await;
@@ -63,22 +63,21 @@ async fn nothing_is_acknowledged_before_a_majority_has_synced_it() {
         if pair {
             tokio::time::sleep(HELD).await;
             if proposal.is_finished() {
-                let answer = proposal.await.unwrap();
+                let response = proposal.await.unwrap();
                 assert!(
-                    matches!(answer, Err(ProposeError::NotLeader { .. } | ProposeError::Unknown)),
-                    "round {round}: acknowledged while {first} and {second} had not synced it: {answer:?}"
+                    matches!(response, Err(ProposeError::NotLeader { .. } | ProposeError::Unknown)),
+                    "round {round}: acknowledged while {first} and {second} had not synced it: {response:?}"
                 );
             } else {
                 held_back += 1;
                 hold(&cluster, if round % 2 == 0 { first } else { second }, false);
-                let answer = tokio::time::timeout(cluster::PATIENCE, proposal).await.unwrap().unwrap();
-                if let Ok(committed) = answer {
+                let response = tokio::time::timeout(cluster::TIMEOUT, proposal).await.unwrap().unwrap();
+                if let Ok(committed) = response {
                     let copies = safe_copies(&cluster, committed.index, &command).await;
                     assert!(copies >= 2, "round {round}: acknowledged with {copies} copies on disk");
                 }
             }
-        } else if let Ok(committed) =
-            tokio::time::timeout(cluster::PATIENCE, proposal).await.unwrap().unwrap()
+        } else if let Ok(committed) = tokio::time::timeout(cluster::TIMEOUT, proposal).await.unwrap().unwrap()
         {
             let copies = safe_copies(&cluster, committed.index, &command).await;
             assert!(copies >= 2, "round {round}: acknowledged with {copies} copies on disk");
@@ -92,12 +91,12 @@ async fn nothing_is_acknowledged_before_a_majority_has_synced_it() {
 
 #[tokio::test]
 async fn a_failed_sync_stops_the_node() {
-    let cluster = founded().await;
+    let cluster = bootstrapped().await;
     let leader = cluster.leader().await;
     cluster.members[&leader].disk.fail_syncs();
     let node = cluster.node(leader).clone();
     let unknown = node.propose(Bytes::from_static(b"first=2")).await;
-    tokio::time::timeout(cluster::PATIENCE, node.fatal()).await.unwrap();
+    tokio::time::timeout(cluster::TIMEOUT, node.fatal()).await.unwrap();
     // The other two nodes may have the entry.
     assert!(!matches!(unknown, Err(ProposeError::DiskFull | ProposeError::Overloaded)), "{unknown:?}");
     node.propose(Bytes::from_static(b"first=3")).await.unwrap_err();
@@ -116,7 +115,7 @@ async fn fill(cluster: &Cluster, at: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_full_disk_transfers_leadership_and_serves_reads() {
-    let cluster = founded().await;
+    let cluster = bootstrapped().await;
     let old = cluster.leader().await;
     cluster.members[&old].disk.set_capacity(Some(0));
     fill(&cluster, old).await;
@@ -130,7 +129,7 @@ async fn leader_with_full_disk_transfers_leadership_and_serves_reads() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_with_full_disk_does_not_block_writes_and_catches_up() {
-    let cluster = founded().await;
+    let cluster = bootstrapped().await;
     let leader = cluster.leader().await;
     let full = (leader + 1) % 3;
     cluster.members[&full].disk.set_capacity(Some(0));
@@ -138,11 +137,11 @@ async fn follower_with_full_disk_does_not_block_writes_and_catches_up() {
         cluster.put(&format!("k{n}"), &"x".repeat(100_000)).await;
     }
     let node = cluster.node(full);
-    eventually("it says so", async || node.status().disk_full).await;
+    eventually("the follower reports a full disk", async || node.status().disk_full).await;
     let index = cluster.put("last", "1").await.index;
     let disk = cluster.members[&full].disk.synced();
     let wal = Wal::open(Arc::new(disk), WalOptions::new(node.raft_id())).await.unwrap();
-    assert!(wal.last_index() < Some(index), "there was no room for it");
+    assert!(wal.last_index() < Some(index), "the full disk must not hold the entry");
     cluster.members[&full].disk.set_capacity(None);
     cluster.converge("last", "1").await;
 }

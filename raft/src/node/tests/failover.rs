@@ -40,7 +40,7 @@ async fn killed_leaders_are_replaced_over_sockets() {
 /// Of five nodes, one is dead and the leader reaches only one follower. The three connected followers need that follower's vote,
 /// which the old leader's heartbeats must not withhold forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_majority_elects_though_the_old_leader_still_reaches_one_of_it() {
+async fn majority_elects_leader_while_old_leader_reaches_one_follower() {
     let mut cluster = Cluster::in_memory(5);
     cluster.start_all(&[0, 1, 2, 3, 4]).await;
     cluster.put("a", "1").await;

@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::config::Compaction;
-use crate::node::hand_over::PAUSE;
+use crate::node::full_disk::PAUSE;
 
-async fn led_by_the_first() -> Cluster {
+async fn cluster_led_by_node_0() -> Cluster {
     let mut cluster = Cluster::in_memory(3);
     cluster.segment_bytes = 110 << 10;
     cluster.start(0).await;
@@ -33,7 +33,7 @@ fn term(cluster: &Cluster) -> Option<u64> {
 }
 
 /// Leaves enough free space for small growth, such as a vote, but not for a segment.
-async fn leave_little_room(cluster: &Cluster, at: usize) {
+async fn leave_little_space(cluster: &Cluster, at: usize) {
     let disk = &cluster.members[&at].disk;
     let names = disk.list().await.unwrap();
     let used: usize = names.iter().filter_map(|name| disk.content(name)).map(|file| file.len()).sum();
@@ -43,7 +43,7 @@ async fn leave_little_room(cluster: &Cluster, at: usize) {
 /// Writes until all these nodes report a full disk.
 async fn fill(cluster: &Cluster, all: &[usize]) {
     for at in all {
-        leave_little_room(cluster, *at).await;
+        leave_little_space(cluster, *at).await;
     }
     let write = Bytes::from(format!("big={}", "x".repeat(30_000)));
     eventually("the disks are full", async || {
@@ -57,7 +57,7 @@ async fn fill(cluster: &Cluster, all: &[usize]) {
 }
 
 /// Asserts that node 0 remains the leader of that term and serves reads, for longer than its pause between transfer attempts.
-async fn reads_go_on(cluster: &Cluster, led: Option<u64>) {
+async fn assert_reads_continue(cluster: &Cluster, led: Option<u64>) {
     let begun = Instant::now();
     while begun.elapsed() < PAUSE + PAUSE / 2 {
         assert_eq!(cluster.get(0, "first").await.as_deref(), Some("1"));
@@ -66,9 +66,9 @@ async fn reads_go_on(cluster: &Cluster, led: Option<u64>) {
     }
 }
 
-async fn make_room_and_write(cluster: &Cluster) {
+async fn free_space_and_write(cluster: &Cluster) {
     cluster.members.values().for_each(|member| member.disk.set_capacity(None));
-    eventually("writes are taken again", async || {
+    eventually("writes are accepted again", async || {
         let leader = cluster.leader().await;
         cluster.node(leader).propose(Bytes::from_static(b"after=1")).await.is_ok()
     })
@@ -77,8 +77,8 @@ async fn make_room_and_write(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_stays_and_serves_reads_where_all_disks_are_full() {
-    let cluster = led_by_the_first().await;
+async fn leader_keeps_serving_reads_when_all_disks_are_full() {
+    let cluster = cluster_led_by_node_0().await;
     let led = term(&cluster);
     fill(&cluster, &[1, 2]).await;
     fill(&cluster, &[0]).await;
@@ -87,17 +87,17 @@ async fn a_leader_stays_and_serves_reads_where_all_disks_are_full() {
         status.committed == status.last_log
     })
     .await;
-    reads_go_on(&cluster, led).await;
-    make_room_and_write(&cluster).await;
+    assert_reads_continue(&cluster, led).await;
+    free_space_and_write(&cluster).await;
 }
 
 /// The voter with free space could not commit its first entry, and would serve no reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_stays_when_log_is_blocked_at_quorum() {
-    let cluster = led_by_the_first().await;
+    let cluster = cluster_led_by_node_0().await;
     let led = term(&cluster);
     fill(&cluster, &[1]).await;
-    leave_little_room(&cluster, 0).await;
+    leave_little_space(&cluster, 0).await;
     // Use one write larger than any segment. Several smaller ones might be rejected before the logs block.
     let write = Bytes::from(format!("big={}", "x".repeat(300_000)));
     let node = cluster.node(0).clone();
@@ -105,31 +105,32 @@ async fn leader_stays_when_log_is_blocked_at_quorum() {
         let node = node.clone();
         async move { node.propose(write).await }
     });
-    eventually("the log waits for room at two of three", async || {
+    eventually("the log is blocked on two of three nodes", async || {
         let status = node.status();
         status.disk_full
             && status.committed < status.last_log
             && cluster.node(2).status().durable == status.last_log
     })
     .await;
-    reads_go_on(&cluster, led).await;
-    make_room_and_write(&cluster).await;
+    assert_reads_continue(&cluster, led).await;
+    free_space_and_write(&cluster).await;
     drop(held.await.unwrap());
 }
 
 /// Leadership must not bounce between two nodes with full disks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voter_with_free_space_becomes_leader_regardless_of_id() {
-    let cluster = led_by_the_first().await;
+    let cluster = cluster_led_by_node_0().await;
     // Ties go to the highest id, so give that node the full disk.
-    let (roomy, full) = if cluster.node(1).raft_id() < cluster.node(2).raft_id() { (1, 2) } else { (2, 1) };
+    let (with_space, full) =
+        if cluster.node(1).raft_id() < cluster.node(2).raft_id() { (1, 2) } else { (2, 1) };
     fill(&cluster, &[full]).await;
     fill(&cluster, &[0]).await;
     eventually("another one leads", async || cluster.leader().await != 0).await;
-    assert_eq!(cluster.leader().await, roomy, "{:?}", cluster.describe());
+    assert_eq!(cluster.leader().await, with_space, "{:?}", cluster.describe());
     cluster.put("after", "1").await;
-    assert_eq!(cluster.get(roomy, "after").await.as_deref(), Some("1"));
-    assert!(cluster.node(full).status().disk_full && !cluster.node(roomy).status().disk_full);
+    assert_eq!(cluster.get(with_space, "after").await.as_deref(), Some("1"));
+    assert!(cluster.node(full).status().disk_full && !cluster.node(with_space).status().disk_full);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -142,12 +143,12 @@ async fn a_node_on_a_full_disk_shuts_down() {
     let write = Bytes::from(format!("big={}", "x".repeat(1 << 20)));
     let node = cluster.node(0).clone();
     let held = tokio::spawn(async move { node.propose(write).await });
-    eventually("the write waits for room", async || {
+    eventually("the write waits for free space", async || {
         let status = cluster.node(0).status();
         status.disk_full && status.durable < status.last_log
     })
     .await;
-    tokio::time::timeout(cluster::PATIENCE, cluster.stop(0)).await.expect("it ends");
+    tokio::time::timeout(cluster::TIMEOUT, cluster.stop(0)).await.expect("it ends");
     assert!(held.await.unwrap().is_err());
     cluster.members[&0].disk.set_capacity(None);
     cluster.start(0).await;
@@ -173,7 +174,7 @@ async fn node_starts_without_rows_on_full_disk() {
         eventually("the log is purged", is_purged).await;
         cluster.stop(0).await;
         cluster.members[&0].rows.set_full(true);
-        leave_little_room(&cluster, 0).await;
+        leave_little_space(&cluster, 0).await;
         cluster.start(0).await;
         cluster.leader().await;
         let last = writes - 1;
@@ -184,7 +185,7 @@ async fn node_starts_without_rows_on_full_disk() {
         // A flush must not wait for rows that are never written.
         let begun = Instant::now();
         cluster.node(0).core.rows_writer.flush().await;
-        assert!(begun.elapsed() < crate::node::STORE_PATIENCE, "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < crate::node::FLUSH_TIMEOUT, "{:?}", begun.elapsed());
         cluster.stop(0).await;
         cluster.start(0).await;
         cluster.leader().await;

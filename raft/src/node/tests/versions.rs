@@ -26,8 +26,8 @@ async fn command_version_rises_once_all_members_are_upgraded() {
     eventually("node 0 knows the members", async || cluster.node(0).members().len() == 3).await;
     assert_eq!(cluster.node(0).command_version().await, Ok(1));
     cluster.stop(2).await;
-    let silent = cluster.node(0).command_version().await.unwrap_err();
-    assert_eq!(silent.name, "n2");
+    let unresponsive = cluster.node(0).command_version().await.unwrap_err();
+    assert_eq!(unresponsive.name, "n2");
     cluster.adjust = all_are_new;
     cluster.start(2).await;
     eventually("all know it", async || cluster.node(0).command_version().await == Ok(2)).await;

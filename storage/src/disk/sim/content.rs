@@ -82,7 +82,7 @@ impl Content {
         Ok(())
     }
 
-    pub(super) fn settle_names(&mut self) {
+    pub(super) fn sync_names(&mut self) {
         self.name_changes.clear();
         self.durable_names = self.names.clone();
     }
@@ -99,8 +99,8 @@ impl Content {
     pub(super) fn after_crash(&mut self, seed: u64) -> Self {
         let mut random = SplitMix(seed);
         let mut names = std::mem::take(&mut self.durable_names);
-        let kept = random.below(self.name_changes.len() as u64 + 1) as usize;
-        for change in self.name_changes.drain(..).take(kept) {
+        let survivors = random.below(self.name_changes.len() as u64 + 1) as usize;
+        for change in self.name_changes.drain(..).take(survivors) {
             change.apply(&mut names);
         }
         let named: BTreeSet<u64> = names.values().copied().collect();
@@ -174,7 +174,7 @@ impl Inode {
 
     /// Makes the first `upto` changes durable. Copies only the changed bytes, since logs are preallocated and synced on each
     /// append.
-    pub(super) fn settle(&mut self, upto: u64) {
+    pub(super) fn sync_changes(&mut self, upto: u64) {
         let count =
             usize::try_from(upto.saturating_sub(self.settled)).unwrap_or(usize::MAX).min(self.pending.len());
         for change in self.pending.drain(..count) {
@@ -187,14 +187,14 @@ impl Inode {
     }
 
     /// Simulates a failed sync: readers still see the pending changes, but no later sync writes them.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn drop_pending(&mut self) {
         self.settled = self.changes();
         self.pending.clear();
     }
 
     pub(super) fn damage(&mut self, offset: usize, bytes: &[u8]) {
         self.content[offset..offset + bytes.len()].copy_from_slice(bytes);
-        self.settle(u64::MAX);
+        self.sync_changes(u64::MAX);
         self.durable.clone_from(&self.content);
     }
 

@@ -41,7 +41,7 @@ async fn corrupt_last_frame_is_truncated_only_above_floor() {
             Err(error) => {
                 assert!(!opens);
                 assert!(error.to_string().contains("ends at entry 6, but entry 7 was committed"), "{error}");
-                assert_eq!(disk.content(name), found, "what is refused is left as it was");
+                assert_eq!(disk.content(name), found, "a rejected log is left unchanged");
             }
         }
     }
@@ -60,7 +60,7 @@ async fn corrupt_committed_entry_is_rejected_without_floor() {
     let content = disk.content(name).unwrap();
     let at = content.windows(8).rposition(|w| w == b"entry 2 ").unwrap();
     disk.damage(name, at, b"X");
-    assert!(damage(open(&disk).await).why.contains("later one"));
+    assert!(damage(open(&disk).await).why.contains("an intact frame follows"));
 }
 
 #[tokio::test]
@@ -85,23 +85,23 @@ async fn a_segment_of_another_directory_is_refused() {
 async fn newer_format_is_reported_as_newer() {
     let disk = written(0..3).await.kill();
     let name = "wal-0000000000000001.log";
-    let mut head = frame::encode_head(SALT, 1);
-    head[7] = frame::FORMAT + 1;
-    let crc = crc32fast::hash(&head[..24]);
-    head[24..28].copy_from_slice(&crc.to_le_bytes());
-    disk.damage(name, 0, &head);
+    let mut header = frame::encode_header(SALT, 1);
+    header[7] = frame::FORMAT + 1;
+    let crc = crc32fast::hash(&header[..24]);
+    header[24..28].copy_from_slice(&crc.to_le_bytes());
+    disk.damage(name, 0, &header);
     let refused = open(&disk).await.err().unwrap();
     assert!(matches!(refused, WalError::Newer { found: 2, supported: 1, .. }), "{refused}");
     assert!(refused.to_string().contains(name), "{refused}");
 }
 
 /// Zeroes the segment `name` from the frame that starts with entry `from`, as if the rest had never been written.
-async fn cut_before(disk: &SimDisk, name: &str, from: u64) {
+async fn truncate_before(disk: &SimDisk, name: &str, from: u64) {
     let content = disk.content(name).unwrap();
     let text = body(from);
     let entry = content.windows(text.len()).position(|window| window == text).unwrap();
-    let part = entry - frame::RECORD_BYTES - frame::FRAME_BYTES;
-    disk.damage(name, part, &vec![0; content.len() - part]);
+    let frame_start = entry - frame::RECORD_BYTES - frame::FRAME_BYTES;
+    disk.damage(name, frame_start, &vec![0; content.len() - frame_start]);
 }
 
 #[tokio::test]
@@ -113,7 +113,7 @@ async fn closed_log_truncated_at_frame_boundary_is_rejected() {
             open(&disk).await.unwrap().close().await.unwrap();
         }
         let disk = disk.kill();
-        cut_before(&disk, name, 4).await;
+        truncate_before(&disk, name, 4).await;
         let found = disk.content(name);
         match open(&disk).await {
             Ok(wal) => {
@@ -123,10 +123,10 @@ async fn closed_log_truncated_at_frame_boundary_is_rejected() {
             Err(error) => {
                 assert!(closed, "{error}");
                 assert!(
-                    error.to_string().contains("the last 2 parts that the log had when it was closed"),
+                    error.to_string().contains("missing 2 frames that it had at its last clean shutdown"),
                     "{error}"
                 );
-                assert_eq!(disk.content(name), found, "what is refused is left as it was");
+                assert_eq!(disk.content(name), found, "a rejected log is left unchanged");
             }
         }
     }
@@ -169,7 +169,7 @@ async fn a_damaged_end_mark_is_refused_and_a_missing_one_is_not() {
 
 /// The active segment is deleted, but the preallocated one after it still exists.
 #[tokio::test]
-async fn an_unused_segment_without_its_predecessor_does_not_pass_for_an_empty_log() {
+async fn unused_segment_without_predecessor_is_not_an_empty_log() {
     for last in [20, 200] {
         let disk = written(0..last).await;
         let names = disk.list().await.unwrap();

@@ -35,5 +35,5 @@ async fn bit_rot_found_while_reading_names_the_entry() {
     let at = content.windows(8).position(|w| w == b"entry 3 ").unwrap();
     disk.damage("wal-0000000000000001.log", at, b"X");
     let refused = wal.read(0..9, u64::MAX).await.unwrap_err();
-    assert!(refused.to_string().contains("entry 3 does not have its checksum"), "{refused}");
+    assert!(refused.to_string().contains("checksum mismatch in entry 3"), "{refused}");
 }

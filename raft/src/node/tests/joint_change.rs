@@ -17,7 +17,7 @@ pub(super) fn is_joint(node: &Node) -> bool {
 
 /// Starts removing a voter, and stops at the joint configuration. Needs a runtime with one thread: on others, Raft may commit
 /// the first step during the poll that proposes it.
-async fn begin_unseating(node: &Node, voter: u64, stays: bool) {
+async fn begin_voter_removal(node: &Node, voter: u64, keep_as_learner: bool) {
     let raft = &node.core.raft;
     let mut metrics = raft.server_metrics();
     let begun = async {
@@ -29,13 +29,13 @@ async fn begin_unseating(node: &Node, voter: u64, stays: bool) {
     tokio::select! {
         biased;
         () = begun => {}
-        done = raft.change_membership(change, stays) => panic!("both steps at once: {done:?}"),
+        done = raft.change_membership(change, keep_as_learner) => panic!("both steps at once: {done:?}"),
     }
 }
 
 /// Crashes the leader during a joint change, and lets the next leader complete it. Returns the outgoing voter if it is still a
 /// member.
-async fn ended_by_the_next_leader(stays: bool) -> Vec<(String, MemberRole)> {
+async fn crash_leader_during_joint_change(keep_as_learner: bool) -> Vec<(String, MemberRole)> {
     let mut cluster = Cluster::in_memory(3);
     cluster.start_all(&[0, 1, 2]).await;
     cluster.put("a", "1").await;
@@ -46,13 +46,13 @@ async fn ended_by_the_next_leader(stays: bool) -> Vec<(String, MemberRole)> {
         let node = cluster.node(leader).clone();
         // Hold the lock, or the leader's membership task would complete the change.
         let _one = node.core.changing.lock().await;
-        if stays {
+        if keep_as_learner {
             let member = node.core.members().into_iter().find(|member| member.info.raft_id == gone).unwrap();
             let learner = Peer { learner_only: true, ..Peer::new(member.info) };
             let change = ChangeMembers::SetNodes([(gone, learner)].into());
             node.core.raft.change_membership(change, true).await.unwrap();
         }
-        begin_unseating(&node, gone, stays).await;
+        begin_voter_removal(&node, gone, keep_as_learner).await;
         eventually("the others have the first step", async || {
             others.iter().all(|at| is_joint(cluster.node(*at)))
         })
@@ -61,26 +61,26 @@ async fn ended_by_the_next_leader(stays: bool) -> Vec<(String, MemberRole)> {
     }
     cluster.start(leader).await;
     cluster.put("a", "2").await;
-    let seats = |node: &Node| -> Vec<(String, MemberRole)> {
+    let roles = |node: &Node| -> Vec<(String, MemberRole)> {
         node.members().into_iter().map(|member| (member.info.name, member.role)).collect()
     };
     let stay = others[1];
-    eventually("the change is ended", async || {
-        let voters = seats(cluster.node(stay)).iter().filter(|(_, role)| *role == MemberRole::Voter).count();
+    eventually("the change is complete", async || {
+        let voters = roles(cluster.node(stay)).iter().filter(|(_, role)| *role == MemberRole::Voter).count();
         !is_joint(cluster.node(stay)) && voters == 2
     })
     .await;
     let gone = format!("n{}", others[0]);
-    seats(cluster.node(stay)).into_iter().filter(|(name, _)| *name == gone).collect()
+    roles(cluster.node(stay)).into_iter().filter(|(name, _)| *name == gone).collect()
 }
 
 #[tokio::test]
 async fn next_leader_completes_joint_removal() {
-    assert_eq!(ended_by_the_next_leader(false).await, []);
+    assert_eq!(crash_leader_during_joint_change(false).await, []);
 }
 
 #[tokio::test]
 async fn next_leader_completes_joint_demotion() {
-    let left = ended_by_the_next_leader(true).await;
+    let left = crash_leader_during_joint_change(true).await;
     assert!(matches!(&left[..], [(_, MemberRole::Learner)]), "{left:?}");
 }

@@ -7,7 +7,7 @@
 //! members.
 
 use super::join::{join_through, request};
-use super::messages::JoinAnswer;
+use super::messages::JoinResponse;
 use super::phase::{BootstrapError, wait};
 use super::seeds::find_nodes;
 use crate::error::FatalError;
@@ -22,33 +22,35 @@ pub(super) async fn announce_addresses(core: &Core) -> Result<(), BootstrapError
         return Ok(());
     }
     if entry.name != info.name {
-        let why = format!("this data directory is that of {}, not of {}", entry.name, info.name);
+        let why = format!("this data directory belongs to control node {}, not {}", entry.name, info.name);
         return Err(BootstrapError::Fatal(FatalError::Refused(why)));
     }
     // A leader handles its own request locally. Otherwise it would be redirected to its old address.
     if core.leader().is_some_and(|leader| leader.raft_id == core.raft_id) {
-        return match core.answer_join(&core.links.envelope(None), request(core)).await {
-            JoinAnswer::Joined { .. } => Ok(()),
-            JoinAnswer::Refused { why } => Err(BootstrapError::Fatal(FatalError::Refused(why))),
-            JoinAnswer::Elsewhere { .. } | JoinAnswer::Later { .. } => wait("announcing its new addresses"),
+        return match core.handle_join(&core.links.envelope(None), request(core)).await {
+            JoinResponse::Joined { .. } => Ok(()),
+            JoinResponse::Refused { why } => Err(BootstrapError::Fatal(FatalError::Refused(why))),
+            JoinResponse::Elsewhere { .. } | JoinResponse::Later { .. } => {
+                wait("updating this node's addresses in the membership")
+            }
         };
     }
-    if are_taken(core, others(core)).await? {
+    if send_addresses(core, others(core)).await? {
         return Ok(());
     }
     let seeds = find_nodes(core).await.found.into_values();
     let own = seeds.filter(|hello| hello.cluster_id.is_some() && hello.cluster_id == core.links.cluster_id());
-    if are_taken(core, own.map(|hello| hello.member)).await? {
+    if send_addresses(core, own.map(|hello| hello.member)).await? {
         return Ok(());
     }
-    wait("looking for its cluster's leader, to announce its new addresses")
+    wait("looking for the leader to update this node's addresses in the membership")
 }
 
 /// Repeats the announcement for a member that the current leader doesn't reach. The leader that accepted the new addresses may
 /// have been deposed, and its successor sends to the old ones.
 pub(crate) async fn announce_addresses_again(core: &Core) {
     // A refusal means that this node is not a member, which it detects separately.
-    drop(are_taken(core, others(core)).await);
+    drop(send_addresses(core, others(core)).await);
 }
 
 fn others(core: &Core) -> impl Iterator<Item = MemberInfo> {
@@ -57,11 +59,16 @@ fn others(core: &Core) -> impl Iterator<Item = MemberInfo> {
 }
 
 /// Returns whether one of these members, or the leader it redirects to, accepted the new addresses.
-async fn are_taken(core: &Core, members: impl Iterator<Item = MemberInfo>) -> Result<bool, BootstrapError> {
+async fn send_addresses(
+    core: &Core,
+    members: impl Iterator<Item = MemberInfo>,
+) -> Result<bool, BootstrapError> {
     for member in members {
         match join_through(core, &member).await? {
             None => return Ok(true),
-            Some(why) => tracing::debug!(asked = member.name, why, "its new addresses are not taken yet"),
+            Some(why) => {
+                tracing::debug!(member = member.name, why, "the new addresses were not accepted yet")
+            }
         }
     }
     Ok(false)

@@ -4,7 +4,7 @@ use crate::error::{FatalError, REMOVED_BEFORE};
 use crate::member::MemberInfo;
 use crate::membership::Seat;
 
-async fn founded() -> Cluster {
+async fn bootstrapped() -> Cluster {
     let mut cluster = Cluster::in_memory(3);
     cluster.start_all(&[0, 1, 2]).await;
     cluster.put("first", "1").await;
@@ -15,7 +15,7 @@ async fn founded() -> Cluster {
 /// No leader can reach the node at its new address, so the node must find the leader itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn former_leader_with_new_address_finds_current_leader() {
-    let mut cluster = founded().await;
+    let mut cluster = bootstrapped().await;
     let old = cluster.leader().await;
     cluster.crash(old, 1);
     cluster.put("meanwhile", "1").await;
@@ -32,7 +32,7 @@ async fn former_leader_with_new_address_finds_current_leader() {
 /// The leader that accepted a new address may be deposed, and its successor would keep sending to the old one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreached_member_announces_its_address_again() {
-    let cluster = founded().await;
+    let cluster = bootstrapped().await;
     let leader = cluster.leader().await;
     let (other, next) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.node(other).phase().wait_for(|phase| *phase == Phase::Running).await.unwrap();
@@ -51,7 +51,7 @@ async fn unreached_member_announces_its_address_again() {
 /// The node's log doesn't show its removal, so the leader must accept new addresses only from members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_node_with_new_address_cannot_rejoin() {
-    let mut cluster = founded().await;
+    let mut cluster = bootstrapped().await;
     let leader = cluster.leader().await;
     let removed = (leader + 1) % 3;
     let raft_id = cluster.node(removed).raft_id();
@@ -59,7 +59,7 @@ async fn removed_node_with_new_address_cannot_rejoin() {
     cluster.node(leader).remove_member(raft_id).await.unwrap();
     cluster.moved.insert(removed);
     cluster.start(removed).await;
-    let fatal = tokio::time::timeout(cluster::PATIENCE, cluster.node(removed).fatal()).await.unwrap();
+    let fatal = tokio::time::timeout(cluster::TIMEOUT, cluster.node(removed).fatal()).await.unwrap();
     assert!(matches!(&fatal, FatalError::Refused(why) if why == REMOVED_BEFORE), "{fatal:?}");
     let leader = cluster.leader().await;
     assert!(cluster.node(leader).members().iter().all(|member| member.info.raft_id != raft_id));
@@ -68,7 +68,7 @@ async fn removed_node_with_new_address_cannot_rejoin() {
 /// The pending change blocks the address update, but needs the moved voter for its quorum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn moved_voter_is_reached_during_pending_change() {
-    let mut cluster = founded().await;
+    let mut cluster = bootstrapped().await;
     let leader = cluster.leader().await;
     let (dead, moved) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.crash(dead, 1);

@@ -41,13 +41,13 @@ pub(crate) enum Step {
         replaced: u64,
     },
     /// Transfers leadership, because the leader is no longer a voter or is about to be replaced.
-    HandOver,
+    TransferLeadership,
     /// Removes or demotes a voter.
-    Unseat {
+    RemoveVoter {
         /// The voter's Raft id.
         voter: u64,
         /// Whether it remains as a learner.
-        stays: bool,
+        keep_as_learner: bool,
     },
 }
 
@@ -61,16 +61,16 @@ pub(crate) fn next_step(members: &[Member], own: u64, max_voters: usize) -> Opti
     let voters: Vec<&Member> = members.iter().filter(|member| member.role == MemberRole::Voter).collect();
     // openraft lets a learner remain leader if it won the election before it knew of its demotion.
     if !is_voter(members, own) {
-        return Some(Step::HandOver);
+        return Some(Step::TransferLeadership);
     }
-    let answers = |member: &Member| member.last_contact_ms.is_some_and(|ms| ms <= REACHABLE_MS);
-    let has_free =
-        voters.len() < max_voters && voters.iter().all(|voter| voter.info.raft_id == own || answers(voter));
+    let is_reachable = |member: &Member| member.last_contact_ms.is_some_and(|ms| ms <= REACHABLE_MS);
+    let has_free = voters.len() < max_voters
+        && voters.iter().all(|voter| voter.info.raft_id == own || is_reachable(voter));
     let furthest = voters.iter().filter_map(|voter| voter.matched).max()?;
     let ready = |member: &&Member| {
         member.role == MemberRole::Learner
             && !member.learner_only
-            && answers(member)
+            && is_reachable(member)
             && member.matched.is_some_and(|matched| matched + CAUGHT_UP_ENTRIES >= furthest)
     };
     for member in members.iter().filter(ready) {
@@ -78,20 +78,20 @@ pub(crate) fn next_step(members: &[Member], own: u64, max_voters: usize) -> Opti
         match member.replaces.filter(|replaced| is_voter(members, *replaced)) {
             // A sole voter needs a second voter to transfer leadership to before it is removed.
             Some(_) if voters.len() == 1 => return Some(Step::Promote { learner }),
-            Some(replaced) if replaced == own => return Some(Step::HandOver),
+            Some(replaced) if replaced == own => return Some(Step::TransferLeadership),
             Some(replaced) => return Some(Step::Replace { learner, replaced }),
             None if has_free => return Some(Step::Promote { learner }),
             None => {}
         }
     }
     if let Some(voter) = voters.iter().find(|voter| voter.learner_only) {
-        return Some(Step::Unseat { voter: voter.info.raft_id, stays: true });
+        return Some(Step::RemoveVoter { voter: voter.info.raft_id, keep_as_learner: true });
     }
     // The replacement got a free slot before an operator named the member that it replaces.
     let mut replaced =
         voters.iter().filter_map(|voter| voter.replaces.filter(|id| *id != voter.info.raft_id));
     let replaced = replaced.find(|replaced| is_voter(members, *replaced))?;
-    Some(Step::Unseat { voter: replaced, stays: false })
+    Some(Step::RemoveVoter { voter: replaced, keep_as_learner: false })
 }
 
 /// Builds the membership entry for a member with this `seat`. If `seat` is `None`, an existing member keeps its setting.
@@ -136,13 +136,13 @@ pub(crate) fn entry_for(
     Ok(peer)
 }
 
-/// Returns updated entries for the members that replaced `back`, so that they don't replace it again when it rejoins.
-pub(crate) fn without_replacing(members: &[Member], back: u64) -> BTreeMap<u64, Peer> {
+/// Returns updated entries for the members that replaced `rejoining`, so that they don't replace it again when it rejoins.
+pub(crate) fn without_replacing(members: &[Member], rejoining: u64) -> BTreeMap<u64, Peer> {
     let entry = |member: &Member| {
         let peer = Peer { learner_only: member.learner_only, ..Peer::new(member.info.clone()) };
         (member.info.raft_id, peer)
     };
-    members.iter().filter(|member| member.replaces == Some(back)).map(entry).collect()
+    members.iter().filter(|member| member.replaces == Some(rejoining)).map(entry).collect()
 }
 
 #[cfg(test)]
@@ -190,7 +190,11 @@ mod tests {
     fn dead_voter_blocks_promotion_but_can_be_replaced() {
         let mut members = vec![voter(1), voter(2), voter(3), learner(4)];
         members[0].last_contact_ms = None;
-        assert_eq!(next_step(&members, 1, 5), Some(Step::Promote { learner: 4 }), "the leader hears itself");
+        assert_eq!(
+            next_step(&members, 1, 5),
+            Some(Step::Promote { learner: 4 }),
+            "the leader counts as reachable"
+        );
         members[2].last_contact_ms = Some(5_000);
         assert_eq!(next_step(&members, 1, 5), None);
         members[3].replaces = Some(3);
@@ -204,9 +208,9 @@ mod tests {
         let mut members = vec![voter(1), voter(2)];
         assert_eq!(next_step(&members, 1, 5), None);
         members[1].replaces = Some(1);
-        assert_eq!(next_step(&members, 1, 5), Some(Step::Unseat { voter: 1, stays: false }));
+        assert_eq!(next_step(&members, 1, 5), Some(Step::RemoveVoter { voter: 1, keep_as_learner: false }));
         members[1].replaces = Some(2);
-        assert_eq!(next_step(&members, 1, 5), None, "nobody replaces himself");
+        assert_eq!(next_step(&members, 1, 5), None, "a member can't replace itself");
         members[1].replaces = Some(1);
         members.remove(0);
         assert_eq!(next_step(&members, 2, 5), None);
@@ -216,9 +220,9 @@ mod tests {
     #[test]
     fn demoted_or_replaced_leader_transfers_leadership() {
         let mut members = vec![voter(1), voter(2), learner(3)];
-        assert_eq!(next_step(&members, 3, 2), Some(Step::HandOver));
+        assert_eq!(next_step(&members, 3, 2), Some(Step::TransferLeadership));
         members[2].replaces = Some(1);
-        assert_eq!(next_step(&members, 1, 2), Some(Step::HandOver));
+        assert_eq!(next_step(&members, 1, 2), Some(Step::TransferLeadership));
         assert_eq!(next_step(&members, 2, 2), Some(Step::Replace { learner: 3, replaced: 1 }));
     }
 
@@ -229,7 +233,7 @@ mod tests {
         members[1].replaces = Some(1);
         assert_eq!(next_step(&members, 1, 1), Some(Step::Promote { learner: 2 }));
         members[1].role = MemberRole::Voter;
-        assert_eq!(next_step(&members, 1, 1), Some(Step::Unseat { voter: 1, stays: false }));
+        assert_eq!(next_step(&members, 1, 1), Some(Step::RemoveVoter { voter: 1, keep_as_learner: false }));
     }
 
     /// Otherwise it would be removed again as soon as it is promoted.
@@ -245,6 +249,6 @@ mod tests {
     fn next_leader_completes_demotion() {
         let mut members = vec![voter(1), voter(2), voter(3)];
         members[1].learner_only = true;
-        assert_eq!(next_step(&members, 1, 5), Some(Step::Unseat { voter: 2, stays: true }));
+        assert_eq!(next_step(&members, 1, 5), Some(Step::RemoveVoter { voter: 2, keep_as_learner: true }));
     }
 }

@@ -15,16 +15,13 @@ async fn read_limit_does_not_block_confirmations() {
     let node = cluster.members[&0].node.clone().unwrap();
     let mut waiting: Vec<_> = (0..MAX_READS).map(|_| Box::pin(node.read_index())).collect();
     for reader in &mut waiting {
-        assert!(poll_immediate(reader).await.is_none(), "it is answered, without a leader");
+        assert!(poll_immediate(reader).await.is_none(), "a read completed without a leader");
     }
     assert!(matches!(node.read_index().await, Err(ReadError::Overloaded)));
     let mut confirming = Box::pin(node.confirm(Leadership { term: 1 }));
-    assert!(
-        poll_immediate(&mut confirming).await.is_none(),
-        "a heartbeat is refused for the sake of readers"
-    );
-    for answer in join_all(waiting).await {
-        assert!(matches!(answer, Err(ReadError::NoLeader | ReadError::Timeout)), "{answer:?}");
+    assert!(poll_immediate(&mut confirming).await.is_none(), "the read limit rejected a confirmation");
+    for response in join_all(waiting).await {
+        assert!(matches!(response, Err(ReadError::NoLeader | ReadError::Timeout)), "{response:?}");
     }
     assert!(matches!(confirming.await, Err(ReadError::NoLeader | ReadError::Timeout)));
     // Their permits are free again.

@@ -70,7 +70,7 @@ impl Deposed {
     }
 
     /// Commits all entries while the installations are blocked. Returns how far beyond its old log the node finally applied.
-    async fn commit_beside(&mut self, disks: &[SimDisk]) -> Option<u64> {
+    async fn commit_during_install(&mut self, disks: &[SimDisk]) -> Option<u64> {
         self.heartbeat(Some(self.last)).await;
         disks.iter().for_each(|disk| disk.set_stalled(false));
         while self.calls.join_next().await.is_some() {}
@@ -91,7 +91,7 @@ async fn snapshot_ending_inside_log_rolls_nothing_back() {
     let mut deposed = Deposed::new().await;
     deposed.heartbeat(None).await;
     let disk = deposed.send_snapshot(-4).await;
-    assert_eq!(deposed.commit_beside(&[disk]).await, Some(0));
+    assert_eq!(deposed.commit_during_install(&[disk]).await, Some(0));
     assert_eq!(deposed.cluster.members[&deposed.at].view.get("a"), Some(Bytes::from_static(b"1")));
 }
 
@@ -102,15 +102,15 @@ async fn pending_proposals_are_applied_before_snapshots_purge_them() {
     deposed.heartbeat(None).await;
     let disks = [deposed.send_snapshot(2).await, deposed.send_snapshot(4).await];
     assert_eq!(deposed.cluster.node(deposed.at).status().applied, deposed.last.index());
-    assert_eq!(deposed.commit_beside(&disks).await, Some(4));
+    assert_eq!(deposed.commit_during_install(&disks).await, Some(4));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_contradicts_the_log_commits_none_of_it() {
+async fn conflicting_snapshot_commits_no_log_entries() {
     let mut deposed = Deposed::new().await;
     deposed.last = LogId::new(deposed.successor.leader_id.term.into(), deposed.last.index() - 2);
     let disk = deposed.send_snapshot(0).await;
     assert_eq!(deposed.cluster.members[&deposed.at].view.get("a"), Some(Bytes::from_static(b"0")));
-    assert_eq!(deposed.commit_beside(&[disk]).await, Some(0));
+    assert_eq!(deposed.commit_during_install(&[disk]).await, Some(0));
     assert_eq!(deposed.cluster.node(deposed.at).status().last_log, Some(deposed.last.index()));
 }

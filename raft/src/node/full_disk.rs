@@ -22,7 +22,7 @@ use crate::member::{Member, MemberRole};
 /// The pause between attempts. It is long compared to an election, and short compared to an operator freeing space.
 pub(super) const PAUSE: Duration = Duration::from_secs(2);
 /// How long the last entries before the disk became full may take to commit.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(1);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Watches the free disk space until the node stops.
 pub(super) async fn run(core: Arc<Core>) {
@@ -43,12 +43,14 @@ pub(super) async fn run(core: Arc<Core>) {
         }
         match successor(&core).await {
             Some(raft_id) => match (Node { core: core.clone() }).transfer(Some(raft_id)).await {
-                Ok(()) => tracing::warn!("the disk of the log is full: leadership was handed over"),
-                Err(error) => tracing::warn!(%error, "the disk of the log is full, and nobody took over"),
+                Ok(()) => tracing::warn!("the log's disk is full; transferred leadership"),
+                Err(error) => {
+                    tracing::warn!(%error, "the log's disk is full, and the leadership transfer failed")
+                }
             },
             None if logged != mine => {
                 tracing::warn!(
-                    "the disk of the log is full, and no voter with room can take over: reads go on here"
+                    "the log's disk is full, and no voter with free space can take over; this leader keeps serving reads"
                 );
                 logged = mine;
             }
@@ -61,18 +63,18 @@ pub(super) async fn run(core: Arc<Core>) {
 /// Returns a voter with free space and the whole log, if there is one.
 async fn successor(core: &Core) -> Option<u64> {
     let last = committed_end(core).await?;
-    let able = |member: &Member| {
+    let is_candidate = |member: &Member| {
         member.role == MemberRole::Voter
             && member.info.raft_id != core.raft_id
             && member.matched.is_some_and(|matched| matched >= last)
     };
-    let voters: Vec<Member> = core.members().into_iter().filter(able).collect();
-    let have_room = join_all(voters.iter().map(|voter| has_room(core, voter))).await;
+    let voters: Vec<Member> = core.members().into_iter().filter(is_candidate).collect();
+    let have_space = join_all(voters.iter().map(|voter| has_space(core, voter))).await;
     if core.raft.last_log_index().await.ok()? != Some(last) {
         return None;
     }
-    let roomy = voters.iter().zip(have_room).filter(|(_, has_room)| *has_room);
-    roomy.map(|(voter, _)| voter).max_by_key(|voter| voter.matched).map(|voter| voter.info.raft_id)
+    let with_space = voters.iter().zip(have_space).filter(|(_, has_space)| *has_space);
+    with_space.map(|(voter, _)| voter).max_by_key(|voter| voter.matched).map(|voter| voter.info.raft_id)
 }
 
 /// Waits until the whole log is committed, and returns its last index.
@@ -83,11 +85,11 @@ async fn committed_end(core: &Core) -> Option<u64> {
         let committed = metrics.cluster_committed.as_ref().max(metrics.local_committed.as_ref());
         committed.map(|committed| committed.index()) >= metrics.last_log_index.max(appended)
     };
-    let waiting = core.raft.wait(Some(SETTLE_PATIENCE)).metrics(settled, "all of the log is committed").await;
+    let waiting = core.raft.wait(Some(COMMIT_TIMEOUT)).metrics(settled, "all of the log is committed").await;
     waiting.ok()?.last_log_index
 }
 
-async fn has_room(core: &Core, voter: &Member) -> bool {
-    let Ok(answer) = core.probe(&voter.info).await else { return false };
-    codec::decode::<Hello>("hello", &answer).is_ok_and(|hello| !hello.disk_full)
+async fn has_space(core: &Core, voter: &Member) -> bool {
+    let Ok(response) = core.probe(&voter.info).await else { return false };
+    codec::decode::<Hello>("hello", &response).is_ok_and(|hello| !hello.disk_full)
 }

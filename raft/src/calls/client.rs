@@ -15,17 +15,17 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use super::message::{self, Answer};
-use super::{CALLS_AT_ONCE, Lane};
+use super::message::{self, Response};
+use super::{Lane, MAX_CALLS_IN_FLIGHT};
 use crate::transport::{Envelope, Messages, Refusal, RpcKind, Transport, TransportError};
 
 /// The stream is closed after this many consecutive checks with responses outstanding and none received. Each check sends a ping.
-const SILENT_LOOKS: u32 = 4;
+const MAX_MISSED_PINGS: u32 = 4;
 
 impl Lane {
     /// Returns the interval between liveness checks. It is far above the response time of a busy machine, because reopening a
     /// stream costs more than a late response.
-    fn look_every(self) -> Duration {
+    fn check_interval(self) -> Duration {
         match self {
             Self::Urgent => Duration::from_millis(150),
             Self::App => Duration::from_millis(500),
@@ -33,10 +33,10 @@ impl Lane {
     }
 }
 
-pub(super) struct Conversation {
+pub(super) struct CallStream {
     pub(super) peer_url: String,
     lane: Lane,
-    places: Semaphore,
+    permits: Semaphore,
     state: Mutex<State>,
     ended: CancellationToken,
 }
@@ -55,26 +55,26 @@ struct State {
     ping: bool,
     /// Whether anything was queued or written since the last response. Queued counts because the transport may have stopped
     /// reading.
-    unanswered: bool,
-    over: Option<Over>,
+    awaits_response: bool,
+    closed: Option<Closed>,
     writer: Option<Waker>,
 }
 
 struct Waiting {
-    answer: oneshot::Sender<Result<Bytes, TransportError>>,
+    response: oneshot::Sender<Result<Bytes, TransportError>>,
     parts: BytesMut,
 }
 
 /// When and why a stream closed.
 #[derive(Clone)]
-pub(super) struct Over {
+pub(super) struct Closed {
     pub(super) at: Instant,
     pub(super) error: TransportError,
 }
 
-impl Over {
+impl Closed {
     /// Returns whether the peer is an older build that doesn't support multiplexed streams.
-    pub(super) fn is_unknown(&self) -> bool {
+    pub(super) fn is_unsupported(&self) -> bool {
         matches!(self.error, TransportError::Refused { refusal: Refusal::Malformed(_), .. })
     }
 }
@@ -98,12 +98,12 @@ fn written(error: TransportError) -> TransportError {
     }
 }
 
-impl Conversation {
+impl CallStream {
     pub(super) fn new(peer_url: &str, lane: Lane) -> Arc<Self> {
         Arc::new(Self {
             peer_url: peer_url.to_owned(),
             lane,
-            places: Semaphore::new(CALLS_AT_ONCE),
+            permits: Semaphore::new(MAX_CALLS_IN_FLIGHT),
             state: Mutex::default(),
             ended: CancellationToken::new(),
         })
@@ -113,44 +113,45 @@ impl Conversation {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn no_answer(&self, why: &str) -> TransportError {
+    fn no_response(&self, why: &str) -> TransportError {
         TransportError::NoAnswer { peer: self.peer_url.clone(), why: why.to_owned() }
     }
 
     /// Returns when and why the stream closed, or `None` until it has.
-    pub(super) fn over(&self) -> Option<Over> {
-        self.lock().over.clone()
+    pub(super) fn closed(&self) -> Option<Closed> {
+        self.lock().closed.clone()
     }
 
     /// Sends a request once a permit is free and the stream is open, and waits for the response.
-    pub(super) async fn ask(
+    pub(super) async fn call(
         &self,
         kind: RpcKind,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, TransportError> {
         let deadline = Instant::now() + timeout;
-        let place = tokio::select! {
+        let permit = tokio::select! {
             biased;
-            place = self.places.acquire() => place,
-            () = self.ended.cancelled() => return Err(self.ended_before()),
+            permit = self.permits.acquire() => permit,
+            () = self.ended.cancelled() => return Err(self.closed_error()),
             () = tokio::time::sleep_until(deadline) => {
-                return Err(unwritten(self.no_answer("too many calls are in flight to it")));
+                return Err(unwritten(self.no_response("too many requests to this peer are in flight")));
             }
         };
-        let (call, answer) = self.begin(kind, &body)?;
-        let answered = tokio::time::timeout_at(deadline, answer).await;
-        let answer = match answered {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(self.no_answer("the conversation ended")),
-            Err(_) => Err(self.too_late(call.number)),
+        let (call, response) = self.begin(kind, &body)?;
+        let result = tokio::time::timeout_at(deadline, response).await;
+        let response = match result {
+            Ok(Ok(response)) => response,
+            Ok(Err(_)) => Err(self.no_response("the stream was closed")),
+            Err(_) => Err(self.time_out(call.number)),
         };
-        drop((call, place));
-        answer
+        drop((call, permit));
+        response
     }
 
-    fn ended_before(&self) -> TransportError {
-        let error = self.over().map_or_else(|| self.no_answer("the conversation ended"), |over| over.error);
+    fn closed_error(&self) -> TransportError {
+        let error =
+            self.closed().map_or_else(|| self.no_response("the stream was closed"), |closed| closed.error);
         unwritten(error)
     }
 
@@ -160,23 +161,24 @@ impl Conversation {
         body: &[u8],
     ) -> Result<(Call<'_>, oneshot::Receiver<Result<Bytes, TransportError>>), TransportError> {
         let mut state = self.lock();
-        if let Some(over) = &state.over {
-            return Err(unwritten(over.error.clone()));
+        if let Some(closed) = &state.closed {
+            return Err(unwritten(closed.error.clone()));
         }
         let number = state.last_number + 1;
-        let message = message::question(kind, number, body).expect("lanes are of kinds that have a code");
-        let (send, answer) = oneshot::channel();
+        let message =
+            message::encode_request(kind, number, body).expect("every kind that has a lane has a wire code");
+        let (send, response) = oneshot::channel();
         state.last_number = number;
         state.unwritten.insert(number, message);
-        state.waiting.insert(number, Waiting { answer: send, parts: BytesMut::new() });
-        state.unanswered = true;
+        state.waiting.insert(number, Waiting { response: send, parts: BytesMut::new() });
+        state.awaits_response = true;
         state.wake_writer();
-        Ok((Call { conversation: self, number }, answer))
+        Ok((Call { stream: self, number }, response))
     }
 
     /// Cancels a call that timed out. Checks and dequeues it under one lock, so a call reported as unwritten is never written.
-    fn too_late(&self, number: u64) -> TransportError {
-        let late = self.no_answer("no answer in time");
+    fn time_out(&self, number: u64) -> TransportError {
+        let late = self.no_response("the request timed out");
         if self.lock().forget(number) { unwritten(late) } else { late }
     }
 
@@ -216,37 +218,37 @@ impl State {
     }
 
     fn end(&mut self, error: TransportError) {
-        if self.over.is_some() {
+        if self.closed.is_some() {
             return;
         }
         for (number, waiting) in std::mem::take(&mut self.waiting) {
             let error = error.clone();
             let error = if self.unwritten.contains_key(&number) { unwritten(error) } else { written(error) };
             // The caller may have cancelled.
-            drop(waiting.answer.send(Err(error)));
+            drop(waiting.response.send(Err(error)));
         }
         self.unwritten.clear();
-        self.over = Some(Over { at: Instant::now(), error });
+        self.closed = Some(Closed { at: Instant::now(), error });
         self.wake_writer();
     }
 
     /// Handles a response from `peer`. Returns `None` if it is malformed.
     fn receive(&mut self, peer: &str, message: Bytes) -> Option<()> {
-        self.unanswered = false;
-        let (number, answered) = match message::read_answer(message)? {
-            Answer::Pong => return Some(()),
-            Answer::Part { number, part } => {
+        self.awaits_response = false;
+        let (number, result) = match message::decode_response(message)? {
+            Response::Pong => return Some(()),
+            Response::Part { number, part } => {
                 // The call may have been cancelled.
                 if let Some(waiting) = self.waiting.get_mut(&number) {
                     waiting.parts.extend_from_slice(&part);
                 }
                 return Some(());
             }
-            Answer::Last { number, part } => (number, Ok(part)),
-            Answer::Refused { number, refusal } => (number, Err(refusal)),
+            Response::Last { number, part } => (number, Ok(part)),
+            Response::Refused { number, refusal } => (number, Err(refusal)),
         };
         let Some(mut waiting) = self.take(number) else { return Some(()) };
-        let answer = match answered {
+        let response = match result {
             Ok(part) if waiting.parts.is_empty() => Ok(part),
             Ok(part) => {
                 waiting.parts.extend_from_slice(&part);
@@ -254,47 +256,47 @@ impl State {
             }
             Err(refusal) => Err(refusal),
         };
-        let answer = answer.map_err(|refusal| TransportError::Refused { peer: peer.to_owned(), refusal });
-        drop(waiting.answer.send(answer));
+        let response = response.map_err(|refusal| TransportError::Refused { peer: peer.to_owned(), refusal });
+        drop(waiting.response.send(response));
         Some(())
     }
 
     /// Returns whether a response is outstanding, including one to a cancelled call.
-    fn is_owed(&self) -> bool {
-        self.unanswered || !self.waiting.is_empty()
+    fn has_outstanding(&self) -> bool {
+        self.awaits_response || !self.waiting.is_empty()
     }
 }
 
 /// A guard for a pending call. Dropping it cancels the call.
 struct Call<'c> {
-    conversation: &'c Conversation,
+    stream: &'c CallStream,
     number: u64,
 }
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
-        self.conversation.lock().forget(self.number);
+        self.stream.lock().forget(self.number);
     }
 }
 
 /// The stream of outgoing messages, which the transport consumes.
-struct Writer(Arc<Conversation>);
+struct Writer(Arc<CallStream>);
 
 impl Stream for Writer {
     type Item = Bytes;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut state = self.0.lock();
-        if state.over.is_some() {
+        if state.closed.is_some() {
             return Poll::Ready(None);
         }
         if state.open {
             if std::mem::take(&mut state.ping) {
-                state.unanswered = true;
+                state.awaits_response = true;
                 return Poll::Ready(Some(message::ping()));
             }
             if let Some((_, message)) = state.unwritten.pop_first() {
-                state.unanswered = true;
+                state.awaits_response = true;
                 return Poll::Ready(Some(message));
             }
             // A retired stream stays writable until its last response. Without pings, the peer would seem unresponsive.
@@ -308,72 +310,72 @@ impl Stream for Writer {
 }
 
 /// Closes the stream when its task ends or is aborted.
-pub(super) struct Ending(pub(super) Arc<Conversation>);
+pub(super) struct CloseGuard(pub(super) Arc<CallStream>);
 
-impl Drop for Ending {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
-        self.0.end(self.0.no_answer("this control node is stopping"));
+        self.0.end(self.0.no_response("this control node is stopping"));
     }
 }
 
 /// Opens the stream and receives responses until it closes.
 pub(super) async fn run(
-    ending: Ending,
+    guard: CloseGuard,
     transport: Arc<dyn Transport>,
     envelope: Envelope,
     open_timeout: Duration,
 ) {
-    let conversation = ending.0.clone();
-    let questions = Writer(conversation.clone()).boxed();
-    let (url, kind) = (&conversation.peer_url, conversation.lane.conversation());
-    let opening = transport.duplex(url, kind, envelope, questions, open_timeout);
+    let stream = guard.0.clone();
+    let requests = Writer(stream.clone()).boxed();
+    let (url, kind) = (&stream.peer_url, stream.lane.stream_kind());
+    let opening = transport.duplex(url, kind, envelope, requests, open_timeout);
     let error = match opening.await {
-        Ok(answers) => {
-            conversation.begin_writing();
-            conversation.receive(answers).await
+        Ok(responses) => {
+            stream.begin_writing();
+            stream.receive(responses).await
         }
         Err(error) => error,
     };
-    tracing::debug!(peer = url, kind = kind.name(), %error, "a conversation ended");
-    conversation.end(error);
+    tracing::debug!(peer = url, kind = kind.name(), %error, "a multiplexed stream was closed");
+    stream.end(error);
 }
 
-impl Conversation {
+impl CallStream {
     fn begin_writing(&self) {
         let mut state = self.lock();
         state.open = true;
         state.wake_writer();
     }
 
-    async fn receive(&self, mut answers: Messages) -> TransportError {
-        let every = self.lane.look_every();
-        let mut looks = tokio::time::interval_at(Instant::now() + every, every);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut silent_looks = 0;
+    async fn receive(&self, mut responses: Messages) -> TransportError {
+        let interval = self.lane.check_interval();
+        let mut checks = tokio::time::interval_at(Instant::now() + interval, interval);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut missed_pings = 0;
         loop {
             tokio::select! {
                 biased;
-                () = self.ended.cancelled() => return self.no_answer("the conversation ended"),
-                answer = answers.next() => match answer {
+                () = self.ended.cancelled() => return self.no_response("the stream was closed"),
+                response = responses.next() => match response {
                     Some(Ok(message)) => {
-                        silent_looks = 0;
+                        missed_pings = 0;
                         if self.lock().receive(&self.peer_url, message).is_none() {
-                            return self.no_answer("its answer is malformed");
+                            return self.no_response("the response is malformed");
                         }
                     }
                     Some(Err(error)) => return error,
-                    None => return self.no_answer("it ended the conversation"),
+                    None => return self.no_response("the peer closed the stream"),
                 },
-                _ = looks.tick() => {
+                _ = checks.tick() => {
                     let mut state = self.lock();
-                    if !state.is_owed() {
-                        silent_looks = 0;
+                    if !state.has_outstanding() {
+                        missed_pings = 0;
                         continue;
                     }
-                    if silent_looks >= SILENT_LOOKS {
-                        return self.no_answer("it is silent");
+                    if missed_pings >= MAX_MISSED_PINGS {
+                        return self.no_response("the peer did not respond to pings");
                     }
-                    silent_looks += 1;
+                    missed_pings += 1;
                     state.ping = true;
                     state.wake_writer();
                 }
@@ -389,29 +391,29 @@ mod tests {
     /// If the call were written after the timeout, a forwarded write without an idempotency key could be applied twice.
     #[tokio::test]
     async fn call_reported_as_unwritten_is_never_written() {
-        let conversation = Conversation::new("http://n1", Lane::App);
-        let mut writer = Writer(conversation.clone());
-        conversation.begin_writing();
-        let (call, _answer) = conversation.begin(RpcKind::App, b"late").unwrap();
-        let error = conversation.too_late(call.number);
+        let stream = CallStream::new("http://n1", Lane::App);
+        let mut writer = Writer(stream.clone());
+        stream.begin_writing();
+        let (call, _answer) = stream.begin(RpcKind::App, b"late").unwrap();
+        let error = stream.time_out(call.number);
         assert!(matches!(error, TransportError::Unreachable { .. }), "{error:?}");
         assert!(futures::poll!(writer.next()).is_pending());
 
-        let (call, _answer) = conversation.begin(RpcKind::App, b"written").unwrap();
+        let (call, _answer) = stream.begin(RpcKind::App, b"written").unwrap();
         assert!(futures::poll!(writer.next()).is_ready());
-        let error = conversation.too_late(call.number);
+        let error = stream.time_out(call.number);
         assert!(matches!(error, TransportError::NoAnswer { .. }), "{error:?}");
     }
 
     /// Without pings, a peer that is still working on a call would be treated as unresponsive.
     #[tokio::test]
     async fn retired_stream_stays_writable_until_last_response() {
-        let conversation = Conversation::new("http://n1", Lane::App);
-        let mut writer = Writer(conversation.clone());
-        conversation.begin_writing();
-        let (call, _answer) = conversation.begin(RpcKind::App, b"long").unwrap();
+        let stream = CallStream::new("http://n1", Lane::App);
+        let mut writer = Writer(stream.clone());
+        stream.begin_writing();
+        let (call, _answer) = stream.begin(RpcKind::App, b"long").unwrap();
         assert!(futures::poll!(writer.next()).is_ready());
-        conversation.retire();
+        stream.retire();
         assert!(futures::poll!(writer.next()).is_pending());
         drop(call);
         assert_eq!(writer.next().await, None);

@@ -10,14 +10,14 @@ use crate::error::{MembershipError, ProposeError};
 use crate::member::{MemberInfo, MemberRole};
 use crate::membership::Seat;
 
-async fn founded(mut cluster: Cluster) -> Cluster {
+async fn bootstrapped(mut cluster: Cluster) -> Cluster {
     cluster.start_all(&[0, 1, 2]).await;
     cluster.put("first", "1").await;
     cluster
 }
 
 /// Kills the leader during a stream of writes, and checks that every acknowledged write reaches all nodes.
-async fn a_killed_leader_loses_nothing(mut cluster: Cluster) {
+async fn assert_leader_crash_loses_nothing(mut cluster: Cluster) {
     for round in 0..3_u64 {
         let acknowledged = Arc::new(AtomicU64::new(0));
         let nodes: Vec<_> = cluster.running().map(|(_, node)| node.clone()).collect();
@@ -55,17 +55,17 @@ async fn a_killed_leader_loses_nothing(mut cluster: Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_loses_no_acknowledged_write() {
-    a_killed_leader_loses_nothing(founded(Cluster::in_memory(3)).await).await;
+    assert_leader_crash_loses_nothing(bootstrapped(Cluster::in_memory(3)).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_loses_no_acknowledged_write_over_sockets() {
-    a_killed_leader_loses_nothing(founded(Cluster::over_http(3)).await).await;
+    assert_leader_crash_loses_nothing(bootstrapped(Cluster::over_http(3)).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_reads_acknowledged_writes() {
-    let cluster = founded(Cluster::in_memory(3)).await;
+    let cluster = bootstrapped(Cluster::in_memory(3)).await;
     for n in 0..50 {
         cluster.put("n", &n.to_string()).await;
         for at in 0..3 {
@@ -76,7 +76,7 @@ async fn every_node_reads_acknowledged_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deposed_leader_behind_a_partition_neither_commits_nor_reads() {
-    let cluster = founded(Cluster::in_memory(3)).await;
+    let cluster = bootstrapped(Cluster::in_memory(3)).await;
     let old = cluster.leader().await;
     let leadership = cluster.node(old).leadership().borrow().mine.unwrap();
     cluster.set_isolated(old, true);
@@ -104,7 +104,7 @@ async fn a_deposed_leader_behind_a_partition_neither_commits_nor_reads() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proposal_fenced_by_an_earlier_term_of_the_same_node_is_refused() {
-    let cluster = founded(Cluster::in_memory(3)).await;
+    let cluster = bootstrapped(Cluster::in_memory(3)).await;
     let first = cluster.leader().await;
     let leadership = cluster.node(first).leadership().borrow().mine.unwrap();
     cluster.node(first).transfer(None).await.unwrap();
@@ -127,7 +127,7 @@ async fn a_follower_far_behind_gets_a_snapshot() {
     for mut cluster in [Cluster::in_memory(3), Cluster::over_http(3)] {
         cluster.adjust =
             |_, config| config.compaction = Compaction { snapshot_every_entries: 50, keep_entries: 10 };
-        let mut cluster = founded(cluster).await;
+        let mut cluster = bootstrapped(cluster).await;
         let leader = cluster.leader().await;
         let behind = (leader + 1) % 3;
         cluster.crash(behind, 1);
@@ -155,7 +155,7 @@ async fn a_follower_far_behind_gets_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_lose_power_and_come_back_with_every_acknowledged_write() {
-    let mut cluster = founded(Cluster::in_memory(3)).await;
+    let mut cluster = bootstrapped(Cluster::in_memory(3)).await;
     for n in 0..100 {
         cluster.put("n", &n.to_string()).await;
     }
@@ -168,7 +168,7 @@ async fn all_nodes_lose_power_and_come_back_with_every_acknowledged_write() {
 
 #[tokio::test(start_paused = true)]
 async fn stopping_leader_transfers_leadership() {
-    let mut cluster = founded(Cluster::in_memory(3)).await;
+    let mut cluster = bootstrapped(Cluster::in_memory(3)).await;
     let leader = cluster.leader().await;
     cluster.stop(leader).await;
     let begun = tokio::time::Instant::now();
@@ -184,14 +184,14 @@ async fn stopping_leader_transfers_leadership() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removal_that_would_lose_quorum_is_rejected() {
-    let mut cluster = founded(Cluster::in_memory(3)).await;
+    let mut cluster = bootstrapped(Cluster::in_memory(3)).await;
     let leader = cluster.leader().await;
     let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
     let (dead_id, alive_id) = (cluster.node(dead).raft_id(), cluster.node(alive).raft_id());
     cluster.crash(dead, 1);
     let refused = cluster.node(leader).remove_member(alive_id).await;
     let Err(refused @ MembershipError::QuorumLost { .. }) = refused else { panic!("{refused:?}") };
-    let why = format!(": 1 of 2 answer; there is no answer from n{dead}");
+    let why = format!(": 1 of 2 responded; no response from n{dead}");
     assert!(refused.to_string().ends_with(&why), "{refused}");
     cluster.node(leader).remove_member(dead_id).await.unwrap();
     assert_eq!(cluster.node(leader).members().len(), 2);
@@ -215,7 +215,7 @@ async fn removing_last_voter_is_rejected_with_remedy() {
 /// A leader that removed itself would briefly keep leading, and the Raft core panics if it then promotes a learner.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_is_removed_by_its_successor() {
-    let cluster = founded(Cluster::in_memory(3)).await;
+    let cluster = bootstrapped(Cluster::in_memory(3)).await;
     let leader = cluster.leader().await;
     let removed = cluster.node(leader).raft_id();
     let handed = cluster.node(leader).remove_member(removed).await;
@@ -229,7 +229,7 @@ async fn leader_is_removed_by_its_successor() {
 /// Marking it as learner-only is not enough: it must also leave the voter set.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn demoted_voter_stops_voting_and_keeps_replicating() {
-    let cluster = founded(Cluster::in_memory(3)).await;
+    let cluster = bootstrapped(Cluster::in_memory(3)).await;
     let leader = cluster.leader().await;
     let (node, other) = (cluster.node(leader), (leader + 1) % 3);
     let third = cluster.node((leader + 2) % 3).info();
@@ -257,7 +257,7 @@ async fn demoted_voter_stops_voting_and_keeps_replicating() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn duplicate_address_and_invalid_transfer_target_are_rejected() {
-    let mut cluster = founded(Cluster::in_memory(3)).await;
+    let mut cluster = bootstrapped(Cluster::in_memory(3)).await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader).clone();
     let other = cluster.node((leader + 1) % 3).info();
@@ -277,9 +277,9 @@ async fn duplicate_address_and_invalid_transfer_target_are_rejected() {
         assert!(is_named, "{refused:?}");
     }
     // A replacement may use the address of the member that it replaces.
-    let at_its_place = MemberInfo { peer_url: other.peer_url.clone(), ..fresh };
-    node.add_member(at_its_place, 1, Seat::InsteadOf(other.raft_id)).await.unwrap();
-    for (to, why) in [(Some(9), "is a learner"), (Some(other.raft_id), "does not answer")] {
+    let same_address = MemberInfo { peer_url: other.peer_url.clone(), ..fresh };
+    node.add_member(same_address, 1, Seat::InsteadOf(other.raft_id)).await.unwrap();
+    for (to, why) in [(Some(9), "is a learner"), (Some(other.raft_id), "does not respond")] {
         cluster
             .members
             .get_mut(&((leader + 1) % 3))
@@ -297,14 +297,14 @@ async fn duplicate_address_and_invalid_transfer_target_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_call_each_other() {
-    let cluster = founded(Cluster::over_http(3)).await;
+    let cluster = bootstrapped(Cluster::over_http(3)).await;
     eventually("all know the members", async || {
         cluster.running().all(|(_, node)| node.leadership().borrow().leader.is_some())
     })
     .await;
     let (from, to) = (cluster.node(0).raft_id(), cluster.node(1).raft_id());
-    let answer = cluster.node(0).call(to, Bytes::from_static(b"hi"), Duration::from_secs(5)).await.unwrap();
-    assert_eq!(answer, format!("n1 heard hi from {from}"));
+    let response = cluster.node(0).call(to, Bytes::from_static(b"hi"), Duration::from_secs(5)).await.unwrap();
+    assert_eq!(response, format!("n1 received hi from {from}"));
     cluster.node(0).call(1, Bytes::new(), Duration::from_secs(5)).await.unwrap_err();
 }
 
@@ -325,7 +325,7 @@ async fn a_full_disk_refuses_writes_and_recovers() {
     .await;
     assert_eq!(cluster.members[&0].view.get("a"), Some(Bytes::from_static(b"1")));
     disk.set_capacity(None);
-    eventually("writes are taken again", async || {
+    eventually("writes are accepted again", async || {
         cluster.node(0).propose(Bytes::from_static(b"a=2")).await.is_ok()
     })
     .await;
@@ -333,7 +333,7 @@ async fn a_full_disk_refuses_writes_and_recovers() {
 
 #[tokio::test]
 async fn appended_membership_change_is_unknown_when_node_stops() {
-    let cluster = founded(Cluster::in_memory(3)).await;
+    let cluster = bootstrapped(Cluster::in_memory(3)).await;
     let old = cluster.leader().await;
     let node = cluster.node(old).clone();
     let before = node.status().last_log;

@@ -1,7 +1,7 @@
 //! Asks the cluster whether a control node is a member.
 //!
-//! A node's own log can't tell, because a removed node often never receives the entry that removes it. Only a leader confirmed by
-//! a quorum can be sure. Other nodes leave the question unanswered.
+//! A node's own log doesn't show this, because a removed node often never receives the entry that removes it. Only a leader
+//! confirmed by a quorum can be sure. Other nodes respond that they don't know.
 
 use futures::future::join_all;
 use openraft::ReadPolicy;
@@ -13,17 +13,20 @@ use crate::member::MemberInfo;
 use crate::transport::Envelope;
 
 impl Core {
-    /// Asks `others` whether this node is a member, and returns the first definite answer.
-    pub(crate) async fn ask_for_standing(&self, others: impl Iterator<Item = MemberInfo>) -> Option<bool> {
-        let answers = join_all(others.map(async |other| {
-            let answer = self.probe(&other).await.ok()?;
-            codec::decode::<Hello>("hello", &answer).ok()?.asker_is_member
+    /// Asks `others` whether this node is a member, and returns the first definite response.
+    pub(crate) async fn query_own_membership(
+        &self,
+        others: impl Iterator<Item = MemberInfo>,
+    ) -> Option<bool> {
+        let responses = join_all(others.map(async |other| {
+            let response = self.probe(&other).await.ok()?;
+            codec::decode::<Hello>("hello", &response).ok()?.requester_is_member
         }));
-        answers.await.into_iter().flatten().next()
+        responses.await.into_iter().flatten().next()
     }
 
     /// Returns whether the sender of a message is a member of this cluster, or `None` if this node can't be sure.
-    pub(crate) async fn standing_of(&self, sender: &Envelope) -> Option<bool> {
+    pub(crate) async fn is_sender_member(&self, sender: &Envelope) -> Option<bool> {
         if sender.cluster_id.is_none() || sender.cluster_id != self.links.cluster_id() {
             return None;
         }

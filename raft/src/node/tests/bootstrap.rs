@@ -4,7 +4,7 @@ use crate::config::NodeConfig;
 use crate::error::FatalError;
 use crate::member::MemberRole;
 use crate::membership::Seat;
-use half_way::is_joint;
+use joint_change::is_joint;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_bootstrap_in_any_start_order() {
@@ -106,8 +106,9 @@ async fn additional_addresses_are_used_only_if_no_seed_responds() {
         };
     };
     cluster.start_all(&[0, 1]).await;
-    let founded = async |at: usize| cluster.node(at).cluster_id().is_some();
-    eventually("both are founded", async || founded(0).await && founded(1).await).await;
+    let bootstrapped = async |at: usize| cluster.node(at).cluster_id().is_some();
+    eventually("both clusters are bootstrapped", async || bootstrapped(0).await && bootstrapped(1).await)
+        .await;
     let first = cluster.client(0);
     cluster.start_all(&[2, 3]).await;
     for at in [2, 3] {
@@ -119,7 +120,11 @@ async fn additional_addresses_are_used_only_if_no_seed_responds() {
     }
 }
 
-async fn one_cluster_is_founded_by(size: usize, order: &[usize], adjust: fn(usize, &mut NodeConfig)) {
+async fn assert_one_cluster_is_bootstrapped(
+    size: usize,
+    order: &[usize],
+    adjust: fn(usize, &mut NodeConfig),
+) {
     for descending in [true, false] {
         for _ in 0..3 {
             let mut cluster = Cluster::in_memory(size);
@@ -139,7 +144,7 @@ async fn one_cluster_is_founded_by(size: usize, order: &[usize], adjust: fn(usiz
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_nodes_than_expected_bootstrap_one_cluster() {
     // No node has the fourth as a seed.
-    one_cluster_is_founded_by(3, &[3, 2, 1, 0], |_, config| {
+    assert_one_cluster_is_bootstrapped(3, &[3, 2, 1, 0], |_, config| {
         (config.bootstrap_expect, config.max_voters) = (Some(3), 3);
     })
     .await;
@@ -147,13 +152,13 @@ async fn more_nodes_than_expected_bootstrap_one_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_expecting_different_sizes_bootstrap_one_cluster() {
-    one_cluster_is_founded_by(3, &[3, 2, 1, 0], |_, config| config.max_voters = 3).await;
+    assert_one_cluster_is_bootstrapped(3, &[3, 2, 1, 0], |_, config| config.max_voters = 3).await;
 }
 
 /// Neither proposer is a member of the other's proposal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proposers_unknown_to_each_other_bootstrap_one_cluster() {
-    one_cluster_is_founded_by(4, &[0, 1, 2, 3], |at, config| {
+    assert_one_cluster_is_bootstrapped(4, &[0, 1, 2, 3], |at, config| {
         (config.bootstrap_expect, config.max_voters) = (Some(3), 3);
         if at < 2 {
             config.seeds.remove(1 - at);
@@ -172,10 +177,12 @@ async fn seeds_of_two_clusters_are_refused_and_named() {
     };
     // Both clusters must exist before the third node starts. If it saw only one, it would join that.
     cluster.start_all(&[0, 1]).await;
-    eventually("both are founded", async || [0, 1].iter().all(|at| cluster.node(*at).cluster_id().is_some()))
-        .await;
+    eventually("both clusters are bootstrapped", async || {
+        [0, 1].iter().all(|at| cluster.node(*at).cluster_id().is_some())
+    })
+    .await;
     cluster.start(2).await;
-    eventually("it says so", async || {
+    eventually("the phase reports it", async || {
         matches!(&*cluster.node(2).phase().borrow(), Phase::Waiting { why }
             if why.starts_with("the seeds belong to different clusters"))
     })
@@ -210,7 +217,7 @@ async fn a_fresh_node_joins_a_running_cluster_and_is_promoted() {
     })
     .await;
     assert_eq!(cluster.get(3, "a").await.as_deref(), Some("1"));
-    eventually("it says so", async || *cluster.node(3).phase().borrow() == Phase::Running).await;
+    eventually("the phase reports it", async || *cluster.node(3).phase().borrow() == Phase::Running).await;
 }
 
 /// The node must try the other seeds, instead of asking the removed one forever.
@@ -258,7 +265,7 @@ async fn beyond_max_voters_a_node_stays_a_learner() {
 }
 
 /// Replaces a follower with a fourth node, which first joins in the role that `max_voters` allows.
-async fn a_seat_is_given(adjust: fn(usize, &mut NodeConfig), joined_as: MemberRole) {
+async fn assert_voter_is_replaced(adjust: fn(usize, &mut NodeConfig), joined_as: MemberRole) {
     let mut cluster = Cluster::in_memory(3);
     cluster.adjust = adjust;
     cluster.start_all(&[0, 1, 2]).await;
@@ -272,12 +279,12 @@ async fn a_seat_is_given(adjust: fn(usize, &mut NodeConfig), joined_as: MemberRo
     eventually("it has joined", async || role_of(&cluster, new.raft_id) == Some(joined_as)).await;
     let replaced = cluster.node((cluster.leader().await + 1) % 3).raft_id();
     // Retry, because the leader may change on a busy machine, and only one change can run at a time.
-    eventually("it has the member that it replaces", async || {
+    eventually("the replacement is recorded", async || {
         let leader = cluster.leader().await;
         cluster.node(leader).add_member(new.clone(), 1, Seat::InsteadOf(replaced)).await.is_ok()
     })
     .await;
-    eventually("one went and the other votes", async || {
+    eventually("the new node replaces the old voter", async || {
         role_of(&cluster, replaced).is_none() && role_of(&cluster, new.raft_id) == Some(MemberRole::Voter)
     })
     .await;
@@ -287,12 +294,12 @@ async fn a_seat_is_given(adjust: fn(usize, &mut NodeConfig), joined_as: MemberRo
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_replaces_voter() {
-    a_seat_is_given(|_, config| config.max_voters = 3, MemberRole::Learner).await;
+    assert_voter_is_replaced(|_, config| config.max_voters = 3, MemberRole::Learner).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promoted_voter_replaces_member_named_later() {
-    a_seat_is_given(|_, config| config.max_voters = 5, MemberRole::Voter).await;
+    assert_voter_is_replaced(|_, config| config.max_voters = 5, MemberRole::Voter).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -313,8 +320,8 @@ async fn wiped_node_cannot_reuse_name_until_old_member_is_removed() {
     cluster.converge("a", "1").await;
 }
 
-/// Returns three nodes whose only seed is the first, which has lost its disk. No gossip tells it the others' addresses.
-async fn founder_lost(expect: Option<usize>) -> (Cluster, String) {
+/// Returns three nodes whose only seed is the first, which has lost its disk. No gossip gives it the others' addresses.
+async fn cluster_with_wiped_seed(expect: Option<usize>) -> (Cluster, String) {
     let mut cluster = Cluster::in_memory(3);
     cluster.adjust = match expect {
         Some(_) => {
@@ -344,7 +351,7 @@ async fn founder_lost(expect: Option<usize>) -> (Cluster, String) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_seed_joins_announced_cluster() {
     for expect in [Some(3), None] {
-        let (mut cluster, cluster_id) = founder_lost(expect).await;
+        let (mut cluster, cluster_id) = cluster_with_wiped_seed(expect).await;
         let lost = cluster.node(1).members().into_iter().find(|member| member.info.name == "n0").unwrap();
         eventually("it is removed", async || {
             let leader = cluster.leader().await;
@@ -362,9 +369,9 @@ async fn wiped_seed_joins_announced_cluster() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_seed_still_in_membership_reports_remedy_and_waits() {
     for expect in [Some(3), None] {
-        let (mut cluster, cluster_id) = founder_lost(expect).await;
+        let (mut cluster, cluster_id) = cluster_with_wiped_seed(expect).await;
         cluster.start(0).await;
-        eventually("it says so", async || {
+        eventually("the phase reports it", async || {
             matches!(&*cluster.node(0).phase().borrow(), Phase::Waiting { why }
                 if why.contains(&cluster_id) && why.contains("DELETE /v1/members/") && why.contains("--seeds"))
         })
@@ -376,7 +383,7 @@ async fn wiped_seed_still_in_membership_reports_remedy_and_waits() {
 /// The wiped seed and two new nodes are enough to reach `bootstrap_expect`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_nodes_do_not_bootstrap_second_cluster_with_wiped_seed() {
-    let (mut cluster, cluster_id) = founder_lost(Some(3)).await;
+    let (mut cluster, cluster_id) = cluster_with_wiped_seed(Some(3)).await;
     let lost = cluster.node(1).members().into_iter().find(|member| member.info.name == "n0").unwrap();
     eventually("it is removed", async || {
         let leader = cluster.leader().await;
