@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - The lease runs from the moment when the granted heartbeat was *sent*, on the boot clock. A grant takes effect only once
-//!   assignments at least as new as the revision that it names are installed ([`Lease`]). Nothing else extends the lease, and it
+//!   assignments at least as new as the revision that it names are installed. Nothing else extends the lease, and it
 //!   expires without any action.
 //! - Assignments are installed sequentially, and never an older revision after a newer one.
 //! - A generation below the host's is rejected. A higher one is persisted before the agent acts on it.
@@ -41,7 +41,10 @@ use serde::Deserialize;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub use lease::{Lease, LeaseWatch};
+// Public only for the model checker.
+#[doc(hidden)]
+pub use lease::Lease;
+pub use lease::LeaseWatch;
 pub use reports::{Outbox, Reporter};
 
 use install::Installer;

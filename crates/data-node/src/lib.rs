@@ -9,9 +9,27 @@
 //! - `testing` (feature): an in-memory coordinator for tests of data nodes.
 //!
 //! `node` depends on all the others except `handler`. `agent` and `replica` depend on none of them.
+//!
+//! # The layers of a write
+//!
+//! The author of a data node implements only [`ShardStore`](node::ShardStore). The other store traits are the points where the
+//! model checker, the simulation and tests substitute their own disks.
+//!
+//! | layer | trait | implemented by |
+//! |---|---|---|
+//! | opens a node's copies; not called by a write | [`NodeStore`](copies::NodeStore) | the data directory; the simulated disk |
+//! | async batches of actions, without threads, so that a simulation is deterministic | [`CopyStore`](copies::CopyStore) | [`Blocking`](copies::Blocking); the simulated disk |
+//! | synchronous actions, one method each, without a runtime | [`ReplicaStore`](replica::store::ReplicaStore) | [`Kept`](node::Kept), the journal; [`MemoryStore`](replica::memory::MemoryStore), the model |
+//! | adds group commit and maintenance to a `ReplicaStore`, for `Blocking` | [`BlockingStore`](copies::BlockingStore) | `Kept` |
+//! | rows by key, without epochs or logs; written after the acknowledgement | [`ShardStore`](node::ShardStore) | the author's database |
+//!
+//! A store fails with a [`StoreError`](replica::store::StoreError), which clients never see. The replica rejects a request with
+//! a [`Refusal`](replica::event::Refusal), which travels between nodes as an [`Outcome`](copies::Outcome). The gateway retries
+//! what it can, and returns a [`RequestError`](node::RequestError). A [`BatchError`](node::BatchError) adds the affected keys.
 
 pub mod agent;
 pub mod copies;
+mod files;
 pub mod handler;
 pub mod node;
 pub mod replica;
@@ -23,7 +41,6 @@ ruvector_cluster_protocol::debug_with_causes!(
     agent::AgentError,
     agent::HostError,
     handler::DutyError,
-    node::CopyError,
     node::DataDirError,
     node::GatewayError,
     node::NodeError,

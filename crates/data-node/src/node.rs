@@ -1,12 +1,12 @@
 //! A complete data node, except for two parts that its author supplies: a shard's database ([`ShardStore`]) and an HTTP server.
 //!
 //! ```text
-//!   clients ---> your server ---> DataNode::write, read, delete, search --.
+//!   clients ---> your server ---> DataNode::try_write, try_read, ... -----.
 //!   other nodes -> your server -> DataNode::answer_peer                   |
 //!                                                                         v
 //!   control nodes <--- agent ---> copies <--- gateway: here, or to the primary over HTTP/2
 //!                                   |
-//!                                 kept: a journal, then your ShardStore
+//!                                 Kept: a journal, then your ShardStore
 //! ```
 //!
 //! [`DataNode::open`] opens the data directory and all copies in it. [`NodeTask::run`] registers the node and renews its lease
@@ -22,8 +22,8 @@
 
 mod addressing;
 mod admission;
+mod compat;
 mod content;
-mod deletes;
 mod dir;
 mod directory;
 mod doors;
@@ -65,13 +65,15 @@ use crate::replica::{Key, Status, Value};
 use crate::security::NodeSecurity;
 pub use crate::security::SecurityConfig;
 
+#[expect(deprecated, reason = "the released path")]
+pub use compat::CopyError;
 pub use dir::{DataDir, DataDirError, Identity};
 use directory::NodeCopies;
 pub use directory::{keep_cluster_id, keep_generation};
 use doors::Doors;
 use gateway::Gateway;
 pub use gateway::{HOLD_MS, MAX_VALUE_BYTES};
-pub use kept::{CopyError, Kept};
+pub use kept::Kept;
 pub use limits::{ReceivedBody, raise_open_files};
 pub use opening::OpenError;
 use peers::Peers;
@@ -234,18 +236,6 @@ impl<S: ShardStore> DataNode<S> {
     /// the epoch that the client routed by, if any. If all keys belong to one shard, returns the epoch of the writes.
     ///
     /// # Errors
-    /// [`GatewayError`]. Some of the writes may have taken effect.
-    pub async fn write(
-        &self,
-        writes: Vec<(Key, Option<Value>)>,
-        epoch: Option<Epoch>,
-    ) -> Result<Option<Epoch>, GatewayError> {
-        Ok(self.try_write(writes, epoch).await?)
-    }
-
-    /// Like [`DataNode::write`], but the error identifies an exceeded limit and carries an HTTP status.
-    ///
-    /// # Errors
     /// [`RequestError`]. If the request was attempted, some of the writes may have taken effect.
     pub async fn try_write(
         &self,
@@ -270,19 +260,20 @@ impl<S: ShardStore> DataNode<S> {
         Ok(written)
     }
 
-    /// Reads `key` at its shard's primary. Returns the epoch of the read, and the value.
+    /// Deletes each key, whether or not it exists. Equivalent to [`DataNode::try_write`] without values: the same limits and
+    /// epochs apply, and the keys of a shard are journaled and replicated together.
     ///
     /// # Errors
-    /// [`GatewayError`].
-    pub async fn read(
+    /// [`RequestError`]. If the request was attempted, some of the keys may have been deleted.
+    pub async fn try_delete(
         &self,
-        key: &Key,
+        keys: Vec<Key>,
         epoch: Option<Epoch>,
-    ) -> Result<(Epoch, Option<Value>), GatewayError> {
-        Ok(self.try_read(key, epoch).await?)
+    ) -> Result<Option<Epoch>, RequestError> {
+        self.try_write(keys.into_iter().map(|key| (key, None)).collect(), epoch).await
     }
 
-    /// Like [`DataNode::read`], but the error identifies an exceeded limit and carries an HTTP status.
+    /// Reads `key` at its shard's primary. Returns the epoch of the read, and the value.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -297,15 +288,7 @@ impl<S: ShardStore> DataNode<S> {
     /// Searches all shards, and returns each shard's result. Never returns partial results.
     ///
     /// # Errors
-    /// [`GatewayError::Unavailable`] if a shard could not be searched in time.
-    pub async fn search(&self, query: S::Query) -> Result<Vec<S::Found>, GatewayError> {
-        Ok(self.try_search(query).await?)
-    }
-
-    /// Like [`DataNode::search`], but the error identifies an exceeded limit and carries an HTTP status.
-    ///
-    /// # Errors
-    /// [`RequestError`].
+    /// [`RequestError`], with [`GatewayError::Unavailable`] if a shard could not be searched in time.
     pub async fn try_search(&self, query: S::Query) -> Result<Vec<S::Found>, RequestError> {
         self.inner.gateway.search(query).await
     }

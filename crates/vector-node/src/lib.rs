@@ -6,6 +6,7 @@
 
 pub mod api;
 mod command_line;
+mod compat;
 mod metadata;
 pub mod node;
 pub mod options;

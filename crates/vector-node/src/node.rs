@@ -11,6 +11,8 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{self, App};
+#[expect(deprecated, reason = "the released path")]
+pub use crate::compat::run;
 use crate::options::{Gossip, Options};
 use crate::{CommandLine, startup};
 
@@ -56,14 +58,6 @@ impl NodeError {
 }
 
 /// Runs a node until `shutdown` or a fatal error.
-///
-/// # Errors
-/// [`NodeError`].
-pub async fn run(options: Options, shutdown: CancellationToken) -> Result<(), NodeError> {
-    run_with(options.into(), shutdown).await
-}
-
-/// As [`run`], with all options of the command line.
 ///
 /// # Errors
 /// [`NodeError`].

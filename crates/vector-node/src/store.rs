@@ -28,7 +28,7 @@ use ruvector_core::types::DbOptions;
 use ruvector_core::{DistanceMetric, RuvectorError, SearchQuery, SearchResult, VectorDB, VectorEntry};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::value::{self, Point};
+use crate::value;
 
 /// The metadata fields of a row: the stamp, and the point's own metadata, stored as JSON text to preserve it exactly.
 const EPOCH: &str = "epoch";
@@ -140,7 +140,7 @@ impl ShardStore for Vectors {
         let mut stamps = Vec::new();
         for key in self.db.keys()? {
             let entry = self.db.get(&key)?.ok_or_else(|| VectorsError::Missing(key.clone()))?;
-            let bytes = Point::encoded_bytes(entry.vector.len(), text(&entry).unwrap_or(""));
+            let bytes = value::encoded_bytes(entry.vector.len(), text(&entry).unwrap_or(""));
             let position = stamp(&entry).ok_or_else(|| VectorsError::Unstamped(key.clone()))?;
             stamps.push(Stamp { key: Key::from(key), position, bytes });
         }

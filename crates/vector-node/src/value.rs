@@ -3,24 +3,16 @@
 //! Layout, little endian: a format byte, the number of dimensions (u32), the components (f32 each), then the metadata as
 //! JSON text, empty for none. The node never parses that text, so a value has the same bytes on every copy.
 
-use std::collections::BTreeMap;
-
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
+
+#[expect(deprecated, reason = "the released path")]
+pub use crate::compat::Point;
 
 /// The only format so far.
 const FORMAT: u8 = 1;
 /// The format and the number of dimensions.
 const HEAD_BYTES: usize = 5;
-
-/// A point without its id, with parsed metadata. Parsing may round numbers, so the node itself does not use this type.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Point {
-    /// The components; as many as the node's `--dimensions`.
-    pub vector: Vec<f32>,
-    /// The metadata that the client stored with it.
-    pub metadata: Option<BTreeMap<String, serde_json::Value>>,
-}
 
 /// An error in encoding or decoding a point.
 #[derive(Debug, thiserror::Error)]
@@ -73,46 +65,7 @@ pub(crate) fn decode<M: DeserializeOwned>(bytes: &[u8]) -> Result<(Vec<f32>, Opt
     Ok((vector, if json.is_empty() { None } else { Some(serde_json::from_slice(json)?) }))
 }
 
-impl Point {
-    /// Encodes the point.
-    ///
-    /// # Errors
-    /// [`PointError::Metadata`] when the metadata have no JSON form.
-    pub fn encode(&self) -> Result<Bytes, PointError> {
-        let metadata = self.metadata.as_ref().map(serde_json::to_string).transpose()?;
-        encode(&self.vector, &metadata.unwrap_or_default())
-    }
-
-    /// Returns the encoded size of a point with this many components and this metadata text.
-    #[must_use]
-    pub fn encoded_bytes(components: usize, metadata: &str) -> u64 {
-        (HEAD_BYTES + components * 4 + metadata.len()) as u64
-    }
-
-    /// Decodes a point.
-    ///
-    /// # Errors
-    /// [`PointError`].
-    pub fn decode(bytes: &[u8]) -> Result<Self, PointError> {
-        let (vector, metadata) = decode(bytes)?;
-        Ok(Self { vector, metadata })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_point_round_trips_and_cut_bytes_are_refused() {
-        let metadata = BTreeMap::from([("colour".to_owned(), serde_json::json!("red"))]);
-        for metadata in [None, Some(metadata)] {
-            let point = Point { vector: vec![1.5, -0.25, f32::MIN_POSITIVE], metadata };
-            let bytes = point.encode().unwrap();
-            assert_eq!(Point::decode(&bytes).unwrap(), point);
-            assert!(Point::decode(&bytes[..10]).is_err());
-        }
-        assert!(Point::decode(b"").is_err());
-        assert!(Point::decode(&[9, 0, 0, 0, 0]).is_err());
-    }
+/// Returns the encoded size of a point with this many components and this metadata text.
+pub(crate) fn encoded_bytes(components: usize, metadata: &str) -> u64 {
+    (HEAD_BYTES + components * 4 + metadata.len()) as u64
 }

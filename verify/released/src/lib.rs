@@ -3,6 +3,7 @@
 //!
 //! If one no longer compiles, fix the library and not the program.
 
+#![allow(deprecated, reason = "released programs use superseded forms")]
 #![allow(dead_code, unused_imports, reason = "nothing here runs")]
 #![allow(clippy::let_underscore_must_use, clippy::unwrap_used, reason = "the copies stay as they are")]
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, Heartbeat, HeartbeatRequest, HeldShard};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{AgentError, Session, SessionEnd, is_unknown};
@@ -90,14 +90,10 @@ impl Session<'_> {
         // Until a response arrives, the listed state counts as unknown. So it is listed again, even if it reverts to the last
         // acknowledged state.
         shards.iter().for_each(|held| acknowledged.mark_unknown(held.id));
-        let request = HeartbeatRequest {
-            incarnation: self.incarnation,
-            installed_revision: installed,
-            partial: !full,
-            shards,
-            disk_free_bytes: self.agent.host.disk_free_bytes(),
-        };
-        let mut request = FullHeartbeat::from(Heartbeat::new(request, self.agent.host.trouble()));
+        let mut request = FullHeartbeat::new(self.incarnation, installed, shards);
+        request.partial = !full;
+        request.trouble = self.agent.host.trouble();
+        request.disk_free_bytes = self.agent.host.disk_free_bytes();
         request.disk_total_bytes = self.agent.host.disk_total_bytes();
         request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);
         // Counting the lease from the first attempt is conservative.

@@ -1,3 +1,5 @@
+//! The node's lease. A grant counts from when its heartbeat was sent, and takes effect once its assignments are installed.
+
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mutants::{Mutant, is_on};

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::{Assignment, Heartbeat, HeartbeatRequest};
+use ruvector_cluster_protocol::wire::{Assignment, FullHeartbeat};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -63,24 +63,15 @@ impl Session<'_> {
     /// Reports the end of the lease. Returns whether the control nodes accepted that. Older builds don't, and wait for the lease
     /// to expire.
     async fn report_stop(&self) -> bool {
-        let request = HeartbeatRequest {
-            incarnation: self.incarnation,
-            installed_revision: self.installer.revision(),
-            partial: true,
-            // The final positions become checkpoints.
-            shards: self.agent.host.held(),
-            disk_free_bytes: None,
-        };
-        let mut trouble = self.agent.host.trouble();
-        trouble.stopped = true;
-        let request = Heartbeat::new(request, trouble);
+        // The final positions of the copies become checkpoints.
+        let mut request =
+            FullHeartbeat::new(self.incarnation, self.installer.revision(), self.agent.host.held());
+        request.partial = true;
+        request.trouble = self.agent.host.trouble();
+        request.trouble.stopped = true;
         let (attempt_ms, call_ms) = self.timeouts_ms();
         let node = &self.agent.config.node;
-        match self
-            .agent
-            .control
-            .report_heartbeat(node, &request, attempt_ms, call_ms.max(MIN_REPORT_MS))
-            .await
+        match self.agent.control.send_heartbeat(node, &request, attempt_ms, call_ms.max(MIN_REPORT_MS)).await
         {
             Ok(answered) => {
                 // Switch the long poll for assignments to the control node that responded.

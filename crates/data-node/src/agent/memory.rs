@@ -9,8 +9,8 @@
 //! Caveat: if the file can't be written, the node logs that and continues. A full disk must not keep it from giving up copies.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use ruvector_cluster_protocol::control::ControlClient;
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::AssignmentUpdate;
+use crate::files::write_json;
 
 const FILE: &str = "cluster.json";
 
@@ -142,12 +143,7 @@ fn write(file: &Path, stored: &Stored) -> io::Result<()> {
     // The write of a session that has ended may still be in flight.
     static WRITING: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _writing = WRITING.lock();
-    let temporary = file.with_extension("new");
-    let mut out = File::create(&temporary)?;
-    out.write_all(&serde_json::to_vec_pretty(stored)?)?;
-    out.sync_all()?;
-    fs::rename(&temporary, file)?;
-    file.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+    write_json(file, stored)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use ruvector_cluster_protocol::control::ControlOptions;
 use ruvector_cluster_protocol::control::scripted::{Request, Response, Scripted, problem};
 use ruvector_cluster_protocol::ids::{Epoch, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    AssignmentsResponse, HeartbeatRequest, HeartbeatResponse, ReportsRequest, Role,
+    AssignmentsResponse, FullHeartbeat, HeartbeatResponse, ReportsRequest, Role,
 };
 
 use super::*;
@@ -153,7 +153,7 @@ impl Control {
             let results = vec![r#"{"accepted":true}"#; request.reports.len()].join(",");
             return Response::Json(200, format!(r#"{{"revision":1,"results":[{results}]}}"#));
         }
-        let beat: HeartbeatRequest = serde_json::from_str(&request.body).unwrap();
+        let beat: FullHeartbeat = serde_json::from_str(&request.body).unwrap();
         if beat.incarnation != Incarnation(incarnation) {
             return problem(409, "stale_incarnation");
         }
@@ -303,16 +303,16 @@ async fn lagging_node_fetches_and_reports_revision() {
 #[tokio::test]
 async fn later_heartbeats_list_only_changes() {
     let rig = rig().await;
-    let beats = || -> Vec<HeartbeatRequest> {
+    let beats = || -> Vec<FullHeartbeat> {
         let requests = rig.node.requests();
         let beats = requests.iter().filter(|request| request.target.ends_with("/heartbeat"));
         beats.map(|request| serde_json::from_str(&request.body).unwrap()).collect()
     };
     until("three partial heartbeats", || beats().iter().filter(|beat| beat.partial).count() >= 3).await;
     assert!(!beats()[0].partial);
-    assert_eq!(beats()[0].shards.len(), 1);
+    assert_eq!(beats()[0].copies().len(), 1);
     assert!(
-        beats().iter().skip_while(|beat| !beat.partial).all(|beat| beat.partial && beat.shards.is_empty())
+        beats().iter().skip_while(|beat| !beat.partial).all(|beat| beat.partial && beat.copies().is_empty())
     );
 }
 
@@ -325,8 +325,8 @@ async fn unanswered_listing_is_corrected() {
     let rates = || -> Vec<u64> {
         let requests = rig.node.requests();
         let beats = requests.iter().filter(|request| request.target.ends_with("/heartbeat"));
-        let beats = beats.map(|request| serde_json::from_str::<HeartbeatRequest>(&request.body).unwrap());
-        beats.flat_map(|beat| beat.shards).map(|held| held.reads_per_s.0).collect()
+        let beats = beats.map(|request| serde_json::from_str::<FullHeartbeat>(&request.body).unwrap());
+        beats.flat_map(|beat| beat.copies().to_vec()).map(|held| held.reads_per_s.0).collect()
     };
     until("the first list", || rates().last() == Some(&0)).await;
     rig.control.rejecting.store(1, Ordering::SeqCst);
@@ -347,8 +347,8 @@ async fn copy_from_unanswered_heartbeat_is_withdrawn() {
     let last = || {
         let requests = rig.node.requests();
         let last = requests.iter().rfind(|request| request.target.ends_with("/heartbeat")).unwrap();
-        let beat: HeartbeatRequest = serde_json::from_str(&last.body).unwrap();
-        (beat.partial, beat.shards.iter().map(|held| held.id.0).collect::<Vec<_>>())
+        let beat: FullHeartbeat = serde_json::from_str(&last.body).unwrap();
+        (beat.partial, beat.copies().iter().map(|held| held.id.0).collect::<Vec<_>>())
     };
     until("a lease", || rig.lease.runs()).await;
     rig.control.rejecting.store(1, Ordering::SeqCst);
@@ -366,8 +366,8 @@ async fn deletion_report_triggers_full_listing() {
     let full = || {
         let requests = rig.node.requests();
         let beats = requests.iter().filter(|request| request.target.ends_with("/heartbeat"));
-        let beats = beats.map(|request| serde_json::from_str::<HeartbeatRequest>(&request.body).unwrap());
-        beats.filter(|beat| !beat.partial && beat.shards.len() == 1).count()
+        let beats = beats.map(|request| serde_json::from_str::<FullHeartbeat>(&request.body).unwrap());
+        beats.filter(|beat| !beat.partial && beat.copies().len() == 1).count()
     };
     let is_partial = |request: &Request| request.body.contains(r#""partial":true"#);
     until("an acknowledged list", || rig.node.requests().iter().any(is_partial)).await;

@@ -85,13 +85,12 @@ impl<S: ShardStore> DataNode<S> {
         self.answer_proved(&Peer::proof(&head.headers, &head.extensions), head.uri.path(), body).await
     }
 
-    /// Like [`DataNode::answer_peer`], for open clusters. It can't identify the sender, so it rejects every request once security
-    /// is enforced. The [`PEER_PATH`] prefix of `path` is optional.
-    pub async fn answer(&self, path: &str, body: &[u8]) -> http::Response<Bytes> {
-        self.answer_proved(&Proof::default(), path, body).await
-    }
-
-    async fn answer_proved(&self, proof: &Proof, path: &str, body: &[u8]) -> http::Response<Bytes> {
+    pub(super) async fn answer_proved(
+        &self,
+        proof: &Proof,
+        path: &str,
+        body: &[u8],
+    ) -> http::Response<Bytes> {
         let sender = match self.admit(proof, Need::DataNode).await {
             Ok(sender) => sender,
             Err(denied) => return RequestError::from(denied).response(),

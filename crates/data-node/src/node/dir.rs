@@ -3,7 +3,7 @@
 //! The random `store_id` is generated with the directory, so a node that returns with another disk has a different id.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,6 +12,7 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::metrics::DiskSpace;
 
 use crate::copies::DiskAge;
+use crate::files::write_json;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -150,7 +151,7 @@ impl DataDir {
                 generation: 0,
             };
             let stored = Stored { identity, cluster_id: None };
-            write(&file, &stored).map_err(io)?;
+            write_json(&file, &stored).map_err(io)?;
             stored
         };
         fs::create_dir_all(path.join("shards")).map_err(io)?;
@@ -218,7 +219,7 @@ impl DataDir {
     /// Persists the age of the disk. Blocks.
     pub(super) fn save_age(&self, age: DiskAge) -> io::Result<()> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        write(&self.path.join(AGE_FILE), &age)?;
+        write_json(&self.path.join(AGE_FILE), &age)?;
         *self.age.lock().unwrap_or_else(PoisonError::into_inner) = age;
         Ok(())
     }
@@ -228,7 +229,7 @@ impl DataDir {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = self.stored().clone();
         change(&mut next);
-        write(&self.path.join("identity.json"), &next)?;
+        write_json(&self.path.join("identity.json"), &next)?;
         *self.stored() = next;
         Ok(())
     }
@@ -297,15 +298,6 @@ fn check(path: &Path, held: &Identity, node: &NodeId, layout: &str) -> Result<()
         return Err(DataDirError::OtherLayout { path, held: held.layout.clone(), asked: layout.to_owned() });
     }
     Ok(())
-}
-
-fn write(file: &Path, stored: &impl Serialize) -> io::Result<()> {
-    let temporary = file.with_extension("new");
-    let mut out = File::create(&temporary)?;
-    out.write_all(&serde_json::to_vec_pretty(stored)?)?;
-    out.sync_all()?;
-    fs::rename(&temporary, file)?;
-    file.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
 }
 
 fn random_id() -> io::Result<String> {

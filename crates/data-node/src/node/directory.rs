@@ -5,18 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock as _, SystemClock};
 use ruvector_cluster_protocol::control::Backoff;
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use tokio::task::spawn_blocking;
 
 use super::dir::DataDir;
-use super::kept::{CopyError, Kept};
+use super::kept::Kept;
 use super::limits::StoreThreads;
 use super::store::ShardStore;
 use crate::agent::HostError;
 use crate::copies::{Blocking, Copies, DiskAge, NodeStore, Outcome};
 use crate::replica::Key;
+use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
 
 /// The initial and maximum backoff for retrying a failed write to the directory, in milliseconds.
@@ -146,7 +148,7 @@ pub(super) async fn search<S: ShardStore>(
     epoch: Option<Epoch>,
     query: Arc<S::Query>,
 ) -> Outcome<S::Found> {
-    let search = move |store: &Kept<S>| logged(shard, store, store.search(&query));
+    let search = move |store: &Kept<S>| logged(shard, store, store.try_search(&query));
     let on_thread = |store: Arc<Blocking<Kept<S>>>| {
         let search = search.clone();
         async move { threads.search(async move { store.run(search).await.flatten() }).await.flatten() }
@@ -155,7 +157,7 @@ pub(super) async fn search<S: ShardStore>(
 }
 
 /// Returns the result of a read or search, and logs its error.
-fn logged<S: ShardStore, T>(shard: ShardId, store: &Kept<S>, read: Result<T, CopyError>) -> Option<T> {
+fn logged<S: ShardStore, T>(shard: ShardId, store: &Kept<S>, read: Result<T, StoreError>) -> Option<T> {
     match read {
         Ok(found) => {
             if let Some(times) = store.unreadable.passed() {
@@ -164,11 +166,11 @@ fn logged<S: ShardStore, T>(shard: ShardId, store: &Kept<S>, read: Result<T, Cop
             Some(found)
         }
         // The copy is moving away, or the node stops.
-        Err(CopyError::Missing) => None,
+        Err(StoreError::Missing) => None,
         Err(error) => {
             // Requests are retried many times a second, so this is logged at a limited rate.
             if let Some(times) = store.unreadable.came(SystemClock.boot_ms()) {
-                tracing::error!(%shard, %error, times, "a read or a search of the shard failed");
+                tracing::error!(%shard, error = with_causes(&error), times, "a read or a search of the shard failed");
             }
             None
         }

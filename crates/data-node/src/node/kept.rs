@@ -26,6 +26,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
+use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::recurring::Recurring;
@@ -33,6 +34,7 @@ use ruvector_cluster_protocol::recurring::Recurring;
 use super::content::Record;
 use super::store::ShardStore;
 use crate::copies::{BlockingStore, CopySize, Failing, Idle, group_of};
+use crate::files::sync_parent;
 use crate::replica::store::{ReplicaStore, StoreAction, StoreError, StoreResult, StoreState};
 use crate::replica::wire::{Alignment, Chunk, Write};
 use crate::replica::{Key, Value};
@@ -102,8 +104,8 @@ impl<S: ShardStore> Kept<S> {
     /// Searches the copy.
     ///
     /// # Errors
-    /// [`CopyError`] if there is no readable copy, or it can't be searched.
-    pub fn search(&self, query: &S::Query) -> Result<S::Found, CopyError> {
+    /// [`StoreError`] if there is no readable copy, or it can't be searched.
+    pub fn try_search(&self, query: &S::Query) -> Result<S::Found, StoreError> {
         let copy = self.copy()?;
         let found = copy.view(|view| S::search(view, query));
         self.note_read(found.and_then(|found| found.map_err(|error| copy.database_failed(error))))
@@ -112,74 +114,40 @@ impl<S: ShardStore> Kept<S> {
     /// Returns the last write of `key`.
     ///
     /// # Errors
-    /// As [`Kept::search`].
-    pub(super) fn read(&self, key: &Key) -> Result<Option<Write>, CopyError> {
+    /// As [`Kept::try_search`].
+    pub(super) fn read(&self, key: &Key) -> Result<Option<Write>, StoreError> {
         Ok(self.note_read(self.copy()?.read_keys(std::slice::from_ref(key)))?.pop())
     }
 
-    fn copy(&self) -> Result<Arc<Copy<S>>, CopyError> {
+    fn copy(&self) -> Result<Arc<Copy<S>>, StoreError> {
         match &*unpoison(self.slot.read()) {
-            Slot::Absent => Err(CopyError::Missing),
-            Slot::Damaged(why) => Err(CopyError::Damaged(why.clone())),
+            Slot::Absent => Err(StoreError::Missing),
+            Slot::Damaged(why) => Err(StoreError::Damaged(why.clone())),
             Slot::Unopened(why) => Err(io::Error::other(why.detail()).into()),
             Slot::Open(copy) if copy.is_lost() => {
-                Err(CopyError::Damaged("an earlier action failed".to_owned()))
+                Err(StoreError::Damaged("an earlier action failed".to_owned()))
             }
             Slot::Open(copy) => Ok(copy.clone()),
         }
     }
 
-    fn carry_out_group(&self, group: &[StoreAction]) -> Result<Vec<StoreResult>, CopyError> {
+    fn carry_out_group(&self, group: &[StoreAction]) -> Result<Vec<StoreResult>, StoreError> {
         if let [alone] = group {
-            return Ok(vec![self.carry_out_one(alone)?]);
+            return Ok(vec![self.carry_out(alone)?]);
         }
         self.log(group.iter().filter_map(record_of).collect())?;
         Ok(vec![StoreResult::Done; group.len()])
     }
 
-    fn carry_out_one(&self, action: &StoreAction) -> Result<StoreResult, CopyError> {
-        match action {
-            StoreAction::Create => self.create_copy()?,
-            StoreAction::Delete => self.delete_copy()?,
-            StoreAction::ReadKeys(keys) => return Ok(StoreResult::Writes(self.copy()?.read_keys(keys)?)),
-            StoreAction::ReadChunk { after, until, max_bytes } => {
-                let chunk = self.copy()?.read_chunk(after.as_ref(), until.as_ref(), *max_bytes)?;
-                return Ok(StoreResult::Chunk(chunk));
-            }
-            StoreAction::Adopt(_)
-            | StoreAction::Append(_)
-            | StoreAction::Align(_)
-            | StoreAction::BeginFill { .. }
-            | StoreAction::FillRange { .. }
-            | StoreAction::EndFill => self.log(record_of(action).into_iter().collect())?,
-        }
-        Ok(StoreResult::Done)
-    }
-
     /// Makes records durable with one fsync, and then visible to readers.
-    fn log(&self, records: Vec<Record>) -> Result<(), CopyError> {
+    fn log(&self, records: Vec<Record>) -> Result<(), StoreError> {
         let _changing = unpoison(self.actions.lock());
         self.copy()?.log(records)
     }
 
-    fn create_copy(&self) -> Result<(), CopyError> {
-        let (_tending, _changing) = (self.lock_tending(), unpoison(self.actions.lock()));
-        self.clear()?;
-        // The files of the old copy would take the space that the new one needs.
-        self.remove_remains()?;
-        let copy = Copy::make(&self.dir, &self.options)?;
-        *unpoison(self.slot.write()) = Slot::Open(Arc::new(copy));
-        Ok(())
-    }
-
-    fn delete_copy(&self) -> Result<(), CopyError> {
-        let (_tending, _changing) = (self.lock_tending(), unpoison(self.actions.lock()));
-        self.clear()
-    }
-
     /// Durably deletes the copy. Its files are removed later, while the node is idle, since removing many bytes delays other
     /// fsyncs.
-    fn clear(&self) -> Result<(), CopyError> {
+    fn clear(&self) -> Result<(), StoreError> {
         *unpoison(self.slot.write()) = Slot::Absent;
         self.remove_remains()?;
         match std::fs::rename(&self.dir, self.remains()) {
@@ -187,11 +155,11 @@ impl<S: ShardStore> Kept<S> {
             renamed => renamed?,
         }
         self.has_remains.store(true, Ordering::SeqCst);
-        Ok(journal::sync_parent(&self.dir)?)
+        Ok(sync_parent(&self.dir)?)
     }
 
     /// Runs the maintenance that is due: journal rotation, compaction or a flush. Returns whether there is more to do.
-    fn maintain(&self, copy: &Copy<S>, idle: Idle) -> Result<bool, CopyError> {
+    fn maintain(&self, copy: &Copy<S>, idle: Idle) -> Result<bool, StoreError> {
         let mut waits = false;
         if copy.is_journal_long() {
             self.shorten_journal(copy)?;
@@ -202,7 +170,7 @@ impl<S: ShardStore> Kept<S> {
     }
 
     /// Flushes most of the journal's content to the database, and starts a new journal.
-    fn shorten_journal(&self, copy: &Copy<S>) -> Result<(), CopyError> {
+    fn shorten_journal(&self, copy: &Copy<S>) -> Result<(), StoreError> {
         copy.flush_most()?;
         let _changing = unpoison(self.actions.lock());
         copy.rebase()
@@ -210,7 +178,7 @@ impl<S: ShardStore> Kept<S> {
 
     /// Compacts the copy into a new database, since the old one retains the space of deleted rows. Returns false if it has to
     /// wait for another copy's compaction.
-    fn compact_database(&self, copy: &Copy<S>) -> Result<bool, CopyError> {
+    fn compact_database(&self, copy: &Copy<S>) -> Result<bool, StoreError> {
         let Some(_turn) = copy.take_turn() else { return Ok(false) };
         let begun_ms = SystemClock.boot_ms();
         let mut moved = Ok(false);
@@ -222,14 +190,14 @@ impl<S: ShardStore> Kept<S> {
             copy.rest(begun_ms);
         }
         if let Err(error) = moved {
-            let (dir, error) = (self.dir.display(), mending::with_causes(&error));
+            let (dir, error) = (self.dir.display(), with_causes(&error));
             tracing::warn!(%dir, error, "the space of deleted rows can't be freed for now");
         }
         Ok(true)
     }
 
     /// Moves the copy into a new database without the deleted rows. Returns whether it did.
-    fn renew(&self, copy: &Copy<S>) -> Result<bool, CopyError> {
+    fn renew(&self, copy: &Copy<S>) -> Result<bool, StoreError> {
         if !copy.leave_former() {
             return Ok(false);
         }
@@ -265,45 +233,51 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
         self.open_again();
         match self.copy() {
             Ok(copy) => Ok(Some(copy.state())),
-            Err(CopyError::Missing) => Ok(None),
-            Err(error) => Err(error.into()),
+            Err(StoreError::Missing) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
     fn get(&self, key: &str) -> Result<Option<Value>, StoreError> {
-        Ok(self.copy()?.get(key)?)
+        self.copy()?.get(key)
     }
 
     fn create(&self) -> Result<(), StoreError> {
-        Ok(self.create_copy()?)
+        let (_tending, _changing) = (self.lock_tending(), unpoison(self.actions.lock()));
+        self.clear()?;
+        // The files of the old copy would take the space that the new one needs.
+        self.remove_remains()?;
+        let copy = Copy::make(&self.dir, &self.options)?;
+        *unpoison(self.slot.write()) = Slot::Open(Arc::new(copy));
+        Ok(())
     }
 
     fn adopt(&self, epoch: Epoch) -> Result<(), StoreError> {
-        Ok(self.log(vec![Record::Adopt(epoch)])?)
+        self.log(vec![Record::Adopt(epoch)])
     }
 
     fn append(&self, writes: &[Write]) -> Result<(), StoreError> {
-        Ok(self.log(vec![Record::Append(writes.to_vec())])?)
+        self.log(vec![Record::Append(writes.to_vec())])
     }
 
     fn align(&self, alignment: &Alignment) -> Result<(), StoreError> {
-        Ok(self.log(vec![Record::Align(alignment.clone())])?)
+        self.log(vec![Record::Align(alignment.clone())])
     }
 
     fn begin_fill(&self, base: Position) -> Result<(), StoreError> {
-        Ok(self.log(vec![Record::BeginFill { base }])?)
+        self.log(vec![Record::BeginFill { base }])
     }
 
     fn fill_range(&self, epoch: Epoch, base: Position, chunk: &Chunk) -> Result<(), StoreError> {
-        Ok(self.log(vec![Record::FillRange { epoch, base, chunk: chunk.clone() }])?)
+        self.log(vec![Record::FillRange { epoch, base, chunk: chunk.clone() }])
     }
 
     fn end_fill(&self) -> Result<(), StoreError> {
-        Ok(self.log(vec![Record::EndFill])?)
+        self.log(vec![Record::EndFill])
     }
 
     fn read_keys(&self, keys: &[Key]) -> Result<Vec<Write>, StoreError> {
-        Ok(self.copy()?.read_keys(keys)?)
+        self.copy()?.read_keys(keys)
     }
 
     fn read_chunk(
@@ -312,11 +286,12 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
         until: Option<&Key>,
         max_bytes: u64,
     ) -> Result<Chunk, StoreError> {
-        Ok(self.copy()?.read_chunk(after, until, max_bytes)?)
+        self.copy()?.read_chunk(after, until, max_bytes)
     }
 
     fn delete(&self) -> Result<(), StoreError> {
-        Ok(self.delete_copy()?)
+        let (_tending, _changing) = (self.lock_tending(), unpoison(self.actions.lock()));
+        self.clear()
     }
 }
 
@@ -371,7 +346,7 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
             }
             Err(_) => false,
         };
-        removed.map_err(CopyError::from)?;
+        removed?;
         Ok(is_behind || self.has_remains.load(Ordering::SeqCst))
     }
 
@@ -381,31 +356,17 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
         let (_tending, _changing) = (self.lock_tending(), unpoison(self.actions.lock()));
         let Ok(copy) = self.copy() else { return Ok(()) };
         copy.flush_most()?;
-        Ok(copy.rebase()?)
+        copy.rebase()
     }
 }
 
-/// Why a call on a copy failed.
-#[derive(thiserror::Error)]
-pub enum CopyError {
-    /// There is no copy.
-    #[error("the shard has no copy here")]
-    Missing,
-    /// Its files are damaged.
-    #[error("the shard's copy is damaged: {0}")]
-    Damaged(String),
-    /// The system returned an error.
-    #[error("the shard's files can't be written or read")]
-    Io(#[from] io::Error),
-}
-
-impl From<CopyError> for StoreError {
-    fn from(error: CopyError) -> Self {
-        match error {
-            CopyError::Missing => Self::Missing,
-            CopyError::Damaged(why) => Self::Damaged(why),
-            CopyError::Io(error) if error.kind() == io::ErrorKind::StorageFull => Self::Full,
-            CopyError::Io(error) => Self::Unreachable(Box::new(error)),
+// Defined here because the replica, which declares the error, must not know about I/O.
+impl From<io::Error> for StoreError {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::StorageFull {
+            Self::Full
+        } else {
+            Self::Unreachable(Box::new(error))
         }
     }
 }

@@ -9,7 +9,7 @@ use ruvector_cluster_security::Denied;
 
 use crate::replica::Key;
 
-/// Why a request failed after it was attempted.
+/// Why a request failed after it was attempted: the content of [`RequestError::Failed`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GatewayError {
     /// The request names an older epoch than the shard's, which this variant carries.
@@ -21,18 +21,6 @@ pub enum GatewayError {
     /// Some writes may or may not take effect.
     #[error("the outcome of some writes is unknown; they may be repeated")]
     Unknown,
-}
-
-/// Converts the error to an HTTP status and message. Many HTTP frameworks accept such a pair as a response.
-impl From<GatewayError> for (StatusCode, String) {
-    fn from(error: GatewayError) -> Self {
-        let status = match error {
-            GatewayError::StaleEpoch(_) => StatusCode::CONFLICT,
-            GatewayError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
-            GatewayError::Unknown => StatusCode::GATEWAY_TIMEOUT,
-        };
-        (status, error.to_string())
-    }
 }
 
 /// The error for a request that was meant for another node.
@@ -100,7 +88,9 @@ impl RequestError {
             Self::Misdirected(_) => StatusCode::MISDIRECTED_REQUEST,
             Self::ForeignPage(_) => StatusCode::FORBIDDEN,
             Self::Denied(denied) => denied.status(),
-            Self::Failed(error) => <(StatusCode, String)>::from(error.clone()).0,
+            Self::Failed(GatewayError::StaleEpoch(_)) => StatusCode::CONFLICT,
+            Self::Failed(GatewayError::Unavailable(_)) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Failed(GatewayError::Unknown) => StatusCode::GATEWAY_TIMEOUT,
         }
     }
 
@@ -175,15 +165,5 @@ impl BatchError {
         self.not_written.extend(other.not_written);
         self.unknown.extend(other.unknown);
         self
-    }
-}
-
-/// For callers that handle only [`GatewayError`]. An exceeded limit is named in the message of [`GatewayError::Unavailable`].
-impl From<RequestError> for GatewayError {
-    fn from(error: RequestError) -> Self {
-        match error {
-            RequestError::Failed(error) => error,
-            refused => Self::Unavailable(refused.to_string()),
-        }
     }
 }

@@ -18,6 +18,8 @@ pub struct MemoryStore {
 }
 
 /// The content of the store: plain data, so that a model can clone, compare and hash it.
+// Public only for the model checker and the simulation.
+#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct MemoryCopy {
     /// The state as a replica gets it when the copy is opened.
@@ -28,6 +30,7 @@ pub struct MemoryCopy {
 
 impl MemoryStore {
     /// Returns a clone of the current content.
+    #[doc(hidden)]
     pub fn copy(&self) -> Option<MemoryCopy> {
         self.lock().clone()
     }

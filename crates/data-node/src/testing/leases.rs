@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
-    HeartbeatRequest, HeartbeatResponse, Phase, RegisterRequest, RegisterResponse,
+    FullHeartbeat, HeartbeatResponse, Phase, RegisterRequest, RegisterResponse,
 };
 use tokio::time::Instant;
 
@@ -99,7 +99,7 @@ impl Rows {
     pub(super) fn heartbeat(
         &mut self,
         node: &NodeId,
-        request: &HeartbeatRequest,
+        request: &FullHeartbeat,
     ) -> Result<HeartbeatResponse, Refusal> {
         let (revision, lease_end) = (self.revision, self.lease_end());
         let missing = || Refusal::new(404, "not_found", format!("there is no node {node}"));
@@ -116,7 +116,7 @@ impl Rows {
         if !request.partial {
             row.held.clear();
         }
-        row.held.extend(request.shards.iter().map(|held| (held.id, *held)));
+        row.held.extend(request.copies().iter().map(|held| (held.id, *held)));
         row.installed = request.installed_revision;
         row.heard_at = Some(now());
         let is_behind = request.installed_revision < row.assigned;

@@ -1,5 +1,7 @@
 //! Typed calls for data nodes and for clients that cache the shard map.
 
+mod compat;
+
 use std::time::Duration;
 
 use http::{Method, StatusCode};
@@ -9,8 +11,8 @@ use super::attempt::Attempt;
 use super::{Answered, Call, ClusterName, ControlClient, ControlError};
 use crate::ids::{NodeId, Revision};
 use crate::wire::{
-    AssignmentsResponse, ClusterView, FullHeartbeat, Heartbeat, HeartbeatRequest, HeartbeatResponse,
-    RebalancePolicy, RegisterRequest, ReportsRequest, ShardMap, Trouble, WatchResponse,
+    AssignmentsResponse, ClusterView, FullHeartbeat, HeartbeatResponse, RebalancePolicy, RegisterRequest,
+    ReportsRequest, ShardMap, WatchResponse,
 };
 
 /// How often the member list is refreshed, in milliseconds. Only operators change the membership.
@@ -31,32 +33,6 @@ impl ControlClient {
     ///
     /// # Errors
     /// [`ControlError`]. After 404 or 409 `stale_incarnation`, the node must register again.
-    pub async fn heartbeat(
-        &self,
-        node: &NodeId,
-        request: &HeartbeatRequest,
-        attempt_timeout_ms: u64,
-        deadline_ms: u64,
-    ) -> Result<Answered<HeartbeatResponse>, ControlError> {
-        let heartbeat = Heartbeat::new(request.clone(), Trouble::default());
-        self.report_heartbeat(node, &heartbeat, attempt_timeout_ms, deadline_ms).await
-    }
-
-    /// Like [`ControlClient::heartbeat`], but also reports the node's problems.
-    ///
-    /// # Errors
-    /// The same as `heartbeat`.
-    pub async fn report_heartbeat(
-        &self,
-        node: &NodeId,
-        heartbeat: &Heartbeat,
-        attempt_timeout_ms: u64,
-        deadline_ms: u64,
-    ) -> Result<Answered<HeartbeatResponse>, ControlError> {
-        self.send_heartbeat(node, &heartbeat.clone().into(), attempt_timeout_ms, deadline_ms).await
-    }
-
-    #[doc(hidden)]
     pub async fn send_heartbeat(
         &self,
         node: &NodeId,
@@ -163,7 +139,7 @@ impl ControlClient {
                 Ok(answered) => {
                     self.bind(&answered.body.cluster_id);
                 }
-                Err(error) => tracing::debug!(%error, "the control nodes' cluster is not known"),
+                Err(error) => tracing::debug!(%error, "cannot fetch the cluster id"),
             }
         }
         self.cluster_id()
@@ -186,7 +162,7 @@ impl ControlClient {
         let Attempt::Answer(raw) = self.attempt(&call, by, until).await else { return };
         match self.parse::<ClusterView>(&raw.body, by) {
             Ok(view) => self.inner.endpoints.set_members(&view),
-            Err(error) => tracing::debug!(%error, "the control nodes' members could not be read"),
+            Err(error) => tracing::debug!(%error, "cannot parse the list of control nodes"),
         }
     }
 }

@@ -1,3 +1,5 @@
+//! Data nodes: their records, their registration, and the parts of their heartbeats.
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -155,24 +157,6 @@ pub struct HeldShard {
     /// Whether the copy is assigned as primary but has not persisted its new epoch yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
     pub begins: bool,
-}
-
-/// The request body of `POST /v1/nodes/{id}/heartbeat`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeartbeatRequest {
-    /// The incarnation that the node received at registration.
-    pub incarnation: Incarnation,
-    /// The revision of the assignments that the node has installed.
-    pub installed_revision: Revision,
-    /// Whether `shards` lists only the copies that changed.
-    #[serde(default)]
-    pub partial: bool,
-    /// The copies that the node stores, whether or not they are assigned to it.
-    #[serde(default)]
-    pub shards: Vec<HeldShard>,
-    /// Free bytes of the data directory's file system.
-    #[serde(default)]
-    pub disk_free_bytes: Option<u64>,
 }
 
 /// The response to a heartbeat.

@@ -1,48 +1,11 @@
-//! Problems that a data node reports in its heartbeats: copies with storage errors, unreachable peers, and its own shutdown.
+//! A data node's heartbeat, and the problems that it reports: copies with storage errors, unreachable peers, and its own shutdown.
 //!
-//! The field is absent if there is no problem, and in heartbeats of older versions. Older control nodes ignore it.
+//! The field `trouble` is absent if there is no problem, and in heartbeats of older versions. Older control nodes ignore it.
 
 use serde::{Deserialize, Serialize};
 
-use super::{HeartbeatRequest, HeldShard, lenient};
+use super::{HeldShard, lenient};
 use crate::ids::{Incarnation, NodeId, Revision, ShardId};
-
-/// The request body of `POST /v1/nodes/{id}/heartbeat`, including the node's problems.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Heartbeat {
-    /// As in [`HeartbeatRequest`].
-    pub incarnation: Incarnation,
-    /// As in [`HeartbeatRequest`].
-    pub installed_revision: Revision,
-    /// As in [`HeartbeatRequest`].
-    #[serde(default)]
-    pub partial: bool,
-    /// As in [`HeartbeatRequest`].
-    #[serde(default)]
-    pub shards: Vec<HeldShard>,
-    /// As in [`HeartbeatRequest`].
-    #[serde(default)]
-    pub disk_free_bytes: Option<u64>,
-    /// All of the node's current problems.
-    #[serde(default, skip_serializing_if = "Trouble::is_none")]
-    pub trouble: Trouble,
-}
-
-impl Heartbeat {
-    /// Combines a heartbeat with its sender's problems.
-    #[must_use]
-    pub fn new(request: HeartbeatRequest, trouble: Trouble) -> Self {
-        let HeartbeatRequest { incarnation, installed_revision, partial, shards, disk_free_bytes } = request;
-        Self { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble }
-    }
-
-    /// Splits this into the heartbeat and the problems.
-    #[must_use]
-    pub fn split(self) -> (HeartbeatRequest, Trouble) {
-        let Self { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble } = self;
-        (HeartbeatRequest { incarnation, installed_revision, partial, shards, disk_free_bytes }, trouble)
-    }
-}
 
 /// The request body of `POST /v1/nodes/{id}/heartbeat`, with all fields. Later versions may add more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,18 +13,18 @@ impl Heartbeat {
 #[non_exhaustive]
 pub struct FullHeartbeat {
     /// The incarnation that the node received at registration.
-    incarnation: Incarnation,
+    pub incarnation: Incarnation,
     /// The revision of the assignments that the node has installed.
-    installed_revision: Revision,
+    pub installed_revision: Revision,
     /// Whether `shards` lists only the copies that changed.
     #[serde(default, deserialize_with = "lenient::or_default")]
-    partial: bool,
+    pub partial: bool,
     /// The copies that the node stores, whether or not they are assigned to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    shards: Option<Vec<HeldShard>>,
+    pub shards: Option<Vec<HeldShard>>,
     /// Free bytes of the data directory's file system.
     #[serde(default, deserialize_with = "lenient::optional_count")]
-    disk_free_bytes: Option<u64>,
+    pub disk_free_bytes: Option<u64>,
     /// Used plus free bytes of the data directory's file system.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "lenient::optional_count")]
     pub disk_total_bytes: Option<u64>,
@@ -70,41 +33,35 @@ pub struct FullHeartbeat {
     pub stored_incarnation: Option<Incarnation>,
     /// All of the node's current problems.
     #[serde(default, skip_serializing_if = "Trouble::is_none", deserialize_with = "lenient::or_default")]
-    trouble: Trouble,
+    pub trouble: Trouble,
 }
 
 impl FullHeartbeat {
+    /// Creates a heartbeat that lists all of the node's copies, and reports no problems and no disk space.
+    #[must_use]
+    pub fn new(incarnation: Incarnation, installed_revision: Revision, shards: Vec<HeldShard>) -> Self {
+        Self {
+            incarnation,
+            installed_revision,
+            partial: false,
+            shards: Some(shards),
+            disk_free_bytes: None,
+            disk_total_bytes: None,
+            stored_incarnation: None,
+            trouble: Trouble::default(),
+        }
+    }
+
+    /// Returns the listed copies. An absent field `shards` counts as an empty list.
+    #[must_use]
+    pub fn copies(&self) -> &[HeldShard] {
+        self.shards.as_deref().unwrap_or_default()
+    }
+
     /// Whether the field `shards` is present, even if empty.
     #[must_use]
     pub fn lists_copies(&self) -> bool {
         self.shards.is_some()
-    }
-}
-
-impl From<Heartbeat> for FullHeartbeat {
-    fn from(heartbeat: Heartbeat) -> Self {
-        let Heartbeat { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble } =
-            heartbeat;
-        Self {
-            incarnation,
-            installed_revision,
-            partial,
-            shards: Some(shards),
-            disk_free_bytes,
-            disk_total_bytes: None,
-            stored_incarnation: None,
-            trouble,
-        }
-    }
-}
-
-impl From<FullHeartbeat> for Heartbeat {
-    fn from(full: FullHeartbeat) -> Self {
-        let FullHeartbeat {
-            incarnation, installed_revision, partial, shards, disk_free_bytes, trouble, ..
-        } = full;
-        let shards = shards.unwrap_or_default();
-        Self { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Maps errors to HTTP statuses. No other module does.
 
 use axum::Json;
-use axum::extract::rejection::{JsonRejection, PathRejection};
+use axum::extract::rejection::PathRejection;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use ruvector_cluster_data_node::node::{GatewayError, RequestError};
@@ -47,7 +47,7 @@ impl ApiError {
     }
 
     /// A value is over the limit.
-    pub(super) fn too_large(detail: String) -> Self {
+    pub(crate) fn too_large(detail: String) -> Self {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail)
     }
 
@@ -86,19 +86,6 @@ impl ApiError {
     }
 }
 
-impl From<GatewayError> for ApiError {
-    fn from(error: GatewayError) -> Self {
-        let detail = error.to_string();
-        match error {
-            GatewayError::StaleEpoch(epoch) => {
-                Self::new(StatusCode::CONFLICT, "stale_epoch", detail).with_epoch(epoch)
-            }
-            GatewayError::Unavailable(_) => Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail),
-            GatewayError::Unknown => Self::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", detail),
-        }
-    }
-}
-
 impl From<RequestError> for ApiError {
     fn from(error: RequestError) -> Self {
         let (status, detail) = (error.status(), error.to_string());
@@ -108,28 +95,24 @@ impl From<RequestError> for ApiError {
             StatusCode::REQUEST_TIMEOUT => "too_slow",
             StatusCode::MISDIRECTED_REQUEST => "misdirected",
             StatusCode::SERVICE_UNAVAILABLE => "unavailable",
+            StatusCode::CONFLICT => "stale_epoch",
+            StatusCode::GATEWAY_TIMEOUT => "outcome_unknown",
             StatusCode::UNAUTHORIZED => "unauthenticated",
             StatusCode::FORBIDDEN if matches!(error, RequestError::Denied(_)) => "forbidden",
             StatusCode::FORBIDDEN => "foreign_page",
             _ => "malformed",
         };
-        if let RequestError::Failed(error) = error { error.into() } else { Self::new(status, code, detail) }
+        let response = Self::new(status, code, detail);
+        match error {
+            RequestError::Failed(GatewayError::StaleEpoch(epoch)) => response.with_epoch(epoch),
+            _ => response,
+        }
     }
 }
 
 impl From<PathRejection> for ApiError {
     fn from(rejection: PathRejection) -> Self {
         Self::malformed(rejection.body_text())
-    }
-}
-
-/// For programs that add handlers of their own with axum's `Json`.
-impl From<JsonRejection> for ApiError {
-    fn from(rejection: JsonRejection) -> Self {
-        match rejection.status() {
-            status @ StatusCode::PAYLOAD_TOO_LARGE => Self::new(status, "too_large", rejection.body_text()),
-            _ => Self::malformed(rejection.body_text()),
-        }
     }
 }
 

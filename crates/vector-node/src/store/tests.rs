@@ -1,5 +1,3 @@
-use std::collections::BTreeMap;
-
 use ruvector_cluster_data_node::copies::{BlockingStore, Idle};
 use ruvector_cluster_data_node::node::Kept;
 use ruvector_cluster_data_node::replica::store::ReplicaStore as _;
@@ -14,8 +12,8 @@ fn at(epoch: u64, n: u64) -> Position {
 }
 
 fn value(x: f32) -> Value {
-    let metadata = BTreeMap::from([("x".to_owned(), serde_json::json!(0.1 + f64::from(x)))]);
-    Point { vector: vec![x, 0.0, 0.0], metadata: (x > 1.0).then_some(metadata) }.encode().unwrap()
+    let metadata = serde_json::json!({"x": 0.1 + f64::from(x)}).to_string();
+    value::encode(&[x, 0.0, 0.0], if x > 1.0 { &metadata } else { "" }).unwrap()
 }
 
 fn write(epoch: u64, n: u64, key: &str, x: Option<f32>) -> Write {
@@ -27,7 +25,7 @@ fn open(dir: &Path) -> Kept<Vectors> {
 }
 
 fn search(store: &Kept<Vectors>, k: usize) -> Vec<Found> {
-    store.search(&Nearest { vector: vec![0.0; 3], k }).unwrap()
+    store.try_search(&Nearest { vector: vec![0.0; 3], k }).unwrap()
 }
 
 fn ids(hits: &[Found]) -> Vec<&str> {
@@ -80,7 +78,7 @@ fn vectors_with_overflowing_distance_are_ranked_last_in_order() {
             let told: Vec<Found> = serde_json::from_str(&serde_json::to_string(&hits).unwrap()).unwrap();
             assert_eq!(told, hits);
         }
-        let all = store.search(&Nearest { vector: vec![f32::MAX, 0.0, 0.0], k: 5 }).unwrap();
+        let all = store.try_search(&Nearest { vector: vec![f32::MAX, 0.0, 0.0], k: 5 }).unwrap();
         assert_eq!(ids(&all), ["a", "b", "c", "d", "near"], "flushed: {flushed}");
         assert!(all.iter().all(|hit| hit.score.is_finite()));
     }

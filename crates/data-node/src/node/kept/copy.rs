@@ -12,12 +12,12 @@ use std::time::Duration;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 
 use crate::copies::{CopySize, Failing, Idle};
-use crate::replica::store::StoreState;
+use crate::files::sync_parent;
+use crate::replica::store::{StoreError, StoreState};
 use crate::replica::tail::Tail;
 use crate::replica::wire::{Chunk, Write};
 use crate::replica::{Key, Value};
 
-use super::CopyError;
 use super::journal::{self, Journal, JournalError, Unappended};
 use crate::node::content::{Base, Content, Record};
 use crate::node::limits::room_for_a_copy;
@@ -84,7 +84,7 @@ struct Opened<S> {
 }
 
 impl<S> Opened<S> {
-    fn store(&self) -> Result<Arc<S>, CopyError> {
+    fn store(&self) -> Result<Arc<S>, StoreError> {
         let open = self.store.clone();
         open.ok_or_else(|| io::Error::other("the database failed, and is not open again yet").into())
     }
@@ -97,9 +97,9 @@ pub(super) fn unpoison<T>(result: Result<T, PoisonError<T>>) -> T {
 
 impl<S: ShardStore> Copy<S> {
     /// Creates an empty, full copy in `dir`, which does not exist yet.
-    pub(super) fn make(dir: &Path, options: &S::Options) -> Result<Self, CopyError> {
+    pub(super) fn make(dir: &Path, options: &S::Options) -> Result<Self, StoreError> {
         std::fs::create_dir_all(dir)?;
-        journal::sync_parent(dir)?;
+        sync_parent(dir)?;
         let database = random_name()?;
         let store = S::open(&dir.join(&database), options).map_err(unopened)?;
         room_for_a_copy()?;
@@ -149,12 +149,12 @@ impl<S: ShardStore> Copy<S> {
     }
 
     /// Returns the database, if it is open.
-    pub(super) fn database(&self) -> Result<Arc<S>, CopyError> {
+    pub(super) fn database(&self) -> Result<Arc<S>, StoreError> {
         unpoison(self.database.read()).store()
     }
 
     /// Records and classifies a database error. Only system errors are temporary.
-    pub(super) fn database_failed(&self, error: StoreFault) -> CopyError {
+    pub(super) fn database_failed(&self, error: StoreFault) -> StoreError {
         if Failing::told_by(&error.to_string()).is_none() {
             return damaged(error);
         }
@@ -163,7 +163,7 @@ impl<S: ShardStore> Copy<S> {
     }
 
     /// Reopens the database. Any rows that it then lacks are in memory and in the journal.
-    pub(super) fn reopen_database(&self, options: &S::Options) -> Result<(), CopyError> {
+    pub(super) fn reopen_database(&self, options: &S::Options) -> Result<(), StoreError> {
         let _changing = unpoison(self.database_changes.write());
         let closing = unpoison(self.database.write()).store.take();
         if let Some(store) = closing {
@@ -195,12 +195,12 @@ impl<S: ShardStore> Copy<S> {
         CopySize { vectors: content.vectors(), bytes: content.bytes() }
     }
 
-    pub(super) fn get(&self, key: &str) -> Result<Option<Value>, CopyError> {
+    pub(super) fn get(&self, key: &str) -> Result<Option<Value>, StoreError> {
         Ok(self.read_keys(&[key.into()])?.pop().and_then(|write| write.value))
     }
 
     /// Returns the last writes of `keys`, or fewer if they would exceed the size of a message.
-    pub(super) fn read_keys(&self, keys: &[Key]) -> Result<Vec<Write>, CopyError> {
+    pub(super) fn read_keys(&self, keys: &[Key]) -> Result<Vec<Write>, StoreError> {
         let store = self.database()?;
         let content = unpoison(self.content.read());
         let (mut found, mut bytes) = (Vec::new(), 0);
@@ -220,7 +220,7 @@ impl<S: ShardStore> Copy<S> {
         after: Option<&Key>,
         until: Option<&Key>,
         max_bytes: u64,
-    ) -> Result<Chunk, CopyError> {
+    ) -> Result<Chunk, StoreError> {
         // Writes continue, but flushes are blocked, so the selected rows stay in the database until they are read.
         let _unchanged = unpoison(self.database_changes.read());
         let store = self.database()?;
@@ -238,7 +238,7 @@ impl<S: ShardStore> Copy<S> {
     }
 
     /// Runs `look` on a view for a search that starts now.
-    pub(super) fn view<T>(&self, look: impl FnOnce(&View<'_, S>) -> T) -> Result<T, CopyError> {
+    pub(super) fn view<T>(&self, look: impl FnOnce(&View<'_, S>) -> T) -> Result<T, StoreError> {
         let open = unpoison(self.database.read());
         let store = open.store()?;
         let view = View::new(&*store, &self.content);
@@ -254,7 +254,7 @@ impl<S: ShardStore> Copy<S> {
             remove_dir(dir)?;
             return Ok(None);
         }
-        journal::sync_parent(dir)?;
+        sync_parent(dir)?;
         let (journal, frames) = Journal::open::<Vec<Record>>(&path)?;
         let mut records = frames.into_iter().flatten();
         let Some(Record::Base(base)) = records.next() else { return Err(OpenError::NoBase(path)) };
@@ -272,7 +272,7 @@ impl<S: ShardStore> Copy<S> {
         Ok(Some(Self::new(dir, (name, store), journal, content)))
     }
 
-    pub(super) fn log(&self, records: Vec<Record>) -> Result<(), CopyError> {
+    pub(super) fn log(&self, records: Vec<Record>) -> Result<(), StoreError> {
         if self.is_journal_spent() {
             // The file may have been unlinked since the caller checked. Anything appended to it would then be lost.
             return Err(io::Error::other("a new journal has to be begun first").into());
@@ -293,13 +293,13 @@ impl<S: ShardStore> Copy<S> {
         Ok(())
     }
 
-    fn check_gapless(&self, records: &[Record]) -> Result<(), CopyError> {
+    fn check_gapless(&self, records: &[Record]) -> Result<(), StoreError> {
         let mut last = unpoison(self.content.read()).state.tail.last().n;
         for record in records {
             let Record::Append(writes) = record else { continue };
             for write in writes {
                 if write.position.n != last + 1 {
-                    return Err(CopyError::Damaged(format!("a write at {} after {last}", write.position.n)));
+                    return Err(StoreError::Damaged(format!("a write at {} after {last}", write.position.n)));
                 }
                 last += 1;
             }
@@ -307,7 +307,7 @@ impl<S: ShardStore> Copy<S> {
         Ok(())
     }
 
-    fn write_of(&self, content: &Content, store: &S, key: &str) -> Result<Write, CopyError> {
+    fn write_of(&self, content: &Content, store: &S, key: &str) -> Result<Write, StoreError> {
         let Some((key, entry)) = content.entry(key) else {
             return Ok(Write { position: Position::default(), key: key.into(), value: None });
         };
@@ -317,7 +317,7 @@ impl<S: ShardStore> Copy<S> {
 
     /// Flushes changes to the database, if enough are pending or the copy is idle. Calls must not overlap. Returns whether there
     /// is more to do.
-    pub(super) fn tend(&self, idle: Idle) -> Result<bool, CopyError> {
+    pub(super) fn tend(&self, idle: Idle) -> Result<bool, StoreError> {
         let due = unpoison(self.content.read()).unflushed() >= FLUSH_AT;
         if due || idle == Idle::Yes {
             self.flush()?;
@@ -341,7 +341,7 @@ impl<S: ShardStore> Copy<S> {
     }
 
     /// Flushes a bounded number of changes. Returns whether there were any.
-    fn flush(&self) -> Result<bool, CopyError> {
+    fn flush(&self) -> Result<bool, StoreError> {
         if !self.leave_former() {
             return Ok(false);
         }
@@ -354,10 +354,10 @@ impl<S: ShardStore> Copy<S> {
         let (taken, refused) = match store.write(&fresh, &doomed).map_err(|error| self.database_failed(error))
         {
             Ok(()) => (fresh, Vec::new()),
-            Err(CopyError::Damaged(why)) => {
+            Err(StoreError::Damaged(why)) => {
                 let apart = self.write_apart(&store, fresh, &doomed, &why);
                 // A retry would be rejected again.
-                let is_lost = matches!(apart, Err(CopyError::Damaged(_)));
+                let is_lost = matches!(apart, Err(StoreError::Damaged(_)));
                 self.is_lost.fetch_or(is_lost, Ordering::SeqCst);
                 apart?
             }
@@ -368,7 +368,7 @@ impl<S: ShardStore> Copy<S> {
         self.rows_gone.fetch_add(doomed.len() as u64, Ordering::SeqCst);
         if content.refuse(&refused) > MAX_REFUSED {
             self.is_lost.store(true, Ordering::SeqCst);
-            return Err(CopyError::Damaged(format!("the database refuses more than {MAX_REFUSED} values")));
+            return Err(StoreError::Damaged(format!("the database refuses more than {MAX_REFUSED} values")));
         }
         Ok(true)
     }
@@ -383,7 +383,7 @@ impl<S: ShardStore> Copy<S> {
         fresh: Vec<Row>,
         doomed: &[Key],
         why: &str,
-    ) -> Result<(Vec<Row>, Vec<Row>), CopyError> {
+    ) -> Result<(Vec<Row>, Vec<Row>), StoreError> {
         let write = |put: &[Row], remove: &[Key]| {
             store.write(put, remove).map_err(|error| self.database_failed(error))
         };
@@ -392,7 +392,7 @@ impl<S: ShardStore> Copy<S> {
         for row in fresh {
             match write(std::slice::from_ref(&row), &[]) {
                 Ok(()) => taken.push(row),
-                Err(CopyError::Damaged(_)) => refused.push(row),
+                Err(StoreError::Damaged(_)) => refused.push(row),
                 Err(error) => return Err(error),
             }
         }
@@ -415,7 +415,7 @@ impl<S: ShardStore> Copy<S> {
 
     /// Flushes until few rows are pending. Deletes may stay pending, since each may need an fsync. Writers that outpace the flush
     /// have to wait when the journal is full.
-    pub(super) fn flush_most(&self) -> Result<(), CopyError> {
+    pub(super) fn flush_most(&self) -> Result<(), StoreError> {
         while self.flush()? && self.lacks_much() {}
         Ok(())
     }
@@ -426,7 +426,7 @@ impl<S: ShardStore> Copy<S> {
     }
 
     /// Starts a new journal with the unflushed changes. No flush or action may be in progress.
-    pub(super) fn rebase(&self) -> Result<(), CopyError> {
+    pub(super) fn rebase(&self) -> Result<(), StoreError> {
         let records = {
             let open = unpoison(self.database.read());
             let content = unpoison(self.content.read());
@@ -469,12 +469,12 @@ impl OpenError {
     }
 }
 
-fn damaged(error: impl std::fmt::Display) -> CopyError {
-    CopyError::Damaged(error.to_string())
+fn damaged(error: impl std::fmt::Display) -> StoreError {
+    StoreError::Damaged(error.to_string())
 }
 
 /// Classifies the error of a database that could not be created.
-fn unopened(error: StoreFault) -> CopyError {
+fn unopened(error: StoreFault) -> StoreError {
     let passes = Failing::told_by(&error.to_string()).is_some();
     if passes { io::Error::other(error).into() } else { damaged(error) }
 }

@@ -19,6 +19,8 @@ use prometheus_client::metrics::histogram::Histogram;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::files::sync_parent;
+
 /// The fsync durations of all journals in this process, in seconds.
 pub(crate) static JOURNAL_SYNCS: LazyLock<Histogram> =
     LazyLock::new(ruvector_cluster_protocol::metrics::latencies);
@@ -219,14 +221,6 @@ fn frame_at(bytes: &[u8], at: usize) -> Option<&[u8]> {
     }
     let payload = bytes.get(at + HEAD..(at + HEAD).checked_add(length)?)?;
     (crc32fast::hash(payload) == u32::from_le_bytes([head[4], head[5], head[6], head[7]])).then_some(payload)
-}
-
-/// Makes the entries of `path`'s directory durable.
-pub(super) fn sync_parent(path: &Path) -> io::Result<()> {
-    match path.parent() {
-        Some(parent) => File::open(parent)?.sync_all(),
-        None => Ok(()),
-    }
 }
 
 #[cfg(test)]

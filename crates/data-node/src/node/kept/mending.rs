@@ -4,10 +4,11 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
+use ruvector_cluster_protocol::causes::with_causes;
 use ruvector_cluster_protocol::wire::CopyFault;
 
 use super::copy::{Copy, unpoison};
-use super::{CopyError, Kept, Slot};
+use super::{Kept, Slot};
 use crate::copies::Failing;
 use crate::node::store::ShardStore;
 use crate::replica::store::{StoreAction, StoreError};
@@ -32,19 +33,19 @@ pub(super) struct Faults {
 }
 
 /// Returns the temporary fault behind an error, or `None` if the copy is damaged.
-pub(super) fn may_pass(error: &CopyError) -> Option<Failing> {
+pub(super) fn may_pass(error: &StoreError) -> Option<Failing> {
     match error {
-        // The files are gone, or a record exceeds the journal's limit.
-        CopyError::Io(error)
-            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidInput) =>
-        {
-            None
-        }
-        CopyError::Io(error) => {
+        StoreError::Full => Some(Failing::new(CopyFault::DiskFull, "no space left on device")),
+        StoreError::Unreachable(error) => {
+            let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
+            // The files are gone, or a record exceeds the journal's limit.
+            if matches!(kind, Some(io::ErrorKind::NotFound | io::ErrorKind::InvalidInput)) {
+                return None;
+            }
             let error = error.to_string();
             Some(Failing::told_by(&error).unwrap_or_else(|| Failing::new(CopyFault::Store, error)))
         }
-        CopyError::Missing | CopyError::Damaged(_) => None,
+        StoreError::Missing | StoreError::Damaged(_) => None,
     }
 }
 
@@ -68,7 +69,7 @@ impl<S: ShardStore> Kept<S> {
     }
 
     /// Prepares for `action`: makes sure that the journal can be appended to, and isn't too long.
-    pub(super) fn mend_for(&self, action: &StoreAction) -> Result<(), CopyError> {
+    pub(super) fn mend_for(&self, action: &StoreAction) -> Result<(), StoreError> {
         let Some(copy) = self.copy().ok().filter(|_| is_logged(action)) else { return Ok(()) };
         let was_full = unpoison(self.faults.lock()).journal.as_ref().is_some_and(is_full);
         if was_full {
@@ -80,7 +81,7 @@ impl<S: ShardStore> Kept<S> {
             if copy.is_journal_full() {
                 let shortened = self.mend_database(&copy).and_then(|()| self.shorten_journal(&copy));
                 self.note_database(shortened.as_ref().err());
-                shortened.map_err(|error| io::Error::other(with_causes(&StoreError::from(error))))?;
+                shortened.map_err(|error| io::Error::other(with_causes(&error)))?;
             }
         }
         if copy.is_journal_spent() {
@@ -91,7 +92,7 @@ impl<S: ShardStore> Kept<S> {
     }
 
     /// Reopens the database if it failed. Returns an error if the disk was full and still is.
-    pub(super) fn mend_database(&self, copy: &Copy<S>) -> Result<(), CopyError> {
+    pub(super) fn mend_database(&self, copy: &Copy<S>) -> Result<(), StoreError> {
         if copy.is_database_spent() {
             copy.reopen_database(&self.options)?;
         }
@@ -99,9 +100,9 @@ impl<S: ShardStore> Kept<S> {
         if was_full { self.check_room() } else { Ok(()) }
     }
 
-    fn check_room(&self) -> Result<(), CopyError> {
+    fn check_room(&self) -> Result<(), StoreError> {
         let is_full = self.room_bytes()? < MIN_ROOM_BYTES;
-        if is_full { Err(io::Error::from(io::ErrorKind::StorageFull).into()) } else { Ok(()) }
+        if is_full { Err(StoreError::Full) } else { Ok(()) }
     }
 
     /// Whether the disk has space for a second database of the copy, by a generous estimate.
@@ -127,18 +128,18 @@ impl<S: ShardStore> Kept<S> {
     }
 
     /// Records the result of database maintenance.
-    pub(super) fn note_database(&self, error: Option<&CopyError>) {
+    pub(super) fn note_database(&self, error: Option<&StoreError>) {
         let failing = error.and_then(may_pass).map(|failing| self.named(&failing));
         unpoison(self.faults.lock()).database = failing;
     }
 
     /// Records a database failure during a client's read, and returns the result.
-    pub(super) fn note_read<T>(&self, read: Result<T, CopyError>) -> Result<T, CopyError> {
+    pub(super) fn note_read<T>(&self, read: Result<T, StoreError>) -> Result<T, StoreError> {
         let read = match read {
-            Err(error @ CopyError::Damaged(_)) => self.copy()?.probe_database().and(Err(error)),
+            Err(error @ StoreError::Damaged(_)) => self.copy()?.probe_database().and(Err(error)),
             read => read,
         };
-        if let Err(error @ CopyError::Io(_)) = &read {
+        if let Err(error @ (StoreError::Full | StoreError::Unreachable(_))) = &read {
             self.note_database(Some(error));
         }
         read
@@ -192,9 +193,4 @@ fn is_logged(action: &StoreAction) -> bool {
 fn free_bytes(dir: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(dir)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
-}
-
-/// Formats an error with all its causes.
-pub(super) fn with_causes(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {}", with_causes(cause)))
 }

@@ -68,14 +68,14 @@ fn rejected_value_does_not_lose_copy() {
     assert!(!store.tend(Idle::Yes).unwrap(), "there is no more to do");
     let before = everything(&store);
     assert_eq!(before.1.len(), 4);
-    assert_eq!(store.search(&()).unwrap().fresh, ["a", "c"]);
+    assert_eq!(store.try_search(&()).unwrap().fresh, ["a", "c"]);
     store.close().unwrap();
     drop(store);
     let store = open(dir.path());
     assert_eq!(everything(&store), before);
     store.append(&[write(1, 5, "a", Some(1)), write(1, 6, "c", None)]).unwrap();
     assert!(!store.tend(Idle::Yes).unwrap());
-    let seen = store.search(&()).unwrap();
+    let seen = store.try_search(&()).unwrap();
     assert_eq!((seen.fresh.len(), seen.current), (0, ["a", "b", "d"].map(String::from).to_vec()));
 }
 
@@ -112,7 +112,7 @@ fn search_sees_unflushed_and_outdated_rows() {
     store.append(&[write(1, 1, "a", Some(1)), write(1, 2, "b", Some(2)), write(1, 3, "c", Some(3))]).unwrap();
     store.tend(Idle::Yes).unwrap();
     store.append(&[write(1, 4, "a", Some(9)), write(1, 5, "b", None), write(1, 6, "d", Some(4))]).unwrap();
-    let found = store.search(&()).unwrap();
+    let found = store.try_search(&()).unwrap();
     assert_eq!(found.current, ["c"]);
     assert_eq!(found.fresh, ["a", "d"]);
     assert_eq!(found.all, ["a", "c", "d"]);
@@ -133,7 +133,7 @@ fn write_during_flush_is_kept() {
             store.append(&[write(1, 7, "back", None), write(1, 8, "back", Some(80))]).unwrap();
         });
         let before = everything(&store);
-        let found = store.search(&()).unwrap();
+        let found = store.try_search(&()).unwrap();
         assert_eq!(
             (found.current, found.fresh),
             (vec!["kept".to_owned()], vec!["back".to_owned(), "over".to_owned()])
@@ -147,7 +147,7 @@ fn write_during_flush_is_kept() {
         };
         assert_eq!(everything(&store), before, "{then}");
         store.tend(Idle::Yes).unwrap();
-        let found = store.search(&()).unwrap();
+        let found = store.try_search(&()).unwrap();
         assert_eq!((found.current.len(), found.outdated, found.all.len()), (3, 0, 3), "{then}: {found:?}");
         assert_eq!(everything(&store), before, "{then}");
     }
@@ -164,7 +164,7 @@ fn key_deleted_during_flush_is_not_found() {
         let is_current = store.copy().unwrap().view(|view| view.is_current("a")).unwrap();
         assert!(!is_current, "the database may have it by now");
     });
-    assert!(store.search(&()).unwrap().current.is_empty());
+    assert!(store.try_search(&()).unwrap().current.is_empty());
 }
 
 #[test]
@@ -289,7 +289,7 @@ fn deleted_copy_is_removed_and_can_be_recreated() {
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     store.create().unwrap();
     assert_eq!(store.get("a").unwrap(), None);
-    assert!(store.search(&()).unwrap().current.is_empty());
+    assert!(store.try_search(&()).unwrap().current.is_empty());
 }
 
 #[test]

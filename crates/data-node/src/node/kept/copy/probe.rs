@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use super::{Copy, CopyError, unpoison};
+use super::{Copy, StoreError, unpoison};
 use crate::node::store::ShardStore;
 
 /// The maximum number of rows to try, spread over all keys. A working database returns the first.
@@ -14,7 +14,7 @@ const PROBED_ROWS: usize = 16;
 
 impl<S: ShardStore> Copy<S> {
     /// Fails if the database has several rows and returns none of the probed ones. It then has to be reopened.
-    pub(in crate::node::kept) fn probe_database(&self) -> Result<(), CopyError> {
+    pub(in crate::node::kept) fn probe_database(&self) -> Result<(), StoreError> {
         let store = self.database()?;
         let content = unpoison(self.content.read());
         let mut errors = Vec::new();

@@ -97,7 +97,10 @@ impl<S: ShardStore> Copy<S> {
 
     /// Copies the live rows into a new database. Writes to the copy continue meanwhile, but flushes don't. Returns `None` if it
     /// aborted because writes would have to wait for it.
-    pub(in crate::node::kept) fn renew(&self, options: &S::Options) -> Result<Option<Renewed<S>>, CopyError> {
+    pub(in crate::node::kept) fn renew(
+        &self,
+        options: &S::Options,
+    ) -> Result<Option<Renewed<S>>, StoreError> {
         let name = random_name()?;
         let path = self.dir.join(&name);
         let filled = self.fill_new(&path, options);
@@ -107,7 +110,7 @@ impl<S: ShardStore> Copy<S> {
         Ok(filled?.map(|(store, gone)| Renewed { name, store, gone }))
     }
 
-    fn fill_new(&self, path: &Path, options: &S::Options) -> Result<Option<(S, Vec<Key>)>, CopyError> {
+    fn fill_new(&self, path: &Path, options: &S::Options) -> Result<Option<(S, Vec<Key>)>, StoreError> {
         let old = self.database()?;
         let (stored, gone) = {
             let content = unpoison(self.content.read());
@@ -130,12 +133,12 @@ impl<S: ShardStore> Copy<S> {
             }
         }
         // The database must be durable before a journal refers to it.
-        journal::sync_parent(path)?;
+        sync_parent(path)?;
         Ok(Some((new, gone)))
     }
 
     /// Starts a new journal that refers to the new database. No flush or action may be in progress.
-    pub(in crate::node::kept) fn move_into(&self, renewed: Renewed<S>) -> Result<(), CopyError> {
+    pub(in crate::node::kept) fn move_into(&self, renewed: Renewed<S>) -> Result<(), StoreError> {
         let Renewed { name, store, gone } = renewed;
         let (records, doomed) = {
             let content = unpoison(self.content.read());

@@ -95,7 +95,7 @@ fn database_is_reopened_after_full_disk() {
     disk.empty();
     while store.tend(Idle::Yes).unwrap() {}
     assert_eq!(cause(&store), None);
-    let found = store.search(&()).unwrap();
+    let found = store.try_search(&()).unwrap();
     assert_eq!((found.current, found.outdated), (vec!["a".to_owned(), "b".to_owned()], 0));
     assert_eq!(store.get("a").unwrap(), Some(value(2)));
 }
@@ -171,7 +171,7 @@ fn new_journal_holds_any_amount_of_unflushed_data() {
 #[test]
 fn unreadable_database_fails_copy_but_one_bad_row_does_not() {
     let reads: [fn(&Kept<Plain>) -> bool; 2] =
-        [|store| store.read(&"k1".into()).is_ok(), |store| store.search(&()).is_ok()];
+        [|store| store.read(&"k1".into()).is_ok(), |store| store.try_search(&()).is_ok()];
     for is_read in reads {
         let (dir, gate) = (tempfile::tempdir().unwrap(), Gate::default());
         let store = open_with(dir.path(), &gate);

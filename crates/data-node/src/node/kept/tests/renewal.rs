@@ -33,7 +33,7 @@ fn space_of_deleted_rows_is_reclaimed() {
     while store.tend(Idle::Yes).unwrap() {}
     let after = databases(dir.path());
     assert!(after.len() == 1 && after != before, "{before:?} {after:?}");
-    let found = store.search(&()).unwrap();
+    let found = store.try_search(&()).unwrap();
     assert_eq!((found.current, found.outdated), (vec!["k600".to_owned()], 0));
     let held = everything(&store);
     drop(store);
@@ -58,7 +58,7 @@ fn write_during_compaction_is_kept() {
             store.append(&[write(1, 13, "undead", Some(9)), write(1, 14, "undead", None)]).unwrap();
         });
         let before = everything(&store);
-        assert_eq!(store.search(&()).unwrap().current, ["kept"]);
+        assert_eq!(store.try_search(&()).unwrap().current, ["kept"]);
         let store = match then {
             "crash" => {
                 drop(store);
@@ -68,7 +68,7 @@ fn write_during_compaction_is_kept() {
         };
         assert_eq!(everything(&store), before, "{then}");
         while store.tend(Idle::Yes).unwrap() {}
-        let found = store.search(&()).unwrap();
+        let found = store.try_search(&()).unwrap();
         assert_eq!((found.current, found.outdated), (["back", "kept", "over"].map(String::from).into(), 0));
         assert_eq!(everything(&store), before, "{then}");
     }
@@ -95,7 +95,7 @@ fn search_is_unaffected_by_compaction() {
     assert_eq!(databases(dir.path()).len(), 2, "it was read until now");
     while store.tend(Idle::Yes).unwrap() {}
     assert_eq!(databases(dir.path()).len(), 1);
-    assert_eq!(store.search(&()).unwrap().current, ["b", "c", "d"]);
+    assert_eq!(store.try_search(&()).unwrap().current, ["b", "c", "d"]);
 }
 
 #[test]

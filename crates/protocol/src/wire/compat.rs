@@ -1,0 +1,90 @@
+//! Superseded wire types. They encode subsets of [`FullHeartbeat`], which replaces both.
+
+#![allow(deprecated, reason = "defines the deprecated types")]
+
+use serde::{Deserialize, Serialize};
+
+use super::{FullHeartbeat, HeldShard, Trouble};
+use crate::ids::{Incarnation, Revision};
+
+/// The request body of `POST /v1/nodes/{id}/heartbeat`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeartbeatRequest {
+    /// The incarnation that the node received at registration.
+    pub incarnation: Incarnation,
+    /// The revision of the assignments that the node has installed.
+    pub installed_revision: Revision,
+    /// Whether `shards` lists only the copies that changed.
+    #[serde(default)]
+    pub partial: bool,
+    /// The copies that the node stores, whether or not they are assigned to it.
+    #[serde(default)]
+    pub shards: Vec<HeldShard>,
+    /// Free bytes of the data directory's file system.
+    #[serde(default)]
+    pub disk_free_bytes: Option<u64>,
+}
+
+/// The request body of `POST /v1/nodes/{id}/heartbeat`, including the node's problems.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Heartbeat {
+    /// As in [`HeartbeatRequest`].
+    pub incarnation: Incarnation,
+    /// As in [`HeartbeatRequest`].
+    pub installed_revision: Revision,
+    /// As in [`HeartbeatRequest`].
+    #[serde(default)]
+    pub partial: bool,
+    /// As in [`HeartbeatRequest`].
+    #[serde(default)]
+    pub shards: Vec<HeldShard>,
+    /// As in [`HeartbeatRequest`].
+    #[serde(default)]
+    pub disk_free_bytes: Option<u64>,
+    /// All of the node's current problems.
+    #[serde(default, skip_serializing_if = "Trouble::is_none")]
+    pub trouble: Trouble,
+}
+
+impl Heartbeat {
+    /// Combines a heartbeat with its sender's problems.
+    #[must_use]
+    pub fn new(request: HeartbeatRequest, trouble: Trouble) -> Self {
+        let HeartbeatRequest { incarnation, installed_revision, partial, shards, disk_free_bytes } = request;
+        Self { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble }
+    }
+
+    /// Splits this into the heartbeat and the problems.
+    #[must_use]
+    pub fn split(self) -> (HeartbeatRequest, Trouble) {
+        let Self { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble } = self;
+        (HeartbeatRequest { incarnation, installed_revision, partial, shards, disk_free_bytes }, trouble)
+    }
+}
+
+impl From<Heartbeat> for FullHeartbeat {
+    fn from(heartbeat: Heartbeat) -> Self {
+        let Heartbeat { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble } =
+            heartbeat;
+        Self {
+            incarnation,
+            installed_revision,
+            partial,
+            shards: Some(shards),
+            disk_free_bytes,
+            disk_total_bytes: None,
+            stored_incarnation: None,
+            trouble,
+        }
+    }
+}
+
+impl From<FullHeartbeat> for Heartbeat {
+    fn from(full: FullHeartbeat) -> Self {
+        let FullHeartbeat {
+            incarnation, installed_revision, partial, shards, disk_free_bytes, trouble, ..
+        } = full;
+        let shards = shards.unwrap_or_default();
+        Self { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble }
+    }
+}

@@ -1,0 +1,95 @@
+//! Superseded forms of this crate's API, which the node itself does not use.
+
+#![allow(deprecated, reason = "defines the deprecated items")]
+
+use std::collections::BTreeMap;
+
+use axum::extract::rejection::JsonRejection;
+use axum::http::StatusCode;
+use bytes::Bytes;
+use ruvector_cluster_data_node::node::{GatewayError, RequestError};
+use tokio_util::sync::CancellationToken;
+
+use crate::api::ApiError;
+use crate::node::{NodeError, run_with};
+use crate::options::Options;
+use crate::value::{self, PointError};
+
+/// Like [`run_with`], but takes only the options of version 0.1.0.
+///
+/// # Errors
+/// [`NodeError`].
+#[deprecated(note = "use `run_with(options.into(), shutdown)`")]
+pub async fn run(options: Options, shutdown: CancellationToken) -> Result<(), NodeError> {
+    run_with(options.into(), shutdown).await
+}
+
+impl From<GatewayError> for ApiError {
+    fn from(error: GatewayError) -> Self {
+        RequestError::Failed(error).into()
+    }
+}
+
+/// For programs that add handlers of their own with axum's `Json`.
+impl From<JsonRejection> for ApiError {
+    fn from(rejection: JsonRejection) -> Self {
+        match rejection.status() {
+            StatusCode::PAYLOAD_TOO_LARGE => Self::too_large(rejection.body_text()),
+            _ => Self::malformed(rejection.body_text()),
+        }
+    }
+}
+
+/// A point without its id, with parsed metadata. Parsing may round numbers, so the node itself does not use this type.
+#[deprecated(note = "parsing the metadata may round numbers; the node stores it as text")]
+#[derive(Clone, Debug, PartialEq)]
+pub struct Point {
+    /// The components; as many as the node's `--dimensions`.
+    pub vector: Vec<f32>,
+    /// The metadata that the client stored with it.
+    pub metadata: Option<BTreeMap<String, serde_json::Value>>,
+}
+
+impl Point {
+    /// Encodes the point.
+    ///
+    /// # Errors
+    /// [`PointError::Metadata`] when the metadata have no JSON form.
+    pub fn encode(&self) -> Result<Bytes, PointError> {
+        let metadata = self.metadata.as_ref().map(serde_json::to_string).transpose()?;
+        value::encode(&self.vector, &metadata.unwrap_or_default())
+    }
+
+    /// Returns the encoded size of a point with this many components and this metadata text.
+    #[must_use]
+    pub fn encoded_bytes(components: usize, metadata: &str) -> u64 {
+        value::encoded_bytes(components, metadata)
+    }
+
+    /// Decodes a point.
+    ///
+    /// # Errors
+    /// [`PointError`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, PointError> {
+        let (vector, metadata) = value::decode(bytes)?;
+        Ok(Self { vector, metadata })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn point_round_trips_and_truncated_bytes_are_rejected() {
+        let metadata = BTreeMap::from([("colour".to_owned(), serde_json::json!("red"))]);
+        for metadata in [None, Some(metadata)] {
+            let point = Point { vector: vec![1.5, -0.25, f32::MIN_POSITIVE], metadata };
+            let bytes = point.encode().unwrap();
+            assert_eq!(Point::decode(&bytes).unwrap(), point);
+            assert!(Point::decode(&bytes[..10]).is_err());
+        }
+        assert!(Point::decode(b"").is_err());
+        assert!(Point::decode(&[9, 0, 0, 0, 0]).is_err());
+    }
+}
