@@ -179,10 +179,10 @@ impl AgentConfig {
 #[derive(thiserror::Error)]
 pub enum AgentError {
     /// The control nodes reject this node. A retry would be rejected too.
-    #[error("the control nodes refuse this node")]
+    #[error("the control nodes rejected this node's registration")]
     Refused(#[source] ControlError),
     /// The host failed.
-    #[error("the copies' host failed: {0}")]
+    #[error("the shard host failed: {0}")]
     Host(#[from] HostError),
 }
 
@@ -274,7 +274,9 @@ impl Agent {
         loop {
             match self.session(&mut outbox, shutdown).await? {
                 SessionEnd::Stopped => return Ok(()),
-                SessionEnd::Unknown => tracing::warn!(node = %self.config.node, "registering again"),
+                SessionEnd::Unknown => {
+                    tracing::warn!(node = %self.config.node, "the control nodes no longer know this incarnation, registering again")
+                }
             }
         }
     }
@@ -349,7 +351,11 @@ impl Agent {
                         return Ok(registered);
                     }
                     call = registration().map_err(AgentError::Refused)?;
-                    format!("generation {} is older than {}", registered.generation, self.host.generation())
+                    format!(
+                        "the control nodes are at generation {}, but this node has already seen generation {}",
+                        registered.generation,
+                        self.host.generation()
+                    )
                 }
                 Err(error) if is_final(&error) => return Err(AgentError::Refused(error)),
                 Err(error) => {
@@ -365,7 +371,7 @@ impl Agent {
                     error.to_string()
                 }
             };
-            tracing::warn!(node = %self.config.node, error, "registering failed, trying again");
+            tracing::warn!(node = %self.config.node, error, "registration failed, retrying");
             tokio::time::sleep(Duration::from_millis(backoff.next_ms())).await;
         }
     }
@@ -376,7 +382,7 @@ impl Agent {
         let Some(cluster_id) = self.control.learn_cluster_id().await else { return };
         let mut backoff = Backoff::new(100, 2_000);
         while let Err(error) = self.host.save_cluster_id(&cluster_id).await {
-            tracing::error!(node = %self.config.node, %error, "nothing is served until this is on disk, trying again");
+            tracing::error!(node = %self.config.node, %error, "cannot persist the cluster id, retrying; the node serves nothing until then");
             tokio::time::sleep(Duration::from_millis(backoff.next_ms())).await;
         }
         self.memory.note_cluster(&cluster_id, generation).await;
@@ -389,7 +395,7 @@ impl Agent {
         if generation > held
             && let Err(error) = self.host.save_generation(generation).await
         {
-            tracing::error!(node = %self.config.node, %error, generation, "the cluster's generation can't be stored");
+            tracing::error!(node = %self.config.node, %error, generation, "cannot persist the cluster's generation");
             return false;
         }
         generation >= held

@@ -169,7 +169,7 @@ impl<N: NodeStore> Copies<N> {
                 Reply::Refused(Refusal::OutcomeUnknown) => return Outcome::Unavailable,
                 Reply::Refused(refusal) => return refusal.into(),
                 Reply::Written { .. } => {
-                    debug_assert!(false, "a read was answered as a write");
+                    debug_assert!(false, "a read got the reply to a write");
                     return Outcome::Unavailable;
                 }
             };

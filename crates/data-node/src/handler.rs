@@ -58,7 +58,7 @@ pub enum DutyError {
     #[error("{0}")]
     Failed(String),
     /// A temporary failure. The call is retried with backoff, and the coordinator is not notified.
-    #[error("not now: {0}")]
+    #[error("temporary failure: {0}")]
     Later(String),
 }
 

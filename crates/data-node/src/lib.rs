@@ -58,7 +58,10 @@ mod tests {
     #[test]
     fn debug_output_includes_causes() {
         let busy = io::Error::new(io::ErrorKind::AddrInUse, "address already in use");
-        assert_eq!(format!("{:?}", NodeError::Serving(busy)), "serving ended: address already in use");
+        assert_eq!(
+            format!("{:?}", NodeError::Serving(busy)),
+            "the HTTP server stopped: address already in use"
+        );
         let unknown = NodeError::Control(ControlError::NoCoordinators);
         assert_eq!(format!("{unknown:?}"), "no address of a control node is known");
     }

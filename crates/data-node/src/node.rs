@@ -97,9 +97,9 @@ pub struct NodeConfig {
     pub coordinators: Vec<String>,
     /// The directory of its shards. No other node may use it.
     pub data_dir: PathBuf,
-    /// Failure domain above racks.
+    /// The node's zone: a failure domain that contains racks.
     pub zone: Option<String>,
-    /// Failure domain above nodes.
+    /// The node's rack: a failure domain that contains nodes.
     pub rack: Option<String>,
     /// Informational labels for operators.
     pub labels: BTreeMap<String, String>,
@@ -177,16 +177,16 @@ pub enum NodeError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// The copies in the data directory can't be opened.
-    #[error("the copies can't be opened")]
+    #[error("cannot open the shard copies")]
     Copies(#[source] HostError),
     /// HTTP can't be set up.
-    #[error("HTTP can't be set up")]
+    #[error("cannot create the HTTP client")]
     Http(#[source] reqwest::Error),
     /// The client to the control nodes can't be set up.
     #[error(transparent)]
     Control(#[from] ControlError),
     /// The server ended.
-    #[error("serving ended")]
+    #[error("the HTTP server stopped")]
     Serving(#[source] io::Error),
     /// The agent ended.
     #[error(transparent)]

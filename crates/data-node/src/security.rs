@@ -88,7 +88,7 @@ impl NodeSecurity {
             let needs_access = |own: OwnCertificate| {
                 Err(SecurityError::of_file(
                     &own.certificate,
-                    "only a node of a secure cluster shows it: give --access",
+                    "can only be used in a secure cluster: pass --access",
                 ))
             };
             return config.own_certificate.map_or(Ok(None), needs_access);

@@ -230,7 +230,7 @@ impl Coordinator {
             }
         };
         let waited = tokio::time::timeout(TIMEOUT, waiting).await;
-        assert!(waited.is_ok(), "in vain: {what}; the reports: {:#?}", self.reports());
+        assert!(waited.is_ok(), "timed out waiting for {what}; reports received: {:#?}", self.reports());
     }
 
     /// Waits until every shard has been initialized by its primary.
@@ -251,7 +251,7 @@ impl Coordinator {
             .await;
         match ended(self) {
             Some(migration) => migration,
-            None => unreachable!("an ended migration is kept"),
+            None => unreachable!("finished migrations are never removed"),
         }
     }
 

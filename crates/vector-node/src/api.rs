@@ -215,7 +215,7 @@ async fn search(
     let take = move |request: SearchRequest| {
         check_vector(&request.vector, app.dimensions)?;
         if request.k > MAX_RESULTS {
-            return Err(ApiError::invalid(format!("k is at most {MAX_RESULTS}")));
+            return Err(ApiError::invalid(format!("k must be at most {MAX_RESULTS}")));
         }
         Ok(Nearest { vector: request.vector, k: request.k })
     };
@@ -242,7 +242,7 @@ async fn stats(State(app): State<App>) -> Json<Stats> {
 fn check_id(id: &str) -> Result<(), ApiError> {
     if id.is_empty() || id.len() > MAX_ID_BYTES {
         return Err(ApiError::invalid(format!(
-            "an id must have 1 to {MAX_ID_BYTES} bytes, and this one has {}",
+            "an id must have 1 to {MAX_ID_BYTES} bytes, but this one has {}",
             id.len()
         )));
     }
@@ -265,7 +265,7 @@ fn check_vector(vector: &[f32], dimensions: usize) -> Result<(), ApiError> {
 fn asked_epoch(headers: &HeaderMap) -> Result<Option<Epoch>, ApiError> {
     let Some(value) = headers.get(SHARD_EPOCH) else { return Ok(None) };
     let epoch = value.to_str().ok().and_then(|text| text.parse().ok()).map(Epoch);
-    epoch.map(Some).ok_or_else(|| ApiError::invalid(format!("{SHARD_EPOCH} is no number")))
+    epoch.map(Some).ok_or_else(|| ApiError::invalid(format!("the {SHARD_EPOCH} header must be a number")))
 }
 
 fn with_epoch(epoch: Option<Epoch>, body: impl IntoResponse) -> Response {

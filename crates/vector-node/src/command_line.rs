@@ -13,8 +13,8 @@ pub struct CommandLine {
     /// The options of version 0.1.0.
     #[command(flatten)]
     pub options: Options,
-    /// Lets this data directory replace the node's previous one, although that had the last copy of some shards. Their vectors
-    /// are lost. Give it for one start only.
+    /// Lets this data directory replace the node's previous one, even if that held the last copy of some shards. Their vectors
+    /// are lost. Pass this flag for one start only.
     #[arg(long)]
     pub accept_data_loss: bool,
 }

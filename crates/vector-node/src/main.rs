@@ -61,7 +61,7 @@ fn understand() -> Result<(CommandLine, EnvFilter), String> {
 #[tokio::main]
 async fn run(options: CommandLine) -> anyhow::Result<()> {
     let shutdown = CancellationToken::new();
-    signals::watch(shutdown.clone()).context("can't wait for signals")?;
+    signals::watch(shutdown.clone()).context("cannot install the signal handlers")?;
     let stopping = shutdown.clone();
     let mut served = pin!(node::run_with(options, shutdown));
     // Log here rather than in a separate task, which might not run before the process exits.

@@ -23,7 +23,7 @@ pub enum NodeError {
     #[error("{0}")]
     Options(String),
     /// The address can't be listened on.
-    #[error("can't listen on {addr}")]
+    #[error("cannot listen on {addr}")]
     Listen {
         /// The address.
         addr: SocketAddr,

@@ -8,54 +8,54 @@ use ruvector_cluster_process::arguments::{host_port, listen_address, switch};
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths, check_host_port};
 
 const AFTER_HELP: &str = "\
-RUST_LOG in the environment says what is logged to stderr, such as `info` or `vector_node=debug,warn`.
+The RUST_LOG environment variable sets the filter for the log on stderr, such as `info` or `vector_node=debug,warn`.
 
-Exit codes: 0 stopped as asked (SIGTERM or SIGINT; a second one stops at once), 1 failed while starting or
-running, 2 a bad flag or environment value. SIGHUP does nothing: the process goes on when its terminal closes.";
+Exit codes: 0 stopped by SIGTERM or SIGINT (a second signal stops the process immediately), 1 failed while starting or
+running, 2 a bad flag or environment value. SIGHUP is ignored, so the process keeps running when its terminal closes.";
 
 /// A data node whose shards are ruvector-core databases.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "vector-node", version, after_help = AFTER_HELP)]
 pub struct Options {
-    /// Its name: 1 to 64 of A-Z a-z 0-9 . _ -
+    /// The node's unique name: 1 to 64 characters from A-Z a-z 0-9 . _ -
     #[arg(long)]
     pub node_id: NodeId,
-    /// Where it answers clients and other data nodes. Without --access it has no TLS: keep it on a trusted network.
+    /// The address to listen on for clients and other data nodes. Without --access there is no TLS, so use a trusted network.
     #[arg(long, default_value = "127.0.0.1:7100", value_parser = listen_address)]
     pub listen: SocketAddr,
-    /// The host:port told to others; required where `listen` is unspecified (0.0.0.0).
+    /// The host:port that clients and other nodes connect to. Defaults to --listen; required if that is a wildcard (0.0.0.0).
     #[arg(long, value_parser = for_others)]
     pub advertise: Option<String>,
-    /// Control nodes, host:port, separated by commas. With gossip, one address of any node of the cluster is enough.
+    /// Comma-separated host:port addresses of control nodes. With gossip, the address of any one node of the cluster is enough.
     #[arg(long, value_delimiter = ',', required_unless_present = "access", value_parser = coordinator)]
     pub coordinators: Vec<String>,
-    /// An access file with a join token (join.json), for a secure cluster. It names the control nodes too. Once the node has joined,
-    /// it needs no token, and stays secure without this.
+    /// An access file with a join token (join.json), for a secure cluster. It also lists the control nodes. A node that has joined
+    /// needs no token, and stays secure without this flag.
     #[arg(long, value_name = "FILE")]
     pub access: Option<PathBuf>,
-    /// Your own certificate in PEM, for clients that ask for another server name than the cluster's.
+    /// Your own TLS certificate (PEM), presented to clients that request a server name other than the cluster's.
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub tls_cert: Option<PathBuf>,
-    /// Its key, in PEM.
+    /// The private key (PEM) of --tls-cert.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     pub tls_key: Option<PathBuf>,
-    /// Where its shards are kept; its own.
+    /// The directory that stores this node's shards. No other node may use it.
     #[arg(long)]
     pub data_dir: PathBuf,
-    /// Components of each vector; the same on all data nodes.
+    /// The number of components of each vector. Must be the same on all data nodes.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub dimensions: u32,
-    /// Failure domain above racks.
+    /// The node's zone: a failure domain that contains racks.
     #[arg(long)]
     pub zone: Option<String>,
-    /// Failure domain above nodes.
+    /// The node's rack: a failure domain that contains nodes.
     #[arg(long)]
     pub rack: Option<String>,
-    /// Share of copies relative to other nodes.
+    /// The node's weight: its share of shard copies relative to other nodes.
     #[arg(long, value_parser = Thousandths::parse)]
     pub capacity: Option<Thousandths>,
-    /// Whether it gossips, at the UDP port of `listen`: to find control nodes from any node's address, and to be heard of where
-    /// the leader does not hear it.
+    /// Gossip over UDP on the port of --listen. With gossip, the node finds the control nodes from any node's address, and the
+    /// leader learns that the node is alive even if its heartbeats don't arrive.
     #[arg(long, value_name = "on|off", default_value = "on", value_parser = gossip)]
     pub gossip: Gossip,
 }
@@ -63,9 +63,9 @@ pub struct Options {
 /// Whether a node gossips.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Gossip {
-    /// It does.
+    /// Gossip is enabled.
     On,
-    /// It does not.
+    /// Gossip is disabled.
     Off,
 }
 
@@ -77,9 +77,10 @@ impl Options {
     pub fn advertised(&self) -> Result<String, String> {
         match &self.advertise {
             Some(addr) => Ok(addr.clone()),
-            None if self.listen.ip().is_unspecified() => {
-                Err(format!("--listen {} says no address for others: give --advertise", self.listen))
-            }
+            None if self.listen.ip().is_unspecified() => Err(format!(
+                "--listen {} is not an address that other nodes can connect to: set --advertise",
+                self.listen
+            )),
             None => {
                 let addr = self.listen.to_string();
                 check_host_port(&addr).map_err(|why| format!("--listen {why}, as --advertise"))?;

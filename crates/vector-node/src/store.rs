@@ -65,7 +65,7 @@ pub struct Vectors {
 #[derive(Debug, thiserror::Error)]
 pub enum VectorsError {
     /// It was created for another number of dimensions.
-    #[error("the database has {has} dimensions, the node {wants}")]
+    #[error("the database has {has} dimensions, but the node is configured for {wants}")]
     Dimensions {
         /// The database's dimensions.
         has: usize,
@@ -73,7 +73,7 @@ pub enum VectorsError {
         wants: usize,
     },
     /// A row has no stamp, so another program wrote it.
-    #[error("the row of {0:?} has no stamp")]
+    #[error("the row of {0:?} has no write position, so vector-node did not write it")]
     Unstamped(String),
     /// A row that was just listed can't be found.
     #[error("the row of {0:?} is missing")]
@@ -95,7 +95,9 @@ impl Vectors {
             Ok((vector, _)) if vector.len() == query.len() => {
                 return Some(Found { id: row.key.to_string(), score: distance(query, &vector) });
             }
-            Ok((vector, _)) => format!("it has {} dimensions, and the query {}", vector.len(), query.len()),
+            Ok((vector, _)) => {
+                format!("it has {} dimensions, but the query has {}", vector.len(), query.len())
+            }
             Err(error) => error.to_string(),
         };
         self.report(&DamagedRow { id: row.key.to_string(), cause });
@@ -104,7 +106,7 @@ impl Vectors {
 
     fn report(&self, error: &DamagedRow) {
         if let Some(times) = self.unreadable.came(SystemClock.boot_ms()) {
-            tracing::error!(%error, times, "a search skipped a point");
+            tracing::error!(%error, times, "a search skipped an unreadable point");
         }
     }
 }

@@ -18,10 +18,10 @@ const HEAD_BYTES: usize = 5;
 #[derive(Debug, thiserror::Error)]
 pub enum PointError {
     /// Written by something else, or damaged.
-    #[error("a value of {0} bytes does not have the layout of a point")]
+    #[error("a value of {0} bytes is not an encoded point")]
     Layout(usize),
     /// The metadata are damaged.
-    #[error("the metadata are not JSON")]
+    #[error("the metadata is not valid JSON")]
     Metadata(#[from] serde_json::Error),
 }
 

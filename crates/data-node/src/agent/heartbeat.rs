@@ -57,7 +57,7 @@ impl Session<'_> {
             match self.agent.host.store_incarnation(self.incarnation).await {
                 Ok(true) => break,
                 Err(error) if !std::mem::replace(&mut is_logged, true) => {
-                    tracing::warn!(node = %self.agent.config.node, %error, "trying again");
+                    tracing::warn!(node = %self.agent.config.node, %error, "cannot persist the incarnation, retrying");
                 }
                 Ok(false) | Err(_) => {}
             }
@@ -104,7 +104,7 @@ impl Session<'_> {
             Ok(answered) => answered,
             Err(error) if is_unknown(&error) => return Ok(Err(SessionEnd::Unknown)),
             Err(error) => {
-                tracing::warn!(%node, %error, "a heartbeat was not answered");
+                tracing::warn!(%node, %error, "heartbeat failed");
                 return Ok(Ok(Beat::Unanswered));
             }
         };

@@ -93,7 +93,7 @@ impl Session<'_> {
                 },
                 Err(error) if is_unknown(&error) => return Ok(SessionEnd::Unknown),
                 Err(error) => {
-                    tracing::debug!(%node, %error, "assignments could not be read");
+                    tracing::debug!(%node, %error, "cannot fetch assignments");
                     // A compacted revision has no delta, so fetch the whole set.
                     since = if is_compacted(&error) { Revision(0) } else { self.installer.revision() };
                 }
@@ -149,7 +149,7 @@ impl Session<'_> {
         }
         if is_news && let Err(error) = self.agent.host.install(&update).await {
             in_force.failures += 1;
-            tracing::error!(node = %self.agent.config.node, %error, "assignments could not be put in force");
+            tracing::error!(node = %self.agent.config.node, %error, "cannot install assignments");
             return if in_force.failures < MAX_INSTALL_FAILURES {
                 Ok(Installed::Failed)
             } else {

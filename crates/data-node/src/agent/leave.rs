@@ -40,7 +40,7 @@ impl Session<'_> {
             shutdown.cancelled().await;
             let is_followed = timeout(READ_WAIT, self.is_followed()).await.unwrap_or(true);
             if timeout(FINISH_WAIT, self.agent.host.finish(is_followed)).await.is_err() {
-                tracing::warn!(node = %self.agent.config.node, "some requests were not finished in time");
+                tracing::warn!(node = %self.agent.config.node, "shutdown timed out waiting for requests in flight");
             }
         };
         tokio::select! {
@@ -50,7 +50,7 @@ impl Session<'_> {
         self.agent.lease.reset();
         self.agent.host.pause().await;
         if timeout(LEAVE_WAIT, self.leave()).await.is_err() {
-            tracing::warn!(node = %self.agent.config.node, "other nodes may still wait for this one, which stops");
+            tracing::warn!(node = %self.agent.config.node, "stopping before other nodes have taken over; they may wait until the lease expires");
         }
         Ok(SessionEnd::Stopped)
     }
@@ -79,7 +79,7 @@ impl Session<'_> {
                 answered.body.lease_ms == 0
             }
             Err(error) => {
-                tracing::warn!(%node, %error, "the control nodes don't know that this node stops");
+                tracing::warn!(%node, %error, "cannot notify the control nodes of the shutdown; failover waits until the lease expires");
                 false
             }
         }

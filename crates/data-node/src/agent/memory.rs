@@ -63,7 +63,7 @@ impl Memory {
         let read = fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<Stored>(&bytes)?));
         let stored = read.unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(file = %file.display(), %error, "the file can't be read, and will be written again");
+                tracing::warn!(file = %file.display(), %error, "cannot read the saved control nodes and peer history; the file will be overwritten");
             }
             Stored::default()
         });
@@ -133,7 +133,7 @@ impl Memory {
         let written = tokio::task::spawn_blocking(move || write(&path, &stored)).await;
         let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
         if let (Err(error), false) = (&written, state.is_failing) {
-            tracing::warn!(file = %file.display(), %error, "the file can't be written, trying again");
+            tracing::warn!(file = %file.display(), %error, "cannot save the control nodes and peer history, retrying");
         }
         (state.is_unsaved, state.is_failing) = (written.is_err(), written.is_err());
     }

@@ -115,10 +115,10 @@ impl Session<'_> {
                 }
                 Err(error) if is_unknown(&error) => return Ok(Some(SessionEnd::Unknown)),
                 Err(error) if error.status().is_some_and(|status| !matches!(status, 401 | 403)) => {
-                    tracing::error!(%error, "reports were refused as a whole, and are dropped");
+                    tracing::error!(%error, "the control nodes rejected a batch of reports, dropping it");
                     return Ok(None);
                 }
-                Err(error) => tracing::warn!(%error, "reports were not answered, sending them again"),
+                Err(error) => tracing::warn!(%error, "cannot send reports, retrying"),
             }
             tokio::time::sleep(Duration::from_millis(backoff.next_ms())).await;
         }

@@ -31,7 +31,7 @@ pub trait BlockingStore: ReplicaStore + 'static {
                 Ok(result) => results.push(result),
                 Err(StoreError::Full) => break,
                 Err(error) => {
-                    tracing::error!(%error, "the copy failed");
+                    tracing::error!(%error, "a store action failed, so the copy will be reported as lost");
                     results.push(StoreResult::Failed);
                 }
             }
@@ -76,7 +76,7 @@ impl<S: BlockingStore> Blocking<S> {
         if let Err(error) = &done
             && error.is_panic()
         {
-            tracing::error!(%error, "a store's call panicked");
+            tracing::error!(%error, "a call to the store panicked");
         }
         done.ok()
     }
@@ -115,7 +115,7 @@ impl<S: BlockingStore> CopyStore for Blocking<S> {
             Some(Ok(true)) => PutOff::Some,
             Some(Ok(false)) | None => PutOff::Nothing,
             Some(Err(error)) => {
-                tracing::debug!(%error, "the maintenance of a copy failed");
+                tracing::debug!(%error, "maintenance of the copy failed");
                 PutOff::Stuck
             }
         }
@@ -131,7 +131,7 @@ impl<S: BlockingStore> CopyStore for Blocking<S> {
 
     async fn close(&self) {
         if let Some(Err(error)) = self.run(BlockingStore::close).await {
-            tracing::warn!(%error, "a copy was not closed; the next opening takes longer");
+            tracing::warn!(%error, "cannot close the copy cleanly; the next start takes longer");
         }
     }
 }

@@ -60,9 +60,9 @@ impl Failing {
     /// Returns what an operator can do about the fault.
     pub(super) fn remedy(&self) -> &'static str {
         match self.cause {
-            CopyFault::DiskFull => "make room on its disk",
-            CopyFault::OpenFiles => "let the process open more files",
-            _ => "look after its disk",
+            CopyFault::DiskFull => "free space on its disk",
+            CopyFault::OpenFiles => "raise the limit of open files",
+            _ => "check its disk",
         }
     }
 }

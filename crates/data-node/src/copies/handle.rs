@@ -38,7 +38,7 @@ impl<S: CopyStore> CopyHandle<S> {
         let is_unread = failing.is_some();
         let found = found.unwrap_or_else(|error| {
             if !is_unread {
-                tracing::error!(%shard, %error, "the copy can't be used");
+                tracing::error!(%shard, %error, "cannot open the copy, treating it as lost");
             }
             None
         });
@@ -58,7 +58,7 @@ impl<S: CopyStore> CopyHandle<S> {
         let storing = worker::run(tended.clone(), is_unread, to_store, completions.clone(), changes.clone());
         parts.spawn.spawn(&format!("shard {shard}'s store"), Box::pin(storing));
         let tending = worker::tend(tended, parts.clock.clone(), changed);
-        parts.spawn.spawn(&format!("shard {shard}'s store, tended"), Box::pin(tending));
+        parts.spawn.spawn(&format!("shard {shard}'s maintenance"), Box::pin(tending));
         let task = CopyTask::new(parts.clone(), shard, replica, actions, completions.clone());
         let published = task.published();
         parts.spawn.spawn(&format!("shard {shard}"), Box::pin(task.run(queued, completed)));
@@ -77,14 +77,14 @@ impl<S: CopyStore> CopyHandle<S> {
     /// Passes the outcome of a report on to the task, ahead of requests.
     pub(super) fn reported(&self, report: ReportId, outcome: ReportOutcome) {
         if self.completions.send(Input::Reported(report, outcome)).is_err() {
-            tracing::debug!("the shard's task has ended");
+            tracing::debug!("the shard's task has exited");
         }
     }
 
     /// Queues `input`, waiting for capacity. If the task has exited, `input` is dropped together with its response channel.
     pub(super) async fn send(&self, input: Input) {
         if self.requests.send(input).await.is_err() {
-            tracing::debug!("the shard's task has ended");
+            tracing::debug!("the shard's task has exited");
         }
     }
 

@@ -62,7 +62,7 @@ impl Health {
 
     /// Records that no action could be executed. `store` is the fault that the store reports.
     pub(super) fn set_stuck(&self, store: Option<Failing>) {
-        let stuck = store.clone().unwrap_or_else(|| Failing::new(CopyFault::DiskFull, "there is no room"));
+        let stuck = store.clone().unwrap_or_else(|| Failing::new(CopyFault::DiskFull, "the disk is full"));
         self.update(|faults| *faults = Faults { stuck: Some(stuck), store });
     }
 
@@ -92,14 +92,14 @@ impl Health {
         match now {
             Some(failing) if has_changed => {
                 let (why, remedy) = (failing.detail(), failing.remedy());
-                tracing::error!(%shard, why, "the copy can't be used for now: {remedy}; it is tried again, and other copies stand in for it");
+                tracing::error!(%shard, why, "the copy's storage is failing: {remedy}; the node keeps retrying, and other copies take over meanwhile");
             }
-            None if has_changed => tracing::info!(%shard, "the copy can be used again"),
+            None if has_changed => tracing::info!(%shard, "the copy's storage has recovered"),
             Some(_) | None => {}
         }
         let is_failing = now.is_some();
         if is_failing != before.is_some() && self.task.send(Input::StoreFails(is_failing)).is_err() {
-            tracing::trace!(%shard, "the shard's task has ended");
+            tracing::trace!(%shard, "the shard's task has exited");
         }
         if has_changed {
             self.lease.renew_soon();

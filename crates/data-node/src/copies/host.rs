@@ -89,7 +89,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
             round.add(shard, handle, Input::Finish);
         }
         if let Err(ended) = round.send().await {
-            tracing::error!(node = %self.parts.node, ?ended, "the tasks of some shards have ended");
+            tracing::error!(node = %self.parts.node, ?ended, "the tasks of some shards have exited");
         }
     }
 
@@ -100,7 +100,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
         }
         if let Err(ended) = round.send().await {
             // A task that has exited serves nothing anyway.
-            tracing::error!(node = %self.parts.node, ?ended, "the tasks of some shards have ended");
+            tracing::error!(node = %self.parts.node, ?ended, "the tasks of some shards have exited");
         }
     }
 
@@ -117,7 +117,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
             round.add(checkpoint.shard, handle, |done| Input::Checkpoint(position, done));
         }
         if let Err(ended) = round.send().await {
-            tracing::error!(node = %self.parts.node, ?ended, "the tasks of some shards have ended");
+            tracing::error!(node = %self.parts.node, ?ended, "the tasks of some shards have exited");
         }
     }
 
@@ -143,7 +143,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
     }
 
     async fn begin(&self, incarnation: Incarnation) {
-        tracing::info!(node = %self.parts.node, %incarnation, "a session begins");
+        tracing::info!(node = %self.parts.node, %incarnation, "session started");
     }
 
     async fn install(&self, update: &AssignmentUpdate) -> Result<(), HostError> {
@@ -163,7 +163,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
         for (shard, handle) in left.into_iter().filter_map(|shard| Some((shard, self.get(shard)?))) {
             round.add(shard, handle, Input::Unassigned);
         }
-        let ended = |shards| HostError(format!("the tasks of shards {shards:?} have ended"));
+        let ended = |shards| HostError(format!("the tasks of shards {shards:?} have exited"));
         round.send().await.map_err(ended)?;
         *unpoison(&self.assigned) = update.all.keys().copied().collect();
         Ok(())

@@ -60,7 +60,7 @@ impl Outcome<Position> {
             Reply::Written { position } => Self::Done { epoch: position.epoch, body: position },
             Reply::Refused(refusal) => refusal.into(),
             Reply::ReadAt { .. } => {
-                debug_assert!(false, "a write was answered as a read");
+                debug_assert!(false, "a write got the reply to a read");
                 Self::Unknown
             }
         }

@@ -170,7 +170,7 @@ impl CopyTask {
         // Without the store's task, requests that wait for the store would never complete. If the process is exiting, it drops
         // this task during the sleep, before the error is logged.
         tokio::time::sleep(TICK).await;
-        tracing::error!(shard = %self.shard, "the shard's store task has ended, and so does the shard's");
+        tracing::error!(shard = %self.shard, "the shard's store task has exited, stopping the shard's task");
     }
 
     fn take(&mut self, input: Input) {
@@ -297,7 +297,7 @@ impl CopyTask {
             self.update_lease();
         }
         if !matches!(event, Event::Tick) {
-            tracing::trace!(node = %self.parts.node, shard = %self.shard, ?event, "an event");
+            tracing::trace!(node = %self.parts.node, shard = %self.shard, ?event, "replica event");
         }
         let effects = self.replica.step(self.parts.clock.boot_ms(), event);
         self.carry_out(effects);
@@ -305,11 +305,11 @@ impl CopyTask {
 
     fn carry_out(&mut self, effects: Vec<Effect>) {
         for effect in effects {
-            tracing::trace!(node = %self.parts.node, shard = %self.shard, ?effect, "an effect");
+            tracing::trace!(node = %self.parts.node, shard = %self.shard, ?effect, "replica effect");
             match effect {
                 Effect::Store { op, action } => {
                     if self.actions.send((op, action)).is_err() {
-                        tracing::debug!(shard = %self.shard, "nothing is stored any more");
+                        tracing::debug!(shard = %self.shard, "dropped a store action because the store task has exited");
                     }
                 }
                 Effect::Send { call, to, request } => self.send(call, to, request),
@@ -335,10 +335,10 @@ impl CopyTask {
         let sending = async move {
             let answer = parts.messenger.message(&to, shard, &parts.node, request).await;
             if completions.send(Input::Answered(call, answer)).is_err() {
-                tracing::trace!(%shard, "an answer came after the shard's task ended");
+                tracing::trace!(%shard, "a response arrived after the shard's task exited");
             }
         };
-        self.parts.spawn.spawn("a message", Box::pin(sending));
+        self.parts.spawn.spawn("replication message", Box::pin(sending));
     }
 
     fn report(&mut self, report: ReportId, body: Report) {
@@ -349,7 +349,7 @@ impl CopyTask {
         let is_queued =
             is_sent && incarnation > Incarnation(0) && self.parts.reporter.send(incarnation, report.0, body);
         if !is_queued && self.completions.send(Input::Reported(report, ReportOutcome::Unknown)).is_err() {
-            tracing::trace!(shard = %self.shard, "the shard's task has ended");
+            tracing::trace!(shard = %self.shard, "the shard's task has exited");
         }
     }
 
@@ -360,11 +360,11 @@ impl CopyTask {
         match report.error.as_deref() {
             Some(SET_BACK) if is_new => tracing::error!(
                 %shard, ?position,
-                "the copy is older than the cluster remembers it, and does not serve: was the disk restored from a snapshot or a \
-                 backup? Another in-sync copy replaces it; if there is none, see `ruvector-cluster health`"
+                "the copy is behind the position that the cluster recorded, so it does not serve: was the disk restored from a \
+                 snapshot or a backup? Another in-sync copy replaces it; if there is none, see `ruvector-cluster health`"
             ),
             Some(PEER_AHEAD) if is_new => {
-                tracing::info!(%shard, ?position, "another copy has a longer log, and is to become primary");
+                tracing::info!(%shard, ?position, "another copy has a longer log, yielding the primary role to it");
             }
             Some(_) | None => return,
         }
@@ -376,7 +376,7 @@ impl CopyTask {
     fn answer<T>(&self, waiter: oneshot::Sender<T>, answer: T) {
         self.publish();
         if waiter.send(answer).is_err() {
-            tracing::trace!(shard = %self.shard, "the sender no longer waits for the answer");
+            tracing::trace!(shard = %self.shard, "the sender no longer waits for the response");
         }
     }
 

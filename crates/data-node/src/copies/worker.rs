@@ -75,7 +75,7 @@ pub(super) async fn run<S: CopyStore>(
         }
         let count = waiting.actions.len();
         let Carried { results, left } = store.carry_out(std::mem::take(&mut waiting.actions)).await;
-        assert_eq!(results.len() + left.len(), count, "each action was carried out or is left");
+        assert_eq!(results.len() + left.len(), count, "the store must execute or return each action");
         waiting.actions = left;
         if results.is_empty() {
             health.set_stuck(store.failing());
@@ -141,8 +141,10 @@ async fn open<S: CopyStore>(store: &S, health: &Health, done: &mpsc::UnboundedSe
             health.set_stuck(store.failing());
             continue;
         }
-        let found =
-            found.inspect_err(|error| tracing::error!(%error, "the copy can't be used")).ok().flatten();
+        let found = found
+            .inspect_err(|error| tracing::error!(%error, "cannot open the copy, treating it as lost"))
+            .ok()
+            .flatten();
         let is_taken = done.send(Input::Found(found)).is_ok();
         health.set_working(None);
         return is_taken;

@@ -182,7 +182,7 @@ impl HandlerHost {
         let (duty, mut tag) = (state.next_id(), state.last_id);
         let Some(shard) = state.shards.get_mut(&id) else { return };
         if shard.becomes_overdue(now, Duration::from_millis(self.options.cancel_ms)) {
-            tracing::warn!(node = %self.node, shard = %id, "a cancelled duty does not end: nothing else is done for the shard");
+            tracing::warn!(node = %self.node, shard = %id, "a cancelled handler task has not exited, and blocks the shard's other tasks");
         }
         let is_still_in_force = match (&shard.in_force, &in_force) {
             (Some(now), Some(then)) => Arc::ptr_eq(now, then),
@@ -234,7 +234,7 @@ impl HandlerHost {
         let future = async move {
             let result = host.carry_out(kind, &duty, &progress).await;
             if let Some(Err(error)) = &result {
-                tracing::warn!(node = %host.node, shard = %id, duty = ?kind, %error, "a duty failed");
+                tracing::warn!(node = %host.node, shard = %id, duty = ?kind, %error, "a handler task failed");
             }
             let now = Instant::now();
             if let Some(shard) = host.state().shards.get_mut(&id) {

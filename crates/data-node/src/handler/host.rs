@@ -71,7 +71,7 @@ impl HandlerHost {
                 Ok(()) => self.lease.renew_soon(),
                 Err(error) => {
                     // This is not a temporary disk fault. Log it, and retry at the maximum interval.
-                    tracing::error!(node = %self.node, %shard, %error, "an assignment could not be put in force");
+                    tracing::error!(node = %self.node, %shard, %error, "cannot install the assignment");
                     let failing = Failing::new(CopyFault::Store, error.0);
                     let retry_at = now + Duration::from_millis(self.options.max_retry_ms);
                     if let Some(shard) = self.state().shards.get_mut(&shard) {
@@ -200,7 +200,7 @@ impl ShardHost for HandlerHost {
 
     async fn reported(&self, tag: u64, report: &Report, result: &ReportResult) {
         if !result.accepted {
-            tracing::debug!(node = %self.node, shard = %report.shard, code = ?result.code, "a report was refused");
+            tracing::debug!(node = %self.node, shard = %report.shard, code = ?result.code, "the control nodes rejected a report");
         }
         self.note_answered(tag, report);
         self.reconcile(report.shard);

@@ -107,13 +107,13 @@ impl<S: ShardStore> Kept<S> {
 #[derive(thiserror::Error)]
 pub enum CopyError {
     /// There is no copy.
-    #[error("the shard has no copy here")]
+    #[error("this node has no copy of the shard")]
     Missing,
     /// Its files are damaged.
     #[error("the shard's copy is damaged: {0}")]
     Damaged(String),
     /// The system returned an error.
-    #[error("the shard's files can't be written or read")]
+    #[error("cannot read or write the shard's files")]
     Io(#[from] io::Error),
 }
 

@@ -88,7 +88,7 @@ impl Entry {
         let value = match &self.held {
             Held::Fresh(value) => value.clone(),
             Held::InDatabase => {
-                get(key)?.ok_or_else(|| format!("the database's row of {key:?} is missing"))?
+                get(key)?.ok_or_else(|| format!("the row of {key:?} is missing from the database"))?
             }
             Held::Tombstone => return Ok(None),
         };

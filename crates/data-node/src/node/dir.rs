@@ -83,10 +83,10 @@ pub enum DataDirError {
         error: io::Error,
     },
     /// Another process uses it.
-    #[error("{0} is in use by another process: stop that one, or give this node its own data directory")]
+    #[error("{0} is in use by another process: stop that process, or give this node its own data directory")]
     Locked(PathBuf),
     /// Its identity file is corrupt.
-    #[error("{path} is damaged ({why}): restore it, or start with an empty data directory as another store")]
+    #[error("{path} is damaged ({why}): restore the file, or start the node with an empty data directory")]
     Damaged {
         /// The damaged file.
         path: PathBuf,
@@ -94,7 +94,7 @@ pub enum DataDirError {
         why: String,
     },
     /// A newer build created it.
-    #[error("{0} has format {1}, newer than this build understands: use the newer build")]
+    #[error("{0} has format version {1}, which this build does not support: use a newer build")]
     Newer(PathBuf, u32),
     /// It belongs to another node.
     #[error("{path} belongs to node {held}, not to {asked}: check the node's name and its data directory")]
@@ -108,7 +108,7 @@ pub enum DataDirError {
     },
     /// Its databases have another layout.
     #[error(
-        "{path} holds {held}, not {asked}: start the node with the options that it had, or give it another data directory"
+        "{path} holds {held}, not {asked}: start the node with its original options, or give it another data directory"
     )]
     OtherLayout {
         /// The directory.
@@ -131,7 +131,7 @@ impl DataDir {
         match fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700)) {
             // The volume belongs to another user, as it does when Kubernetes mounts it with `fsGroup`.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                tracing::warn!(path = %path.display(), %error, "others may read the data directory: it is not this user's");
+                tracing::warn!(path = %path.display(), %error, "cannot restrict the data directory's permissions because another user owns it; other users may be able to read it");
             }
             set => set.map_err(io)?,
         }

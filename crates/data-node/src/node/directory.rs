@@ -49,14 +49,14 @@ impl<S: ShardStore> NodeStore for Directory<S> {
     async fn shards(&self) -> Result<Vec<ShardId>, HostError> {
         let dir = self.dir.clone();
         let found = spawn_blocking(move || dir.shards()).await.map_err(failed)?;
-        let unread = |error| HostError(format!("the shards' directory can't be read: {error}"));
+        let unread = |error| HostError(format!("cannot list the shards in the data directory: {error}"));
         Ok(found.map_err(unread)?.into_iter().map(ShardId).collect())
     }
 
     async fn open(&self, shard: ShardId) -> Result<Self::Copy, HostError> {
         let (path, options) = (self.dir.shard(shard.0), self.options.clone());
         let opened = spawn_blocking(move || Kept::open(path, options)).await;
-        Ok(Blocking::new(opened.map_err(|error| HostError(format!("opening shard {shard}: {error}")))?))
+        Ok(Blocking::new(opened.map_err(|error| HostError(format!("cannot open shard {shard}: {error}")))?))
     }
 
     fn generation(&self) -> u64 {
@@ -82,7 +82,7 @@ impl<S: ShardStore> NodeStore for Directory<S> {
     async fn save_age(&self, age: DiskAge) -> Result<(), HostError> {
         let dir = self.dir.clone();
         let saved = spawn_blocking(move || dir.save_age(age)).await.map_err(failed)?;
-        saved.map_err(|error| HostError(format!("the node's incarnation can't be stored: {error}")))
+        saved.map_err(|error| HostError(format!("cannot persist the node's incarnation: {error}")))
     }
 
     fn free_bytes(&self) -> Option<u64> {
@@ -104,7 +104,7 @@ pub async fn keep_generation(dir: &Arc<DataDir>, generation: u64) -> Result<(), 
         let Err(error) = saved else { return Ok(()) };
         if !std::mem::replace(&mut is_logged, true) {
             let beside = dir.shard(0);
-            tracing::error!(beside = %beside.display(), %error, "the cluster's generation can't be kept, and nothing is done under it: look after this disk");
+            tracing::error!(beside = %beside.display(), %error, "cannot persist the cluster's generation, retrying; the node serves nothing in the new generation until then: check the disk");
         }
         tokio::time::sleep(Duration::from_millis(waits.next_ms())).await;
     }
@@ -117,7 +117,7 @@ pub async fn keep_generation(dir: &Arc<DataDir>, generation: u64) -> Result<(), 
 pub async fn keep_cluster_id(dir: &Arc<DataDir>, cluster_id: &str) -> Result<(), HostError> {
     let (dir, id) = (dir.clone(), cluster_id.to_owned());
     let saved = spawn_blocking(move || dir.save_cluster_id(&id)).await.map_err(failed)?;
-    saved.map_err(|error| HostError(format!("the cluster's id can't be stored: {error}")))
+    saved.map_err(|error| HostError(format!("cannot persist the cluster id: {error}")))
 }
 
 fn failed(error: impl std::fmt::Display) -> HostError {
@@ -161,7 +161,7 @@ fn logged<S: ShardStore, T>(shard: ShardId, store: &Kept<S>, read: Result<T, Sto
     match read {
         Ok(found) => {
             if let Some(times) = store.unreadable.passed() {
-                tracing::info!(%shard, times, "the shard can be read again");
+                tracing::info!(%shard, times, "reads of the shard succeed again");
             }
             Some(found)
         }
@@ -170,7 +170,7 @@ fn logged<S: ShardStore, T>(shard: ShardId, store: &Kept<S>, read: Result<T, Sto
         Err(error) => {
             // Requests are retried many times a second, so this is logged at a limited rate.
             if let Some(times) = store.unreadable.came(SystemClock.boot_ms()) {
-                tracing::error!(%shard, error = with_causes(&error), times, "a read or a search of the shard failed");
+                tracing::error!(%shard, error = with_causes(&error), times, "a read or search of the shard failed");
             }
             None
         }

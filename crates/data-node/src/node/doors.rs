@@ -40,7 +40,7 @@ impl Doors {
         self.closing.cancel();
         let closed_at = *self.closed_at.get_or_init(Instant::now);
         if timeout_at(closed_at + CLOSE_WAIT, self.served.cancelled()).await.is_err() {
-            tracing::warn!("some requests were not finished in time");
+            tracing::warn!("shutdown timed out waiting for requests in flight");
         }
     }
 }
@@ -80,6 +80,6 @@ pub(super) async fn serve(
 /// Waits for `writes`, with a timeout.
 pub(super) async fn finish(writes: impl Future<Output = ()>) {
     if timeout(FINISH_WAIT, writes).await.is_err() {
-        tracing::warn!("some writes are left: their outcome is unknown");
+        tracing::warn!("shutdown timed out waiting for writes in flight; their outcome is unknown");
     }
 }

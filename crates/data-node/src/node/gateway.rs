@@ -238,7 +238,7 @@ impl<S: ShardStore> Gateway<S> {
         attempts.seen = held.as_ref().map(|map| map.revision);
         let known = held.and_then(|map| map::shard_of(&map, shard).map(|row| row.epoch)).unwrap_or_default();
         if let Some(older) = client_epoch.filter(|epoch| *epoch < known) {
-            tracing::debug!(%shard, %older, %known, "a client's epoch is older");
+            tracing::debug!(%shard, %older, %known, "rejected a request with a stale epoch");
             return Err(GatewayError::StaleEpoch(known));
         }
         let hint = attempts.hint.take().filter(|hint| hint.epoch >= known);
@@ -269,7 +269,9 @@ impl<S: ShardStore> Gateway<S> {
                 return Ok(map.num_shards);
             }
             if attempts.is_over() {
-                return Err(GatewayError::Unavailable("no shard map could be read yet".to_owned()));
+                return Err(GatewayError::Unavailable(
+                    "this node has not received the shard map from a control node yet".to_owned(),
+                ));
             }
             self.router.newer_than(None, attempts.left_ms()).await;
         }
@@ -277,7 +279,7 @@ impl<S: ShardStore> Gateway<S> {
 }
 
 fn unavailable(shard: ShardId) -> GatewayError {
-    GatewayError::Unavailable(format!("no primary of shard {shard} answered within {HOLD_MS} ms"))
+    GatewayError::Unavailable(format!("no primary of shard {shard} responded within {HOLD_MS} ms"))
 }
 
 #[cfg(test)]

@@ -125,7 +125,7 @@ impl<S: ShardStore> Kept<S> {
             Slot::Damaged(why) => Err(StoreError::Damaged(why.clone())),
             Slot::Unopened(why) => Err(io::Error::other(why.detail()).into()),
             Slot::Open(copy) if copy.is_lost() => {
-                Err(StoreError::Damaged("an earlier action failed".to_owned()))
+                Err(StoreError::Damaged("an earlier write to its database failed".to_owned()))
             }
             Slot::Open(copy) => Ok(copy.clone()),
         }
@@ -191,7 +191,7 @@ impl<S: ShardStore> Kept<S> {
         }
         if let Err(error) = moved {
             let (dir, error) = (self.dir.display(), with_causes(&error));
-            tracing::warn!(%dir, error, "the space of deleted rows can't be freed for now");
+            tracing::warn!(%dir, error, "compaction failed, so deleted rows still use disk space; retrying later");
         }
         Ok(true)
     }
@@ -319,7 +319,7 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
                         break;
                     }
                     None => {
-                        tracing::error!(dir = %self.dir.display(), %error, "the copy is damaged, and counts as lost");
+                        tracing::error!(dir = %self.dir.display(), %error, "the copy is damaged and will be reported as lost");
                         results.extend(vec![StoreResult::Failed; group.len()]);
                     }
                 },

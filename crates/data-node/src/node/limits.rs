@@ -105,7 +105,7 @@ impl Limits {
             reads: Places::new(HELD_REQUESTS, "reads"),
             writes: Places::new(HELD_REQUESTS, "writes"),
             keys: Places::new(HELD_KEYS as usize, "writes"),
-            passed_on: Places::new(HELD_REQUESTS, "requests of other nodes"),
+            passed_on: Places::new(HELD_REQUESTS, "forwarded requests"),
             rooms: Rooms::default(),
         }
     }

@@ -22,7 +22,7 @@ impl<S: ShardStore> DataNode<S> {
         let mut scrape = Scrape::new("data", inner.for_agent.dir.space());
         scrape.gauge(
             "node_has_lease",
-            "1 while this data node may serve as a primary",
+            "1 while this data node holds a valid lease",
             inner.lease.runs().into(),
         );
         let fails =
@@ -35,19 +35,19 @@ impl<S: ShardStore> DataNode<S> {
         scrape.gauges("node_copies", "Copies on this data node, by state", ["state"], counts);
         scrape.gauge(
             "node_vectors",
-            "Vectors in these copies",
+            "Vectors in this data node's copies",
             held.iter().map(|copy| copy.size.vectors).sum(),
         );
         scrape.gauge(
             "node_stored_bytes",
-            "Size of these copies",
+            "Size of this data node's copies",
             held.iter().map(|copy| copy.size.bytes).sum(),
         );
         let unreachable = trouble.unreachable.len() as u64;
         scrape.gauge("node_unreachable_peers", "Data nodes that this one can't reach", unreachable);
         let help = "Time from a client's write to its acknowledgement";
         scrape.add("node_write_duration_seconds", help, inner.write_seconds.clone());
-        let help = "Time of one sync of a copy's journal";
+        let help = "Duration of one fsync of a copy's journal";
         scrape.add("node_sync_duration_seconds", help, Histogram::clone(&JOURNAL_SYNCS));
         response(request, scrape.text() + "# EOF\n")
     }

@@ -127,7 +127,9 @@ impl<S: ShardStore> DataNode<S> {
         let (node_id, reached, doors) = (config.node_id.clone(), Reached::default(), Doors::default());
         let gateway =
             Gateway::new(node_id.clone(), router.clone(), copies.clone(), for_clients, doors.clone());
-        let no_threads = |error| NodeError::Copies(HostError(format!("no threads to read them: {error}")));
+        let no_threads = |error| {
+            NodeError::Copies(HostError(format!("cannot start the read and search threads: {error}")))
+        };
         let gateway = gateway.map_err(no_threads)?;
         let for_agent = Arc::new(NodeHost {
             dir,

@@ -17,13 +17,13 @@ pub(super) enum Cause {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
     /// Neither the request nor its response has made progress for too long.
-    #[error("nothing has moved for too long")]
+    #[error("the request timed out")]
     Idle,
     /// A different node responds at the address.
-    #[error("another node answers at its address")]
+    #[error("a different node responds at this address")]
     Misdirected,
     /// The databases of the two nodes hold different kinds of values.
-    #[error("it holds {theirs}, and others {ours}: start it with their options")]
+    #[error("it holds {theirs}, but other nodes hold {ours}: start it with the same options as the others")]
     OtherLayout {
         /// The layout of the other node's databases.
         theirs: String,
@@ -36,12 +36,12 @@ pub(super) enum Cause {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerError {
     /// The node was not reached: nothing was done.
-    #[error("not reached")]
+    #[error("the node is unreachable")]
     NotReached(#[source] Cause),
     /// The node was reached, or may have been: the call may have taken effect.
-    #[error("no answer")]
+    #[error("the node did not respond")]
     NoAnswer(#[source] Cause),
     /// The node responded with an error status.
-    #[error("answered with {0}")]
+    #[error("the node responded with {0}")]
     Status(StatusCode),
 }

@@ -147,9 +147,11 @@ impl Peers {
         let (control, _) = self.cluster.get()?;
         let call = Call::get(format!("/v1/nodes/{node}")).query("consistency", "stale");
         let read = control.send(&call.within(LOOK_UP_TIMEOUT_MS, LOOK_UP_TIMEOUT_MS)).await;
-        read.inspect_err(|error| tracing::debug!(%node, %error, "the node could not be looked up"))
-            .ok()
-            .map(|answered| answered.body)
+        read.inspect_err(
+            |error| tracing::debug!(%node, %error, "cannot look up the data node in the control cluster"),
+        )
+        .ok()
+        .map(|answered| answered.body)
     }
 
     /// Returns a clone with a separate connection pool.
@@ -359,7 +361,7 @@ impl Messenger for Peers {
         let answer = self.post(&to.node, &to.addr, &path, &message, timeouts).await;
         answer
             .inspect_err(|error: &PeerError| {
-                tracing::debug!(%shard, to = %to.node, %error, "a message came to nothing");
+                tracing::debug!(%shard, to = %to.node, %error, "a replication message failed");
             })
             .ok()
     }

@@ -111,10 +111,10 @@ pub(super) async fn check_others(
 fn detail(error: &PeerError) -> String {
     match error {
         PeerError::NotReached(cause @ Cause::OtherLayout { .. }) => cause.to_string(),
-        PeerError::NotReached(Cause::Misdirected) => "another node answers there".to_owned(),
-        PeerError::NotReached(_) => "no connection".to_owned(),
-        PeerError::NoAnswer(_) => "no answer".to_owned(),
-        PeerError::Status(status) => format!("something answers {status} there"),
+        PeerError::NotReached(Cause::Misdirected) => "a different node responds at this address".to_owned(),
+        PeerError::NotReached(_) => "cannot connect".to_owned(),
+        PeerError::NoAnswer(_) => "no response".to_owned(),
+        PeerError::Status(status) => format!("the server at this address responds with {status}"),
     }
 }
 

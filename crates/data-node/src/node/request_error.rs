@@ -13,19 +13,19 @@ use crate::replica::Key;
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GatewayError {
     /// The request names an older epoch than the shard's, which this variant carries.
-    #[error("the shard's epoch is {0}")]
+    #[error("the request's epoch is stale: the shard's epoch is {0}")]
     StaleEpoch(Epoch),
     /// No primary responded in time. Nothing was done, except that a batch may be partly written.
     #[error("{0}")]
     Unavailable(String),
     /// Some writes may or may not take effect.
-    #[error("the outcome of some writes is unknown; they may be repeated")]
+    #[error("the outcome of some writes is unknown; you can retry them")]
     Unknown,
 }
 
 /// The error for a request that was meant for another node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is data node {node} of {}, and the request names another: read the map again", .cluster.as_deref().map_or("no cluster yet".to_owned(), |id| format!("cluster {id}")))]
+#[error("this is data node {node} of {}, but the request is addressed to another node or cluster: reload the shard map", .cluster.as_deref().map_or("no cluster yet".to_owned(), |id| format!("cluster {id}")))]
 pub struct Misdirected {
     /// The node that got the request.
     pub node: NodeId,
@@ -55,7 +55,7 @@ pub enum RequestError {
     #[error("the body did not arrive within {0} s; nothing was done")]
     TooSlow(u64),
     /// The connection ended before the body did: 400.
-    #[error("the body broke off; nothing was done")]
+    #[error("the connection closed before the body was complete; nothing was done")]
     BrokenOff,
     /// The body can't be decoded: 400, or 413 if it expands beyond the limit.
     #[error("{0}; nothing was done")]

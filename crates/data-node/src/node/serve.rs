@@ -24,7 +24,7 @@ impl<S: ShardStore> Inner<S> {
         match self.handle(sender, path, body).await {
             Ok(json) => respond(StatusCode::OK, "application/json", json),
             Err(BadRequest { status, why }) => {
-                tracing::debug!(path, why, "another node's request can't be handled");
+                tracing::debug!(path, why, "rejected a request from another data node");
                 respond(status, "text/plain; charset=utf-8", why.into_bytes())
             }
         }
@@ -36,7 +36,7 @@ impl<S: ShardStore> Inner<S> {
         path: &str,
         body: &[u8],
     ) -> Result<Vec<u8>, BadRequest> {
-        let unknown = || BadRequest { status: StatusCode::NOT_FOUND, why: format!("no {path} here") };
+        let unknown = || BadRequest { status: StatusCode::NOT_FOUND, why: format!("unknown path {path}") };
         let rest = path.trim_start_matches('/');
         let rest = rest.strip_prefix(PEER_PATH.trim_start_matches('/')).unwrap_or(rest);
         let words: Vec<&str> = rest.split('/').filter(|word| !word.is_empty()).collect();
@@ -85,15 +85,20 @@ impl<S: ShardStore> Inner<S> {
         if theirs.is_none_or(|theirs| theirs == self.peers.layout_hash()) {
             return Ok(());
         }
-        let why = format!("this node holds {}, and the one that asks something else", self.peers.layout());
+        let why = format!(
+            "this node holds {}, but the sender is configured for different data",
+            self.peers.layout()
+        );
         Err(BadRequest { status: StatusCode::MISDIRECTED_REQUEST, why })
     }
 
     /// Builds the error for a request that is addressed to another node.
     fn misdirected(&self, cluster: &str, node: &str) -> BadRequest {
         let own = self.peers.cluster().map_or("no cluster yet".to_owned(), |own| format!("cluster {own}"));
-        let why =
-            format!("this is data node {} of {own}, and the call is for {node} of {cluster}", self.node_id);
+        let why = format!(
+            "this is data node {} of {own}, but the request is addressed to {node} of cluster {cluster}",
+            self.node_id
+        );
         BadRequest { status: StatusCode::MISDIRECTED_REQUEST, why }
     }
 }
@@ -103,7 +108,7 @@ fn check_sender(sender: Option<&Identity>, named: &NodeId) -> Result<(), BadRequ
     match sender {
         Some(Identity::Node(name)) if name != named.as_str() => {
             let why =
-                format!("the message names {named} as its sender, and the certificate is that of {name}");
+                format!("the message names {named} as its sender, but the certificate belongs to {name}");
             tracing::warn!(target: "audit", who = format!("node:{name}"), why, "refused");
             Err(BadRequest { status: StatusCode::FORBIDDEN, why })
         }

@@ -36,7 +36,7 @@ impl<'de> Deserialize<'de> for Digest {
         let text = String::deserialize(deserializer)?;
         let digits = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let parsed = u64::from_str_radix(&text, 16).ok().filter(|_| digits);
-        parsed.map(Self).ok_or_else(|| D::Error::custom("a digest has 16 hexadecimal digits"))
+        parsed.map(Self).ok_or_else(|| D::Error::custom("a digest must have 16 hexadecimal digits"))
     }
 }
 

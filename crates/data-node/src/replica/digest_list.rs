@@ -21,7 +21,7 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(
     let Some(text) = Option::<String>::deserialize(deserializer)? else { return Ok(None) };
     let bytes = STANDARD.decode(text).map_err(D::Error::custom)?;
     let (digests, []) = bytes.as_chunks::<8>() else {
-        return Err(D::Error::custom("digests have 8 bytes each"));
+        return Err(D::Error::custom("the length of a digest list must be a multiple of 8 bytes"));
     };
     Ok(Some(digests.iter().map(|bytes| Digest(u64::from_le_bytes(*bytes))).collect()))
 }

@@ -80,7 +80,7 @@ pub enum StoreResult {
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// There is no copy.
-    #[error("the shard has no copy here")]
+    #[error("this node has no copy of the shard")]
     Missing,
     /// The copy's files are damaged or can't be read or written.
     #[error("the shard's copy is damaged: {0}")]
@@ -89,7 +89,7 @@ pub enum StoreError {
     #[error("the disk is full")]
     Full,
     /// The system or the database returned an error.
-    #[error("the shard's copy can't be reached")]
+    #[error("cannot read or write the shard's files")]
     Unreachable(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 

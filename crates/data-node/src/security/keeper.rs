@@ -109,7 +109,7 @@ impl Keeper {
         let fault = saved.and(own).and(access).err().map(|error| error.to_string());
         let is_reported = fault == self.fault && !has_changed;
         if let Some(error) = fault.as_ref().filter(|_| fault != self.fault) {
-            tracing::error!(node = %self.node, error, "the last good security files stay in use");
+            tracing::error!(node = %self.node, error, "cannot read or save a security file; the last valid version stays in use");
         }
         self.fault = fault;
         match updated.inspect_err(|failure| self.log(failure)) {
@@ -132,7 +132,7 @@ impl Keeper {
         }
         if let Some(times) = self.failures.1.came(SystemClock.boot_ms()) {
             let access = self.config.access.as_ref().map(|path| path.display().to_string());
-            tracing::warn!(node = %self.node, access, %error, times, "no certificate or roster was received, trying again");
+            tracing::warn!(node = %self.node, access, %error, times, "cannot fetch the certificate or the roster of tokens and keys, retrying");
         }
     }
 
@@ -188,7 +188,7 @@ impl Keeper {
         let offered = Credentials::of_node(&key, &issued)?;
         if is_due(&offered) {
             self.renew_after_ms = SystemClock.boot_ms() + RENEW_AGAIN_MS;
-            tracing::warn!(node = %self.node, "a new certificate is due for renewal at once: set the clock of this node or of the leader");
+            tracing::warn!(node = %self.node, "the new certificate is already due for renewal: correct the clock of this node or of the leader");
         }
         if offered.validity().is_some_and(|it| (it.from_ms..=it.until_ms).contains(&now_ms())) {
             self.install(key, issued)?;
@@ -254,7 +254,7 @@ impl Keeper {
         };
         if self.stored.current.as_ref().is_some_and(|(_, held)| is_older_than(held)) {
             let why = format!(
-                "the leader has an older CA than this node: give all control nodes the present security directory. If that is lost, \
+                "the leader has an older CA than this node: give all control nodes the current security directory. If that is lost, \
                  stop this node, delete its security.json, run `ruvector-cluster nodes rekey {}`, and start it with a join token",
                 self.node
             );
@@ -265,7 +265,7 @@ impl Keeper {
 
     fn install(&mut self, key: NodeKey, issued: Issued) -> Result<(), SecurityError> {
         self.credentials.install(&key, &issued)?;
-        tracing::info!(node = %self.node, ca = %issued.stage, "a new certificate is in use");
+        tracing::info!(node = %self.node, ca = %issued.stage, "installed a new certificate");
         (self.stored.current, self.stored.next_key, self.is_unsaved) = (Some((key, issued)), None, true);
         self.extra_ca_pem = None;
         Ok(())

@@ -37,9 +37,10 @@ impl Stored {
         match serde_json::from_str::<Self>(&files::read_private(&path)?) {
             Ok(stored) if stored.format == FORMAT => Ok(Self { path, ..stored }),
             // serde's error could quote the key.
-            Ok(_) | Err(_) => {
-                Err(SecurityError::of_file(&path, format!("is damaged, or of a newer version: {REMEDY}")))
-            }
+            Ok(_) | Err(_) => Err(SecurityError::of_file(
+                &path,
+                format!("is damaged, or was written by a newer version: {REMEDY}"),
+            )),
         }
     }
 
@@ -63,8 +64,8 @@ impl Stored {
             Some((_, issued)) if issued.trust != access.trust => Err(SecurityError::of_file(
                 path,
                 format!(
-                    "is of another cluster (trust {}) than this node (trust {}): give the node's own access file, or delete {} to \
-                     join anew",
+                    "belongs to another cluster (trust {}) than this node (trust {}): use this node's own access file, or delete {} to \
+                     join the other cluster",
                     access.trust,
                     issued.trust,
                     self.path.display()

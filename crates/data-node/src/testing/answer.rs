@@ -47,7 +47,7 @@ impl Query {
     }
 
     pub(super) fn number(&self, name: &str) -> Result<Option<u64>, Refusal> {
-        let malformed = |text: &str| Refusal::new(400, "malformed", format!("{name}={text} is no number"));
+        let malformed = |text: &str| Refusal::new(400, "malformed", format!("{name}={text} is not a number"));
         self.get(name).map(|text| text.parse().map_err(|_| malformed(text))).transpose()
     }
 }
@@ -85,11 +85,11 @@ fn read<T: DeserializeOwned>(body: &Bytes) -> Result<T, Refusal> {
 }
 
 fn parsed<T: std::str::FromStr>(text: &str) -> Result<T, Refusal> {
-    text.parse().map_err(|_| Refusal::new(404, "not_found", format!("there is no {text}")))
+    text.parse().map_err(|_| Refusal::new(404, "not_found", format!("{text} is not a valid id")))
 }
 
 fn there<T>(found: Option<T>) -> Result<T, Refusal> {
-    found.ok_or_else(|| Refusal::new(404, "not_found", "there is none of that name"))
+    found.ok_or_else(|| Refusal::new(404, "not_found", "no resource has this id"))
 }
 
 #[async_trait]
@@ -110,13 +110,15 @@ impl Exchange for Coordinator {
             Some(true) | None => Some(self.answered(&request, key).await),
         };
         if loses.is_some() {
-            return Err(ExchangeError("lost, as the test wants it".to_owned()));
+            return Err(ExchangeError("injected fault: the request or response was dropped".to_owned()));
         }
         // The `silent` fault may have been set while a long poll was waiting.
         if self.inner.faults.borrow().silent {
             self.pass(&request.path).await?;
         }
-        let answer = answer.unwrap_or_else(|| Err(Refusal::new(500, "internal", "there is no answer")));
+        let answer = answer.unwrap_or_else(|| {
+            Err(Refusal::new(500, "internal", "the mock coordinator produced no response"))
+        });
         let revision = self.rows().revision;
         let response = match answer {
             Ok(answer) => respond(answer, revision),
@@ -147,7 +149,7 @@ impl Coordinator {
         if faults.borrow_and_update().silent {
             // The client either times out first or sees the connection break.
             drop(faults.wait_for(|faults| !faults.silent).await);
-            return Err(ExchangeError("silence, as the test wants it".to_owned()));
+            return Err(ExchangeError("injected fault: the coordinator does not respond".to_owned()));
         }
         let mut loses = None;
         self.inner.faults.send_if_modified(|faults| {
@@ -160,7 +162,7 @@ impl Coordinator {
     /// Handles a request. A write that is retried with the same idempotency key gets the original response, even an error.
     async fn answered(&self, request: &Request, key: Option<&str>) -> Result<Answer, Refusal> {
         if self.inner.faults.borrow().unavailable {
-            return Err(Refusal::new(503, "no_leader", "as the test wants it"));
+            return Err(Refusal::new(503, "no_leader", "injected fault: the coordinator is unavailable"));
         }
         let Some(key) = key.filter(|_| request.method != Method::GET) else {
             return self.route(request).await;
@@ -169,7 +171,11 @@ impl Coordinator {
         let before = self.rows().answered.get(key).cloned();
         if let Some(before) = before {
             if before.request != repeated {
-                return Err(Refusal::new(422, "invalid", "the key was used for another request"));
+                return Err(Refusal::new(
+                    422,
+                    "invalid",
+                    "the idempotency key was already used for a different request",
+                ));
             }
             return Ok(Answer { status: before.status, kind: "application/json", body: whole(before.body) });
         }
@@ -214,7 +220,7 @@ impl Coordinator {
             _ => Err(Refusal::new(
                 404,
                 "not_found",
-                format!("{} {} is not answered here", request.method, request.path),
+                format!("{} {} is not implemented by the mock coordinator", request.method, request.path),
             )),
         }
     }
@@ -237,7 +243,11 @@ impl Coordinator {
                 let results = self.change(|rows| rows.report_all(node, &request))?;
                 json(200, &ReportsResponse { revision: self.rows().revision, results })
             }
-            _ => Err(Refusal::new(404, "not_found", format!("{} is not answered here", request.path))),
+            _ => Err(Refusal::new(
+                404,
+                "not_found",
+                format!("{} is not implemented by the mock coordinator", request.path),
+            )),
         }
     }
 
@@ -261,7 +271,11 @@ impl Coordinator {
                 self.change(|rows| rows.cancel(id))?;
                 json(202, &there(self.migration(id))?)
             }
-            _ => Err(Refusal::new(404, "not_found", format!("{} is not answered here", request.path))),
+            _ => Err(Refusal::new(
+                404,
+                "not_found",
+                format!("{} is not implemented by the mock coordinator", request.path),
+            )),
         }
     }
 }

@@ -21,7 +21,7 @@ impl Rows {
         let before = self.nodes.get(node).cloned();
         let replaced = before.as_ref().is_some_and(|row| row.registration.store_id != registration.store_id);
         if replaced && before.as_ref().is_some_and(|row| !row.down && Instant::now() < row.lease_until) {
-            let detail = format!("the lease of {node}'s other store has not run out");
+            let detail = format!("{node} is registered with another store, whose lease has not expired");
             return Err(Refusal::new(409, "node_alive", detail));
         }
         let sole =

@@ -24,7 +24,7 @@ impl Rows {
         };
         let primary = self.migratable(shard, &row)?;
         if !self.is_alive(to) {
-            return invalid(format!("{to} is unknown, or down"));
+            return invalid(format!("{to} is unknown or down"));
         }
         let from_primary = from.is_none_or(|from| *from == primary);
         if from_primary && *to != primary && row.is_in_sync(to) {
@@ -36,7 +36,7 @@ impl Rows {
         }
         let readmits = from.is_none() && row.learners.contains(to);
         if !readmits && (Self::holds(&row, to) || row.retiring.iter().any(|(copy, _)| copy == to)) {
-            return invalid(format!("{to} has a copy of shard {shard} already"));
+            return invalid(format!("{to} already has a copy of shard {shard}"));
         }
         let from = if readmits { None } else { Some(from.unwrap_or(&primary)) };
         if let Some(from) = from.filter(|from| !Self::holds(&row, from)) {
@@ -56,7 +56,7 @@ impl Rows {
         let mut row = self.row(shard)?;
         let primary = self.migratable(shard, &row)?;
         if *from == primary || !Self::holds(&row, from) {
-            return invalid(format!("{from} is no replica or learner copy of shard {shard}"));
+            return invalid(format!("{from} holds no replica or learner copy of shard {shard}"));
         }
         let id = self.new_migration(shard, &mut row, MigrationKind::Remove, Some(from.clone()), None);
         if let Some(migration) = self.migration(id).cloned() {
@@ -69,12 +69,12 @@ impl Rows {
     /// Returns the shard's primary, or an error if the shard can't be migrated now.
     fn migratable(&self, shard: ShardId, row: &ShardRow) -> Result<NodeId, Refusal> {
         if let Some(id) = row.migration {
-            let detail = format!("shard {shard} has migration {id} already");
+            let detail = format!("shard {shard} already has the active migration {id}");
             return Err(Refusal::new(409, "already_migrating", detail));
         }
         match row.primary.clone().filter(|_| !row.founding && !row.lost) {
             Some(primary) => Ok(primary),
-            None => invalid(format!("shard {shard} has no opened primary")),
+            None => invalid(format!("shard {shard} is not initialized, or has no primary")),
         }
     }
 
@@ -199,9 +199,11 @@ impl Rows {
                 self.put(shard, row);
                 Ok(())
             }
-            Phase::HandingOver | Phase::Done => {
-                Err(Refusal::new(409, "too_late", format!("migration {id} hands over, or is done")))
-            }
+            Phase::HandingOver | Phase::Done => Err(Refusal::new(
+                409,
+                "too_late",
+                format!("migration {id} is already handing over or has finished"),
+            )),
             Phase::Aborted => Ok(()),
         }
     }

@@ -106,7 +106,7 @@ impl Rows {
         let missing = || Refusal::new(404, "not_found", format!("there is no node {node}"));
         let incarnation = self.nodes.get(node).ok_or_else(missing)?.incarnation;
         if since.is_some_and(|since| since < self.compacted) {
-            return Err(Refusal::new(410, "compacted", "that is too long ago"));
+            return Err(Refusal::new(410, "compacted", "the requested revision has been compacted"));
         }
         let (mut assignments, mut removed) = (Vec::new(), Vec::new());
         for (shard, (held, at)) in self.histories.get(node).iter().flat_map(|history| &history.0) {

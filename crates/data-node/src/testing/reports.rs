@@ -24,7 +24,7 @@ impl Rows {
             let outcome = if is_current {
                 self.report(node, report)
             } else {
-                refused("stale_incarnation", "of an older run")
+                refused("stale_incarnation", "the report is from an older incarnation")
             };
             let result = ReportResult {
                 accepted: outcome.is_ok(),
@@ -84,9 +84,11 @@ impl Rows {
     fn migration_of(&self, row: &ShardRow, report: &Report) -> Result<MigrationRow, Refusal> {
         let named = self.active(row).filter(|migration| report.migration == Some(migration.id));
         match named {
-            Some(migration) if migration.epoch != report.epoch => refused("stale_epoch", "of another epoch"),
+            Some(migration) if migration.epoch != report.epoch => {
+                refused("stale_epoch", "the report's epoch is not the migration's")
+            }
             Some(migration) if report.phase == Some(migration.phase) => Ok(migration),
-            _ => refused("stale_phase", "the migration is in another phase, or ended"),
+            _ => refused("stale_phase", "the migration is in another phase or has ended"),
         }
     }
 
@@ -101,7 +103,7 @@ impl Rows {
             self.migration_of(row, report)?;
         }
         if !row.leads(node) || row.lost {
-            return refused("conflict", "the node does not lead the shard");
+            return refused("conflict", "the node is not the shard's primary");
         }
         if proposal.if_version != row.version {
             return refused("stale_version", "the in-sync set is at another version");
@@ -113,17 +115,20 @@ impl Rows {
         for member in &proposal.members {
             let run = self.nodes.get(&member.node).map(|row| row.incarnation);
             if run != Some(member.incarnation) {
-                return refused("stale_incarnation", "a member runs as another incarnation");
+                return refused("stale_incarnation", "a member has a different incarnation");
             }
             let may_enter = row.replicas.contains(&member.node) || target.as_ref() == Some(&member.node);
             let is_new = !row.is_in_sync(&member.node);
             if members.contains(&member.node) || (is_new && (!may_enter || !self.is_alive(&member.node))) {
-                return refused("conflict", "who is down, or neither replica nor admitted, can't be in sync");
+                return refused(
+                    "conflict",
+                    "a member is listed twice, or a new member is down or is neither a replica nor an admitted target",
+                );
             }
             members.push(member.node.clone());
         }
         if !members.contains(node) {
-            return refused("invalid", "an in-sync set has the primary");
+            return refused("invalid", "the in-sync set must include the primary");
         }
         let version = row.version + 1;
         row.set_in_sync(members);
@@ -144,7 +149,7 @@ impl Rows {
         let mut migration = self.migration_of(row, report)?;
         let (leads, takes) = (row.leads(node), migration.to.as_ref() == Some(node));
         if !(leads || takes) {
-            return refused("conflict", "the node has no part in the migration");
+            return refused("conflict", "the node is neither the primary nor the migration's target");
         }
         match (&report.error, migration.phase) {
             (Some(error), Phase::HandingOver) => self.take_back(row, migration, error),
@@ -175,7 +180,7 @@ impl Rows {
                 }
                 self.end_hand_over(row, migration, "the target is not fit");
             }
-            (None, _) => return refused("conflict", "that is not this node's to report in this phase"),
+            (None, _) => return refused("conflict", "this node has nothing to report in this phase"),
         }
         Ok(())
     }

@@ -212,7 +212,7 @@ fn view_of_migration(row: &MigrationRow, revision: Revision) -> Migration {
         to: row.to.clone(),
         epoch: row.epoch,
         phase: row.phase,
-        reason: "the test wants it".to_owned(),
+        reason: "requested by the test".to_owned(),
         bytes_done: None,
         bytes_total: None,
         eta_ms: None,

@@ -38,7 +38,7 @@ impl Coordinator {
         });
         // On a timeout, the response has no changes.
         if tokio::time::timeout(wait, news).await.is_err() {
-            tracing::trace!(%node, "no news");
+            tracing::trace!(%node, "no new assignments");
         }
         json(200, &self.rows().assignments_answer(node, delta)?)
     }
@@ -48,7 +48,7 @@ impl Coordinator {
         let mut published = self.inner.published.subscribe();
         published.mark_changed();
         if from.is_some_and(|from| from < self.rows().compacted) {
-            return Err(Refusal::new(410, "compacted", "that is too long ago"));
+            return Err(Refusal::new(410, "compacted", "the requested revision has been compacted"));
         }
         let watching = Watching { coordinator: self.clone(), sent: from, published };
         let pieces = futures::stream::unfold(watching, |mut watching| async move {

@@ -79,7 +79,7 @@ impl Batch {
     fn new(field: &'static str, verb: &'static str, count: usize) -> Result<Self, ApiError> {
         if count > MAX_POINTS {
             let detail = format!(
-                "a request has at most {MAX_POINTS} {field}, and this one {count}; nothing was {verb}"
+                "a request may have at most {MAX_POINTS} {field}, but this one has {count}; nothing was {verb}"
             );
             return Err(ApiError::invalid(detail));
         }

@@ -106,7 +106,7 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<(T, Vec<String>), ApiError>
         let path = track.path().to_string();
         let id = id_at(body, &path).map(|id| format!(" {id}")).unwrap_or_default();
         let why = match (error.is_data(), path == ".") {
-            (true, true) => "the body does not fit".to_owned(),
+            (true, true) => "the body does not have the expected structure".to_owned(),
             (true, false) => format!("field `{path}`{id}"),
             (false, true) => "the body is not JSON".to_owned(),
             (false, false) => format!("the body is not JSON, in field `{path}`{id}"),

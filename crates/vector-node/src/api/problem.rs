@@ -58,7 +58,7 @@ impl ApiError {
 
     /// The path exists, but does not support this method.
     pub(crate) fn method_not_allowed() -> Self {
-        let detail = "this path has other methods; see the `Allow` header".to_owned();
+        let detail = "this path does not support the method; see the `Allow` header".to_owned();
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail)
     }
 

@@ -101,7 +101,10 @@ impl ReplicaStore for TestStore {
         self.memory.delete()
     }
     fn carry_out(&self, action: &StoreAction) -> Result<StoreResult, StoreError> {
-        assert!(!self.trouble.panics.swap(false, Ordering::SeqCst), "as the test wants it");
+        assert!(
+            !self.trouble.panics.swap(false, Ordering::SeqCst),
+            "injected fault: the coordinator is unavailable"
+        );
         if self.trouble.is_full.load(Ordering::SeqCst) && *action != StoreAction::Delete {
             self.trouble.refused.fetch_add(1, Ordering::SeqCst);
             return Err(StoreError::Full);

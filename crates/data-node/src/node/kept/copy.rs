@@ -86,7 +86,7 @@ struct Opened<S> {
 impl<S> Opened<S> {
     fn store(&self) -> Result<Arc<S>, StoreError> {
         let open = self.store.clone();
-        open.ok_or_else(|| io::Error::other("the database failed, and is not open again yet").into())
+        open.ok_or_else(|| io::Error::other("the database failed and has not been reopened yet").into())
     }
 }
 
@@ -176,7 +176,10 @@ impl<S: ShardStore> Copy<S> {
             }
             if Arc::strong_count(&store) > 1 {
                 unpoison(self.database.write()).store = Some(store);
-                return Err(io::Error::other("the database failed, and is still being read").into());
+                return Err(io::Error::other(
+                    "the database failed and cannot be reopened until the reads in flight finish",
+                )
+                .into());
             }
         }
         let path = self.dir.join(&unpoison(self.database.read()).name);
@@ -275,7 +278,10 @@ impl<S: ShardStore> Copy<S> {
     pub(super) fn log(&self, records: Vec<Record>) -> Result<(), StoreError> {
         if self.is_journal_spent() {
             // The file may have been unlinked since the caller checked. Anything appended to it would then be lost.
-            return Err(io::Error::other("a new journal has to be begun first").into());
+            return Err(io::Error::other(
+                "cannot append to the journal until it is replaced, because an earlier write to it failed",
+            )
+            .into());
         }
         self.check_gapless(&records)?;
         let frame = journal::frame(&records)?;
@@ -299,7 +305,10 @@ impl<S: ShardStore> Copy<S> {
             let Record::Append(writes) = record else { continue };
             for write in writes {
                 if write.position.n != last + 1 {
-                    return Err(StoreError::Damaged(format!("a write at {} after {last}", write.position.n)));
+                    return Err(StoreError::Damaged(format!(
+                        "gap in the log: write {} does not follow write {last}",
+                        write.position.n
+                    )));
                 }
                 last += 1;
             }
@@ -368,7 +377,7 @@ impl<S: ShardStore> Copy<S> {
         self.rows_gone.fetch_add(doomed.len() as u64, Ordering::SeqCst);
         if content.refuse(&refused) > MAX_REFUSED {
             self.is_lost.store(true, Ordering::SeqCst);
-            return Err(StoreError::Damaged(format!("the database refuses more than {MAX_REFUSED} values")));
+            return Err(StoreError::Damaged(format!("the database rejected more than {MAX_REFUSED} values")));
         }
         Ok(true)
     }
@@ -409,7 +418,7 @@ impl<S: ShardStore> Copy<S> {
             }
         }
         let keys: Vec<&str> = refused.iter().map(|row| &*row.key).take(MAX_NAMED).collect();
-        tracing::error!(dir = %self.dir.display(), why, values = refused.len(), ?keys, "the database does not take some values: they stay in the journal, and no search finds them by it");
+        tracing::error!(dir = %self.dir.display(), why, values = refused.len(), ?keys, "the database rejected some values; they stay in the journal, but are missing from the database's index");
         Ok((taken, refused))
     }
 
@@ -448,13 +457,13 @@ impl<S: ShardStore> Copy<S> {
 pub(super) enum OpenError {
     #[error(transparent)]
     Journal(#[from] JournalError),
-    #[error("the database can't be opened: {0}")]
+    #[error("cannot open the database: {0}")]
     Database(#[source] StoreFault),
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("{0} does not begin with a base")]
+    #[error("the journal {0} does not start with a base record")]
     NoBase(PathBuf),
-    #[error("{0} is missing")]
+    #[error("the database {0} is missing")]
     NoDatabase(PathBuf),
 }
 

@@ -91,7 +91,10 @@ pub(super) fn frame(record: &impl Serialize) -> io::Result<Vec<u8>> {
     serde_json::to_writer(&mut out, record)?;
     let payload = out.len() - HEAD;
     if payload > MAX_FRAME_BYTES {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "a record beyond the journal's bound"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "the record exceeds the journal's size limit",
+        ));
     }
     let length = u32::try_from(payload).map_err(io::Error::other)?;
     let crc = crc32fast::hash(&out[HEAD..]);
@@ -141,7 +144,7 @@ impl Journal {
         let (mut records, mut at, mut base) = (Vec::new(), 0, 0);
         while let Some(payload) = frame_at(&bytes, at) {
             let [FORMAT | OLDER_FORMAT, json @ ..] = payload else {
-                return Err(damaged(at, "a record of an unknown format".to_owned()));
+                return Err(damaged(at, "the record has an unknown format version".to_owned()));
             };
             records.push(serde_json::from_slice(json).map_err(|e| damaged(at, e.to_string()))?);
             at += HEAD + payload.len();
@@ -150,9 +153,9 @@ impl Journal {
         let mut reserved = bytes.len() as u64;
         if bytes[at..].iter().any(|byte| *byte != 0) {
             if (at + 1..bytes.len()).any(|later| frame_at(&bytes, later).is_some()) {
-                return Err(damaged(at, "a broken record with whole ones after it".to_owned()));
+                return Err(damaged(at, "a corrupt record is followed by valid records".to_owned()));
             }
-            tracing::warn!(path = %path.display(), offset = at, bytes = bytes.len() - at, "cut off a torn record");
+            tracing::warn!(path = %path.display(), offset = at, bytes = bytes.len() - at, "truncated a torn record at the end of the journal");
             reserved = at as u64;
             file.set_len(reserved)?;
         }
@@ -176,7 +179,7 @@ impl Journal {
         if let Err(error) = synced {
             // The next open should not find an unacknowledged frame. It may, if this truncation fails too.
             if let Err(error) = self.file.set_len(self.len) {
-                tracing::error!(%error, "a record that was not synced could not be taken back");
+                tracing::error!(%error, "cannot truncate the journal after a failed fsync");
             }
             return Err(Unappended::InDoubt(error));
         }

@@ -155,7 +155,7 @@ impl<S: ShardStore> Kept<S> {
         let enough = if faults.is_low { MIN_ROOM_BYTES } else { LOW_ROOM_BYTES };
         faults.is_low = is_there && self.room_bytes().is_ok_and(|room| room < enough);
         let low = || {
-            faults.is_low.then(|| self.named(&Failing::new(CopyFault::DiskFull, "hardly any room is left")))
+            faults.is_low.then(|| self.named(&Failing::new(CopyFault::DiskFull, "the disk is almost full")))
         };
         faults.journal.clone().or_else(|| faults.database.clone()).or_else(low)
     }

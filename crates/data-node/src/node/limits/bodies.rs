@@ -85,9 +85,9 @@ pub(in crate::node) struct Rooms {
 impl Default for Rooms {
     fn default() -> Self {
         Self {
-            clients: Room::new(CLIENTS_BYTES, "long bodies"),
-            passed_on: Room::new(PASSED_ON_BYTES, "long requests of other nodes"),
-            messages: Room::new(MESSAGES_BYTES, "long messages of other nodes"),
+            clients: Room::new(CLIENTS_BYTES, "large request bodies"),
+            passed_on: Room::new(PASSED_ON_BYTES, "large forwarded requests"),
+            messages: Room::new(MESSAGES_BYTES, "large replication messages"),
             values: Room::new(CLIENTS_BYTES, "large writes"),
         }
     }
@@ -209,7 +209,7 @@ async fn keep<E>(
 ) -> Result<Bytes, RequestError> {
     let fitting = |bytes: u64| {
         let fits = usize::try_from(bytes).ok().filter(|bytes| *bytes <= MAX_PEER_BODY_BYTES);
-        let what = "a body".to_owned();
+        let what = "the request body".to_owned();
         fits.ok_or(RequestError::TooLarge { what, bytes, limit_bytes: MAX_PEER_BODY_BYTES })
     };
     // Reserve the announced length up front. Otherwise concurrently growing bodies could exhaust the budget before any of them

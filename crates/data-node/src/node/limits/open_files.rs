@@ -12,20 +12,20 @@ const FEW: u64 = 4_096;
 const SPARE: usize = 32;
 /// What operators can do about a low limit.
 const REMEDY: &str =
-    "raise the hard limit of open files: ulimit -n, LimitNOFILE= of systemd, --ulimit nofile= of Docker";
+    "raise the hard limit with ulimit -n, systemd's LimitNOFILE= or Docker's --ulimit nofile=";
 
 /// Raises the soft limit on open files to the hard limit, since the usual soft limit is too low for servers. Returns the limit,
 /// or `None` if it is unlimited. Logs a warning if the limit is low.
 pub fn raise_open_files() -> Option<u64> {
     let allowed = getrlimit(Resource::Nofile).maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: allowed, maximum: allowed }) {
-        tracing::warn!(%error, "the limit of open files can't be raised");
+        tracing::warn!(%error, "cannot raise the limit of open files");
     }
     let limit = getrlimit(Resource::Nofile).current;
     if let Some(limit) = limit.filter(|limit| *limit < FEW) {
         tracing::warn!(
             limit,
-            "few files may be open at once, and each connection is one, and each copy takes some: {REMEDY}"
+            "the limit of open files is low, and every connection and shard copy counts against it: {REMEDY}"
         );
     }
     limit
@@ -43,6 +43,6 @@ pub(in crate::node) fn room_for_a_copy() -> io::Result<()> {
     let opened: io::Result<Vec<File>> = (0..SPARE).map(|_| File::open("/dev/null")).collect();
     opened.map(drop).inspect_err(|error| {
         let limit = getrlimit(Resource::Nofile).current;
-        tracing::error!(%error, limit, "the limit of open files is reached, and no further shard is taken: {REMEDY}");
+        tracing::error!(%error, limit, "the limit of open files is reached, so this node cannot create more shard copies: {REMEDY}");
     })
 }

@@ -103,6 +103,6 @@ impl StoreThreads {
 fn lower_share() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(SEARCH_NICENESS) {
-        tracing::debug!(%error, "searches have the same priority as everything else");
+        tracing::debug!(%error, "cannot lower the priority of the search threads");
     }
 }

@@ -25,6 +25,6 @@ impl<S: ShardStore> Copy<S> {
         }
         let [first, _, ..] = &errors[..] else { return Ok(()) };
         self.is_database_spent.store(true, Ordering::SeqCst);
-        Err(io::Error::other(format!("the database returns no row: {first}")).into())
+        Err(io::Error::other(format!("the database failed to read every sampled row: {first}")).into())
     }
 }

@@ -121,7 +121,8 @@ impl<S: ShardStore> Copy<S> {
         let mut stored = stored.into_iter().peekable();
         while let Some((key, position)) = stored.next() {
             let value = old.get(&key).map_err(|error| self.database_failed(error))?;
-            let value = value.ok_or_else(|| damaged(format!("the database's row of {key:?} is missing")))?;
+            let value =
+                value.ok_or_else(|| damaged(format!("the row of {key:?} is missing from the database")))?;
             bytes += value.len();
             rows.push(Row { key, position, value });
             if rows.len() >= FLUSH_ROWS || bytes >= PART_BYTES || stored.peek().is_none() {
@@ -210,6 +211,6 @@ fn remove_database(path: &Path) {
     if let Err(error) = removed
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %path.display(), %error, "a database that is not used any more can't be removed");
+        tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete database");
     }
 }
