@@ -194,8 +194,8 @@ pub enum MembershipError {
     },
     /// The member is the last voter. Without it the cluster could commit nothing, not even a new member.
     #[error(
-        "{name} is the last voter and cannot be removed; add another control node first (`members add`, POST \
-         /v1/members) and wait until it is a voter, or stop {name} to shut the cluster down"
+        "{name} is the last voter and cannot be removed; add another control node first \
+         (`members add`, POST /v1/members) and wait until it is a voter, or stop {name} to shut the cluster down"
     )]
     LastVoter {
         /// The voter's name.

@@ -30,7 +30,7 @@ pub(super) async fn request_release(core: &Core, seeds: &Seeds, joining: bool) {
     let Some((promise, request)) = core.bootstrap.release_request(joining).await else { return };
     let proposer = promise.proposer;
     let released = if proposer == core.raft_id {
-        core.bootstrap.give_up(&request).await
+        core.bootstrap.withdraw(&request).await
     } else {
         // The proposer's address may have changed.
         let seen = seeds.found.get(&proposer).map(|hello| &hello.member.peer_url);
