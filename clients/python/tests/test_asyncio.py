@@ -101,7 +101,7 @@ class Running(Scripted, unittest.IsolatedAsyncioTestCase):
             await self.cancel(client, client.snapshot(f"{folder}/backup"), lambda: self.control.asked)
             self.assertEqual(os.listdir(folder), [])
 
-    async def test_long_polls_hold_up_no_call_and_close_ends_all(self) -> None:
+    async def test_long_polls_do_not_block_calls_and_close_ends_all(self) -> None:
         with mock.patch("ruvector_cluster.aio.client.MAX_CALLS", 1):
             client = self.on(lambda asked: SILENCE if asked.method == "GET" else PAUSED)
         tasks = [asyncio.create_task(client.migration(1, wait_ms=9_000)) for _ in range(3)]
@@ -115,7 +115,7 @@ class Running(Scripted, unittest.IsolatedAsyncioTestCase):
         self.assertEqual({type(error) for error in errors}, {ClientClosed})
         await until("no thread", lambda: all(thread.name != "ruvector-cluster-call" for thread in threading.enumerate()))
 
-    async def test_a_fresh_map_needs_no_thread_and_a_newer_revision_is_caught_up_with(self) -> None:
+    async def test_fresh_map_needs_no_thread_and_stale_map_catches_up(self) -> None:
         newer = Reply(200, {"revision": 9, "events": []}, {"X-Cluster-Revision": "9"})
         client = self.on(self.in_turn(Reply(200, map_at(7)), newer))
         route = await client.route("k")

@@ -54,7 +54,7 @@ class Blocking(OneNode):
             self.stored.clear()
             self.assertEqual((self.call(name, watched(items)), len(self.stored)), (2_500, 2_500))
 
-    def test_what_was_read_before_the_input_fails_is_written(self) -> None:
+    def test_items_read_before_an_input_error_are_written(self) -> None:
         def failing() -> Iterator[Point]:
             yield from points(1_200)
             raise OSError("the file is gone")
@@ -67,14 +67,14 @@ class Blocking(OneNode):
         self.assertRegex(str(error), r"^points\[1200\] \(id 'bad'\): metadata\['a'\]\[0\] .*; written: 1200; resume at points\[1200\]")
         self.assertEqual((error.batch.bad_index, error.batch.bad_id, len(self.stored)), (1_200, "bad", 1_200))
 
-    def test_a_failed_input_begins_no_load_and_causes_no_further_delete(self) -> None:
+    def test_input_error_starts_no_load_and_no_further_delete(self) -> None:
         self.error_of(ConfigError, "put_many", iter([*points(5), None]))
         self.assertEqual(self.stored, [])
         error = self.error_of(ConfigError, "delete_many", iter([*map(str, range(1_001)), 7]))
         self.assertRegex(str(error), r"^ids\[1001\]: id is 7: .*; deleted: 1000; resume at ids\[1000\]")
         self.assertEqual((len(self.stored), error.batch.not_done), (1_000, ("1000",)))
 
-    def test_a_refusal_is_reworded_for_the_whole_input(self) -> None:
+    def test_rejection_reports_position_in_the_whole_input(self) -> None:
         for detail in ('points[200] (id "bad"): too long; nothing was written', "a vector has 1 components, not 2"):
             self.stored.clear()
             self.refuse = lambda detail=detail: self.stored and problem(422, "invalid", detail=detail)
@@ -106,7 +106,7 @@ class Errors(OneNode):
         self.assertRegex(str(error), r"^points\[2500\] \(id 'bad'\): vector\[1\] is nan.*; nothing was written$")
         self.assertEqual(self.stored, [])
 
-    def test_a_request_that_may_have_taken_effect_is_unknown_whatever_ends_the_call(self) -> None:
+    def test_possibly_applied_request_is_unknown_after_any_error(self) -> None:
         VirtualClock(self)
         for last, kind in [(HANG_UP, DataOutcomeUnknown), (problem(401, "unauthenticated"), Unauthenticated)]:
             replies = self.in_turn(None, problem(504, "outcome_unknown"), last)

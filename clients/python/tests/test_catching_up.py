@@ -1,4 +1,4 @@
-"""Routes after an answer that shows a newer revision, against scripted control nodes."""
+"""Routing after a response that shows a newer revision, against scripted control nodes."""
 
 from __future__ import annotations
 
@@ -43,16 +43,16 @@ class CatchingUp(Scripted):
         self.assertEqual(len(self.control.asked), 4)
         self.assertIn("/v1/watch?from=7", self.control.asked[2].target)
 
-    def test_a_map_counts(self) -> None:
+    def test_map_response_triggers_catch_up(self) -> None:
         self.user.map()
         self.assertEqual(self.primary(), "d2")
 
-    def test_a_refusal_counts(self) -> None:
+    def test_rejection_triggers_catch_up(self) -> None:
         self.replies["pause"] = replace(problem(409, "conflict"), headers=AT_9)
         self.assertRaises(Conflict, self.user.pause)
         self.assertEqual(self.primary(), "d2")
 
-    def test_an_event_of_a_watch_counts(self) -> None:
+    def test_watch_event_triggers_catch_up(self) -> None:
         self.replies["watch"] = Reply(200, events(MOVED), STREAM)
         with self.user.watch(7) as watch:
             next(watch)
@@ -67,7 +67,7 @@ class CatchingUp(Scripted):
             self.assertEqual(self.primary(), "d2")
             self.assertEqual(self.control.asked[-1].target, "/v1/map?consistency=linearizable")
 
-    def test_the_held_map_serves_until_the_control_nodes_are_back(self) -> None:
+    def test_cached_map_is_used_until_the_control_nodes_are_back(self) -> None:
         self.user.pause()
         self.replies.update(watch=HANG_UP, map=HANG_UP)
         self.assertEqual(self.primary(), "d1")

@@ -30,20 +30,20 @@ CLUSTER: Cluster  # Started by setUpModule, for all tests.
 def setUpModule() -> None:
     global CLUSTER
     CLUSTER = Cluster()
-    # Also when starting it fails; and on Ctrl-C, on which unittest cleans nothing up.
+    # Also close it if the start fails, and on Ctrl-C, for which unittest runs no cleanup.
     unittest.addModuleCleanup(CLUSTER.close)
     atexit.register(CLUSTER.close)
     CLUSTER.start()
     with Client(CLUSTER.seeds) as client:
-        # A node that registered late gets its share by levelling.
+        # A node that registered late gets its share through balancing.
         wait_for("copies on every node", lambda: all(node.shards for node in client.nodes()))
-        # Shards move when a test says so, and then many at once.
+        # Shards move only when a test requests it, and then many at once.
         many = {"max_migrations": 64, "max_in_per_node": 32, "max_out_per_node": 32}
         client.put_policy(dataclasses.replace(client.policy(), enabled=False, **many))
 
 
 def at_one_revision(test: Callable[[Any], None]) -> Callable[[Any], None]:
-    """Runs a test again where the map changed under it: copies are levelled when that is due."""
+    """Reruns a test if the map changed during it, since balancing may move copies at any time."""
 
     @functools.wraps(test)
     def repeated(self: Any) -> None:
@@ -75,7 +75,7 @@ class OnCluster(unittest.TestCase):
         return min(others)
 
     def move(self, client: Client, shard: int) -> Migration:
-        """Moves the shard's primary to a node that has no copy, once what moved before is over and deleted."""
+        """Moves the shard's primary to a node without a copy, after earlier migrations have ended and their copies are deleted."""
         started = wait_for(
             f"a migration of shard {shard}", lambda: client.migrate(shard, self.outsider(client, shard))
         )
@@ -86,7 +86,7 @@ class OnCluster(unittest.TestCase):
 
 class Reading(OnCluster):
     @at_one_revision
-    def test_routes_are_those_of_the_control_nodes(self) -> None:
+    def test_routes_match_the_control_nodes(self) -> None:
         keys = [f"vector-{n}" for n in range(300)] + ["", "ключ", "向量", "🦀", "a&b=c d%2F", "x" * 1_000]
         routes = self.client.routes(keys)
         connection = http.client.HTTPConnection(CLUSTER.seeds[0], timeout=DEADLINE_S)
@@ -94,7 +94,7 @@ class Reading(OnCluster):
         for key, route in zip(keys, routes):
             connection.request("GET", f"/v1/route?key={quote(key, safe='')}")
             told = json.load(connection.getresponse())
-            # What an earlier test moved may still be deleted, which is a revision and no other route.
+            # Deleting a copy that an earlier test moved may still raise the revision, but changes no route.
             self.assertLessEqual(route.revision, told["revision"])
             self.assertEqual(_as_told(route), {**told, "revision": route.revision}, key)
             self.assertEqual(self.client.shard_of(key), hashing.shard_of_key(key, CLUSTER.num_shards))
@@ -120,7 +120,7 @@ class Reading(OnCluster):
         self.assertEqual(list(self.client.shards(status="unavailable")), [])
         self.assertEqual(len(list(self.client.shards(status="active"))), CLUSTER.num_shards)
 
-    def test_what_the_control_cluster_says_of_itself(self) -> None:
+    def test_control_cluster_reports_its_state(self) -> None:
         cluster = self.client.cluster()
         self.assertEqual(sorted(member.id for member in cluster.members), sorted(CLUSTER.control))
         self.assertEqual([m.id for m in self.client.members(page_size=2)], [m.id for m in cluster.members])
@@ -134,7 +134,7 @@ class Reading(OnCluster):
         self.assertTrue(explained.summary)
         self.assertEqual(self.client.hotspots().shards, ())
 
-    def test_what_is_refused_says_why(self) -> None:
+    def test_rejections_give_a_reason(self) -> None:
         for call, kind, status, code in [
             (lambda: self.client.node("d99"), NotFound, 404, "not_found"),
             (lambda: self.client.node("no such name"), Malformed, 400, "malformed"),
@@ -161,7 +161,7 @@ class Reading(OnCluster):
             self.assertEqual(caught.exception.code, code, str(caught.exception))
             self.assertTrue(caught.exception.detail and caught.exception.request_id)
 
-    def test_a_backup_is_a_file(self) -> None:
+    def test_backup_is_saved_to_a_file(self) -> None:
         with tempfile.TemporaryDirectory() as folder:
             path = Path(folder) / "backup.snapshot"
             length = self.client.snapshot(path)
@@ -170,7 +170,7 @@ class Reading(OnCluster):
 
 
 class Changing(OnCluster):
-    def test_a_migration_moves_the_primary_and_a_refreshed_map_knows(self) -> None:
+    def test_refreshed_map_shows_migrated_primary(self) -> None:
         client = self.new_client(max_map_age=600.0)
         before = client.route("vector-1")
         migration = self.move(self.client, before.shard)
@@ -201,7 +201,7 @@ class Changing(OnCluster):
         self.assertIn("Idempotency-Key", str(caught.exception))
         self.assertTrue(self.client.migration(first.id, wait_ms=25_000).is_ended)
 
-    def test_the_policy_is_put_under_a_condition(self) -> None:
+    def test_policy_update_is_conditional(self) -> None:
         policy = self.client.policy()
         self.addCleanup(self.client.put_policy, policy)
         put = self.client.put_policy(dataclasses.replace(policy, max_migrations=7), if_revision=policy.revision)
@@ -214,7 +214,7 @@ class Changing(OnCluster):
         with self.assertRaises(Malformed):
             self.client.put_policy(dataclasses.replace(policy, strategy="fengshui"))
 
-    def test_pausing_planning_and_what_is_known_of_nodes(self) -> None:
+    def test_pause_plan_and_node_updates(self) -> None:
         self.assertLess(self.client.pause(), self.client.resume())
         plan = self.client.rebalance(dry_run=True, strategy="ketama", max_moves=3)
         self.assertLessEqual(len(plan.moves), 3)
@@ -261,7 +261,7 @@ class Changing(OnCluster):
 
 
 class Surviving(OnCluster):
-    """The death of control nodes; each is started again."""
+    """Failures of control nodes. Each killed node is restarted."""
 
     def kill(self, name: str) -> None:
         process = CLUSTER.control[name]
@@ -316,7 +316,7 @@ class Surviving(OnCluster):
         wait_for("the snapshot", lambda: told)
         first = self.move(self.client, shard)
         wait_for("the migration's end", lambda: watch.revision and watch.revision >= first.revision)
-        # A white box: nobody but the watch knows who serves it.
+        # Use a private field, since only the watch knows which node serves it.
         stream = watch._stream
         assert stream is not None
         self.kill(f"n{CLUSTER.seeds.index(stream.origin.netloc) + 1}")
@@ -332,7 +332,7 @@ class Surviving(OnCluster):
         revisions = [event.revision for event in told if isinstance(event, Changes)]
         self.assertEqual(revisions, sorted(set(revisions)), "in order, none twice")
         changes = list(_migrations_in(told))
-        # Another watcher, which begins behind the snapshot and is not disturbed, is told the same.
+        # A second, undisturbed watch that starts after the snapshot gets the same events.
         undisturbed: list[Migration] = []
         with self.client.watch(from_revision=told[0].revision) as watch:
             while not undisturbed or undisturbed[-1].revision < changes[-1].revision:
@@ -344,7 +344,7 @@ class Surviving(OnCluster):
             self.assertEqual(phases[-1], "done")
             self.assertTrue(set(phases) <= set(order), phases)
 
-    def test_a_followed_map_knows_of_changes_by_itself(self) -> None:
+    def test_followed_map_updates_automatically(self) -> None:
         self.client.follow()
         wait_for("the watch", lambda: self.client.freshness().revision)
         route = self.client.route("vector-5")

@@ -20,7 +20,7 @@ class Connecting(unittest.TestCase):
         return self.open.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
 
     def silent(self) -> socket.socket:
-        """A listener that takes no further connection, and refuses none."""
+        """A listener that neither accepts nor refuses further connections."""
         listener = self.listener()
         for _ in range(4):
             waiting = self.open.enter_context(socket.socket())
@@ -33,12 +33,12 @@ class Connecting(unittest.TestCase):
         with mock.patch("socket.getaddrinfo", return_value=places):
             return self.open.enter_context(connect(self.id(), 1, time.monotonic() + within_s))
 
-    def test_an_address_that_swallows_everything_leaves_time_for_the_next(self) -> None:
+    def test_unresponsive_address_leaves_time_for_the_next(self) -> None:
         second = self.listener()
         sock = self.connect([self.silent(), self.silent(), second], 20)
         self.assertEqual(sock.getpeername(), second.getsockname())
 
-    def test_one_that_refuses_is_passed_over(self) -> None:
+    def test_refusing_address_is_skipped(self) -> None:
         refuses = self.listener()
         second = self.listener()
         place = refuses.getsockname()
@@ -50,10 +50,10 @@ class Connecting(unittest.TestCase):
             sock = self.open.enter_context(connect(self.id(), 1, time.monotonic() + 20))
         self.assertEqual(sock.getpeername(), second.getsockname())
 
-    def test_where_none_answers_it_ends_in_time(self) -> None:
+    def test_connect_times_out_if_no_address_responds(self) -> None:
         with self.assertRaises(OSError) as caught:
             self.connect([self.silent()], 0.3)
-        self.assertIn("no answer in time", str(caught.exception))
+        self.assertIn("timed out waiting for a response", str(caught.exception))
 
 
 if __name__ == "__main__":

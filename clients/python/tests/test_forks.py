@@ -1,4 +1,4 @@
-"""A client that was made before a fork, in the parent and in its children."""
+"""A client that was created before a fork, used in the parent and in its children."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from test_retry import PAUSED, Scripted
 
 ASKED = 150
 
-SHARED: Client  # What the workers of a pool find after the fork.
+SHARED: Client  # Pool workers inherit it through the fork.
 
 
 def migration_asked_for(asked: Asked) -> Reply:
@@ -29,12 +29,12 @@ def migration_asked_for(asked: Asked) -> Reply:
 
 
 def wrong_answers(client: Client, first: int) -> int:
-    """Of `ASKED` requests, each for something else than the one before."""
+    """Counts the wrong responses to `ASKED` requests, each of which differs from the previous one."""
     return sum(client.migration(id_).id != id_ for id_ in range(first, first + ASKED))
 
 
 class Connections(Scripted):
-    def test_parent_and_children_get_the_answers_to_their_own_requests(self) -> None:
+    def test_parent_and_children_get_their_own_responses(self) -> None:
         node = self.node(migration_asked_for)
         client = self.client(node.addr)
         client.migration(1)
@@ -43,7 +43,7 @@ class Connections(Scripted):
         self.assertEqual([child.answer() for child in children], [0, 0, 0])
         self.assertEqual(node.connections, 4, "the parent keeps its connection, and each child has one")
 
-    def test_the_same_under_multiprocessing(self) -> None:
+    def test_multiprocessing_workers_get_their_own_responses(self) -> None:
         global SHARED
         node = self.node(migration_asked_for)
         SHARED = client = self.client(node.addr)
@@ -52,11 +52,11 @@ class Connections(Scripted):
             answers = pool.map_async(ask_shared, range(100, 400), chunksize=10)
             self.assertEqual(wrong_answers(client, 9_000), 0)
             self.assertEqual(answers.get(30), list(range(100, 400)))
-            # At the end of `with` workers are terminated, and one that holds the pool's lock then would be waited for without end.
+            # Leaving `with` terminates the workers. If one holds the pool's lock at that moment, the test would hang.
             pool.close()
             pool.join()
 
-    def test_a_child_that_closes_its_client_leaves_the_parent_its_own(self) -> None:
+    def test_closing_in_child_does_not_affect_parent(self) -> None:
         node = self.node(lambda asked: Reply(200, events(snapshot(5)), STREAM, length=1_000_000, stays_open=True)
                          if "/watch" in asked.target else PAUSED)
         with self.client(node.addr) as client:
@@ -76,7 +76,7 @@ class Connections(Scripted):
             client.pause()
             self.assertEqual(node.connections, before)
 
-    def test_a_child_of_a_child_and_a_client_made_in_a_child(self) -> None:
+    def test_nested_fork_and_client_created_in_child(self) -> None:
         node = self.node(migration_asked_for)
         client = self.client(node.addr)
         client.migration(1)
@@ -117,7 +117,7 @@ class Connections(Scripted):
             thread.join()
 
     @unittest.skipUnless(sys.platform == "linux", "another system's libc")
-    def test_a_fork_of_which_python_is_not_told(self) -> None:
+    def test_fork_that_bypasses_python_hooks(self) -> None:
         node = self.node(migration_asked_for)
         client = self.client(node.addr)
         client.migration(1)
@@ -132,12 +132,12 @@ class Connections(Scripted):
 
 
 def ask_shared(id_: int) -> int:
-    """In a worker of a pool, with the client of the parent."""
+    """Runs in a pool worker, with the parent's client."""
     return SHARED.migration(id_).id
 
 
 def fork_unnoticed(addr: str) -> int:
-    """As servers written in C fork. Says how many answers were wrong."""
+    """Forks without Python's hooks, as servers written in C do. Reports the number of wrong responses."""
     with Client(addr) as client:
         client.migration(1)
         child = Child(lambda: wrong_answers(client, 1_000), ctypes.PyDLL(None).fork)
@@ -145,7 +145,7 @@ def fork_unnoticed(addr: str) -> int:
 
 
 class Streams(Scripted):
-    def test_a_watch_goes_on_in_the_child_after_what_it_had_returned(self) -> None:
+    def test_watch_resumes_in_child_after_last_returned_event(self) -> None:
         told = [snapshot(5), change(6), change(7), change(8)]
 
         def script(asked: Asked) -> Reply:
@@ -161,7 +161,7 @@ class Streams(Scripted):
 
 
 class Following(unittest.TestCase):
-    """On a real control node, which tells what changes when it does."""
+    """Against a real control node, which pushes changes as they happen."""
 
     def setUp(self) -> None:
         self.cluster = Cluster(control=1, data=0)
@@ -172,10 +172,10 @@ class Following(unittest.TestCase):
         wait_for("a leader", lambda: self.client.cluster().leader)
 
     def revision_after(self, revision: int) -> int:
-        """Asks no control node: what is known, the follower was told."""
+        """Sends no request, so the revision must have come from the follower's watch."""
         return wait_for("a change", lambda: max(0, (self.client.freshness().revision or 0) - revision)) + revision
 
-    def test_parent_and_child_hear_of_what_changes_after_the_fork(self) -> None:
+    def test_parent_and_child_see_changes_after_fork(self) -> None:
         self.client.follow()
         before = self.revision_after(0)
         children = [Child(lambda: self.revision_after(before)) for _ in range(2)]
@@ -184,7 +184,7 @@ class Following(unittest.TestCase):
         self.assertGreaterEqual(self.revision_after(before), changed)
         self.assertEqual([child.answer() >= changed for child in children], [True, True])
 
-    def test_a_child_routes_by_no_older_map_than_it_is_allowed(self) -> None:
+    def test_child_respects_max_map_age(self) -> None:
         self.client.follow()
         before = self.revision_after(0)
 
@@ -197,7 +197,7 @@ class Following(unittest.TestCase):
         self.assertEqual(Child(route).answer(), 0)
         self.assertGreater(self.revision_after(before), before)
 
-    def test_watches_and_pages_go_on_in_parent_and_child(self) -> None:
+    def test_watches_and_pagination_continue_in_parent_and_child(self) -> None:
         with self.client.watch() as watch:
             self.assertIsInstance(next(watch), Snapshot)
             members = self.client.members()

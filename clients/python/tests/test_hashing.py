@@ -1,4 +1,4 @@
-"""Hashing against the vectors that other implementations computed: the repository's one file of them."""
+"""Checks hashing against the repository's test vectors, which other implementations computed."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Hashing(unittest.TestCase):
         # 49 * (2^31 / (49 * 2^25)) is below 64; whole numbers would end at 48 (docs/reference/hashing.md).
         self.assertEqual(hashing.jump_hash(1673232497983283878, 64), 63)
 
-    def test_a_shard_more_moves_keys_only_into_it(self) -> None:
+    def test_new_shard_only_gains_keys(self) -> None:
         for n in range(500):
             hash_ = n * 0x9E3779B97F4A7C15 % 2**64
             for buckets in range(1, 40):
@@ -50,7 +50,7 @@ class Hashing(unittest.TestCase):
     def test_unicode_is_not_normalised(self) -> None:
         self.assertNotEqual(hashing.hash_of_key("\u00e9"), hashing.hash_of_key("e\u0301"))
 
-    def test_what_has_no_shard_is_refused(self) -> None:
+    def test_invalid_key_or_shard_count_is_rejected(self) -> None:
         with self.assertRaises(ValueError):
             hashing.shard_of_key("k", 0)
         with self.assertRaises(UnicodeEncodeError):

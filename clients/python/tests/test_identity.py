@@ -16,7 +16,7 @@ from test_retry import PAUSED, Scripted
 
 class Identity(Scripted):
     def member(self, cluster: str, answer: Callable[[Asked], Union[Reply, str]] = lambda _: PAUSED) -> ScriptedNode:
-        """As today's control nodes: names its cluster, and refuses what is meant for another one."""
+        """Acts like a current control node: sends its cluster id, and rejects requests for another cluster."""
         named = {"X-Cluster-Id": cluster}
 
         def script(asked: Asked) -> Union[Reply, str]:
@@ -31,20 +31,20 @@ class Identity(Scripted):
         return self.node(script)
 
     def client_of(self, *nodes: ScriptedNode, **options: Any) -> Client:
-        """It has met the first node's cluster."""
+        """Returns a client that is bound to the first node's cluster."""
         client = self.client(nodes[0].addr, **options)
         client.pause()
         client._caller.known.learn([node.url for node in nodes], None)
         return client
 
-    def test_the_first_cluster_that_answers_is_named_in_each_request(self) -> None:
+    def test_requests_carry_the_first_responding_cluster_id(self) -> None:
         node = self.member("A")
         client = self.client(node.addr)
         for _ in range(3):
             client.pause()
         self.assertEqual([asked.headers.get("x-cluster-id") for asked in node.asked], [None, "A", "A"])
 
-    def test_another_clusters_control_node_is_passed_over(self) -> None:
+    def test_foreign_control_node_is_skipped(self) -> None:
         ours, theirs = self.member("A"), self.member("B")
         client = self.client_of(ours, theirs)
         ours.hang_up_on_all()
@@ -54,7 +54,7 @@ class Identity(Scripted):
         self.assertEqual({asked.headers["x-cluster-id"] for asked in theirs.asked}, {"A"})
         self.assertEqual(len(ours.asked), 5)
 
-    def test_where_nobody_else_is_left_both_clusters_and_the_address_are_named_at_once(self) -> None:
+    def test_only_foreign_nodes_fail_immediately_with_both_cluster_ids(self) -> None:
         said = ["A"]
 
         def script(asked: Asked) -> Reply:
@@ -75,7 +75,7 @@ class Identity(Scripted):
                     self.assertIn(named, str(caught.exception))
         self.assertIsInstance(caught.exception, (BadAnswer, ClusterError))
 
-    def test_a_cluster_restored_from_the_own_one_is_followed_and_no_other(self) -> None:
+    def test_client_switches_only_to_a_restore_of_its_cluster(self) -> None:
         named = {"X-Cluster-Id": "A"}
         node = self.node(lambda _: Reply(200, PAUSED.body, dict(named)))
         client = self.client_of(node)
@@ -87,7 +87,7 @@ class Identity(Scripted):
         with self.assertRaises(OtherCluster):
             client.pause()
 
-    def test_while_others_may_come_back_they_are_waited_for(self) -> None:
+    def test_client_waits_for_unreachable_nodes_despite_a_foreign_one(self) -> None:
         theirs = self.member("B")
         VirtualClock(self)
         client = self.client_of(self.member("A"), theirs, deadline=10)
@@ -97,7 +97,7 @@ class Identity(Scripted):
             client.pause()
         self.assertIn("belongs to cluster B, not to A", caught.exception.attempts[theirs.url])
 
-    def test_released_control_nodes_are_told_by_their_maps(self) -> None:
+    def test_older_control_nodes_are_identified_by_their_maps(self) -> None:
         said = [map_at(7), map_at(8, cluster_id="another"), map_at(9)]
         node = self.node(lambda asked: Reply(200, said.pop(0)) if "/map" in asked.target else PAUSED)
         client = self.client(node.addr)
@@ -108,14 +108,14 @@ class Identity(Scripted):
         client.refresh()
         self.assertEqual(client.route("k").revision, 9)
 
-    def test_a_watch_takes_no_snapshot_of_another_cluster(self) -> None:
+    def test_watch_rejects_a_foreign_snapshot(self) -> None:
         streams = [events(snapshot(5)), events(snapshot(9, cluster_id="another")), events(change(6))]
         node = self.node(lambda _: Reply(200, streams.pop(0), STREAM) if streams else HANG_UP)
         with self.client(node.addr).watch() as watch:
             self.assertIsInstance(next(watch), Snapshot)
             self.assertEqual(next(watch).revision, 6)
 
-    def test_the_follower_says_why_it_hears_nothing(self) -> None:
+    def test_follower_reports_its_last_error(self) -> None:
         ours = self.member("A", lambda asked: Reply(200, events(snapshot(5)), STREAM) if "/watch" in asked.target else PAUSED)
         client = self.client(ours.addr)
         client.pause()

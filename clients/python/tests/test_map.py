@@ -1,4 +1,4 @@
-"""The held map and the watch, against scripted control nodes."""
+"""The cached map and the watch, against scripted control nodes."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class Routing(Scripted):
         self.assertEqual([node.addr for node in route.replicas], ["d2:1"], "a node that is gone has no address")
         self.assertIn("consistency=stale", node.asked[0].target)
 
-    def test_an_older_map_is_ignored_and_not_asked_for_again_and_again(self) -> None:
+    def test_older_map_is_ignored_and_not_refetched_repeatedly(self) -> None:
         clock, said = VirtualClock(self), [map_at(9), *[map_at(8)] * 1_000]
         node = self.node(lambda _: Reply(200, said.pop(0)))
         client = self.client(node.addr, max_map_age=0.2)
@@ -86,7 +86,7 @@ class Routing(Scripted):
         self.assertEqual((route.generation, route.revision, route.primary and route.primary.id), (2, 3, "d2"))
         self.assertIn("consistency=linearizable", node.asked[-1].target)
 
-    def test_an_old_map_does_while_nobody_answers(self) -> None:
+    def test_stale_map_is_used_during_an_outage(self) -> None:
         replies: list[Any] = [Reply(200, map_at(7))]
         node = self.node(lambda _: replies.pop(0) if replies else HANG_UP)
         clock, client = VirtualClock(self), self.client(node.addr, max_map_age=0.1)
@@ -97,7 +97,7 @@ class Routing(Scripted):
         with self.assertRaises(Unavailable):
             self.client(node.addr, deadline=0.2).route("k")
 
-    def test_maps_that_must_not_be_routed_by_are_refused(self) -> None:
+    def test_unusable_maps_are_rejected(self) -> None:
         for wrong, kind in [
             (map_at(1, key_hash="xxh128"), UnknownHash),
             (map_at(1, shard_hash="rendezvous"), UnknownHash),
@@ -113,7 +113,7 @@ class Routing(Scripted):
         with self.assertRaises(BadAnswer):
             client.refresh()
 
-    def test_one_thread_reads_for_all(self) -> None:
+    def test_concurrent_lookups_share_one_request(self) -> None:
         def script(_: Asked) -> Reply:
             time.sleep(0.1)
             return Reply(200, map_at(7))
@@ -148,7 +148,7 @@ class Watching(Scripted):
         self.assertEqual([asked.headers.get("last-event-id") for asked in node.asked[:3]], [None, "6", "6"])
         self.assertNotIn("from=", "".join(asked.target for asked in node.asked))
 
-    def test_the_next_control_node_goes_on(self) -> None:
+    def test_watch_resumes_at_the_next_control_node(self) -> None:
         def script(asked: Asked) -> Reply:
             after_4 = asked.headers["last-event-id"] == "4"
             return Reply(200, events(change(5), change(6)) if after_4 else events(change(7)), STREAM)
@@ -158,19 +158,19 @@ class Watching(Scripted):
             self.assertEqual([next(watch).revision for _ in range(3)], [5, 6, 7])
         self.assertEqual([len(node.asked) for node in nodes], [1, 1])
 
-    def test_what_is_compacted_raises_where_a_revision_was_named(self) -> None:
+    def test_compaction_raises_with_from_revision(self) -> None:
         node = self.node(lambda _: problem(410, "compacted"))
         with self.client(node.addr).watch(from_revision=3) as watch, self.assertRaises(Compacted):
             next(watch)
         self.assertEqual(node.asked[0].headers.get("last-event-id"), "3")
 
-    def test_what_is_compacted_brings_a_new_snapshot_elsewhere(self) -> None:
+    def test_compaction_yields_a_snapshot_without_from_revision(self) -> None:
         node = self.streams(events(snapshot(5)), problem(410, "compacted"), events(snapshot(2, generation=2)))
         with self.client(node.addr).watch() as watch:
             told = [next(watch), next(watch)]
         self.assertEqual([event.map.generation for event in told if isinstance(event, Snapshot)], [1, 2])
 
-    def test_a_new_snapshot_that_is_older_than_what_was_told_is_ignored(self) -> None:
+    def test_snapshot_older_than_delivered_events_is_ignored(self) -> None:
         node = self.streams(
             events(snapshot(5), change(9)),
             problem(410, "compacted"),
@@ -179,7 +179,7 @@ class Watching(Scripted):
         with self.client(node.addr).watch() as watch:
             self.assertEqual([next(watch).revision for _ in range(3)], [5, 9, 10])
 
-    def test_it_ends_when_nobody_serves_it_for_the_deadline(self) -> None:
+    def test_watch_fails_after_the_deadline_without_a_stream(self) -> None:
         node = self.streams(events(snapshot(5)))
         with self.client(node.addr, deadline=0.4).watch() as watch:
             self.assertEqual(next(watch).revision, 5)
@@ -199,7 +199,7 @@ class Watching(Scripted):
         self.assertFalse(thread.is_alive())
         self.assertEqual(len(told), 1)
 
-    def test_events_that_are_not_understood_are_said(self) -> None:
+    def test_malformed_events_raise(self) -> None:
         node = self.streams(events(("change", 6, {"revision": "six", "changes": []})))
         with self.client(node.addr).watch() as watch, self.assertRaises(BadAnswer):
             next(watch)
@@ -224,7 +224,7 @@ class Following(Scripted):
 
 
 class Long(Scripted):
-    def test_a_map_that_takes_long_is_waited_for_longer_each_time(self) -> None:
+    def test_map_timeout_grows_with_each_attempt(self) -> None:
         def slowly(asked: Asked) -> Any:
             if len(node.asked) == 1 or "/map" not in asked.target:
                 return SILENCE

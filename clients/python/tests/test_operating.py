@@ -1,4 +1,4 @@
-"""What operators ask a real cluster: remedies, disks, drains, filtered lists."""
+"""Operator queries against a real cluster: remedies, disks, drains and filtered lists."""
 
 from __future__ import annotations
 

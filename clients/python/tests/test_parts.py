@@ -1,4 +1,4 @@
-"""The parts that need no control node: answers, seeds, event streams, Retry-After."""
+"""Units that need no control node: response decoding, seeds, event streams and Retry-After."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ MIGRATION = {
 
 
 class Decoding(unittest.TestCase):
-    def test_an_answer_becomes_a_dataclass_with_times_and_what_is_unknown(self) -> None:
+    def test_response_decodes_with_times_and_unknown_fields(self) -> None:
         migration = decode(Migration, {**MIGRATION, "mood": "good"})
         self.assertEqual((migration.from_, migration.to, migration.is_ended), ("d1", "d2", True))
         self.assertEqual(migration.updated_at, datetime(2026, 1, 2, 3, 4, 5, 678_000, timezone.utc))
         self.assertEqual(migration.extra, {"mood": "good"})
         self.assertEqual(migration, decode(Migration, MIGRATION), "what is unknown is not compared")
 
-    def test_optional_fields_may_be_missing_and_defaults_stand(self) -> None:
+    def test_missing_optional_fields_get_defaults(self) -> None:
         event = {"revision": 1, "seq": 0, "at": "2026-01-02T03:04:05Z", "kind": "k", "detail": "d", "actor": "client"}
         self.assertIsNone(decode(Event, event).shard)
         cluster = {
@@ -40,7 +40,7 @@ class Decoding(unittest.TestCase):
         }
         self.assertFalse(decode(Cluster, cluster).suspended)
 
-    def test_what_does_not_fit_is_named(self) -> None:
+    def test_type_errors_name_the_field(self) -> None:
         node = {"addr": "h:1", "zone": None, "rack": None, "status": "alive"}
         whole = {
             "generation": 1, "revision": 1, "cluster_id": "c", "key_hash": "xxh64", "shard_hash": "jump", "num_shards": 1,
@@ -65,7 +65,7 @@ class Decoding(unittest.TestCase):
             with self.assertRaises(BadShape):
                 decode(Migration, {**MIGRATION, "created_at": bad})
 
-    def test_a_policy_takes_whole_numbers_for_decimals(self) -> None:
+    def test_policy_accepts_integers_for_decimals(self) -> None:
         numbers = ["max_migrations", "max_in_per_node", "max_out_per_node", "max_bytes_per_s", "start_imbalance"]
         numbers += ["stop_imbalance", "down_grace_ms", "phase_timeout_ms", "mass_failure_share", "mass_failure_hold_ms"]
         given = {name: 1 for name in [*numbers, "hot_factor", "disk_watermark"]}
@@ -82,7 +82,7 @@ class Seeds(unittest.TestCase):
         self.assertEqual([origin.url for origin in origins], urls)
         self.assertEqual(parse_seeds(" h:1, h:2 "), (Origin("h", 1), Origin("h", 2)))
 
-    def test_bad_ones_are_named_with_what_to_do(self) -> None:
+    def test_invalid_seeds_are_named_with_a_remedy(self) -> None:
         for seeds, told in [
             ([], "seeds is empty"),
             ("", "seeds[0] is ''"),
@@ -91,7 +91,7 @@ class Seeds(unittest.TestCase):
             (["h:65536"], "seeds[0]"),
             (["h:1/v1"], "seeds[0]"),
             (["u@h:1"], "seeds[0]"),
-            (["https://h:1"], "no TLS"),
+            (["https://h:1"], "TLS requires an access file"),
             (["::1:7001"], "brackets"),
             (["[::1::2]:7001"], "seeds[0]"),
             ([7001], "seeds[0] is 7001: give a string"),
@@ -104,7 +104,7 @@ class Seeds(unittest.TestCase):
 
 
 class ControlNodes(unittest.TestCase):
-    def test_what_is_learned_does_not_grow_for_ever_and_seeds_stay(self) -> None:
+    def test_members_are_bounded_and_seeds_stay(self) -> None:
         known = Known((Origin("seed", 1),), random.Random(1))
         for port in range(1, 1_000):
             known.led_by(f"http://h:{port}")
@@ -115,7 +115,7 @@ class ControlNodes(unittest.TestCase):
         known.failed(Origin("n1", 1))
         self.assertEqual(list(known.round(to_leader=True))[0], Origin("seed", 1))
 
-    def test_a_round_makes_one_detour(self) -> None:
+    def test_round_redirects_once(self) -> None:
         known = Known((Origin("a", 1), Origin("b", 1)), random.Random(1))
         asked = []
         targets = known.round(to_leader=False)
@@ -127,7 +127,7 @@ class ControlNodes(unittest.TestCase):
 
 
 class EventStreams(unittest.TestCase):
-    def test_events_come_out_whole_wherever_the_bytes_are_cut(self) -> None:
+    def test_events_parse_at_any_chunk_boundary(self) -> None:
         text = ': hello\n\nevent: change\nid: 7\ndata: {"a":\ndata: 1}\n\nevent: bookmark\r\ndata: {}\r\n\r\nevent: none\n\n'
         whole = [StreamEvent("change", '{"a":\n1}', "7"), StreamEvent("bookmark", "{}", None)]
         for size in [*range(1, 9), 1_000]:
@@ -135,7 +135,7 @@ class EventStreams(unittest.TestCase):
             cut = [text.encode()[at : at + size] for at in range(0, len(text), size)]
             self.assertEqual([event for piece in cut for event in reader.push(piece)], whole)
 
-    def test_changes_are_typed_and_unknown_ones_are_let_pass(self) -> None:
+    def test_changes_are_typed_and_unknown_types_are_accepted(self) -> None:
         changes = [{"type": "node_removed", "id": "d1"}, {"type": "mood", "level": 3}, {"type": "migration", **MIGRATION}]
         event = read_event(StreamEvent("change", json.dumps({"revision": 9, "changes": changes}), "9"))
         assert isinstance(event, Changes)

@@ -32,7 +32,7 @@ class Resolving(unittest.TestCase):
         self.names.side_effect, self.names.return_value = None, NEW
         wait_for("the new address", lambda: self.resolve("n1") == NEW)
 
-    def test_a_name_server_that_hangs_holds_nobody_beyond_the_deadline(self):
+    def test_hanging_name_server_respects_the_deadline(self):
         answers = threading.Event()
         self.addCleanup(answers.set)
         self.names.side_effect = lambda *_, **__: answers.wait() and NEW

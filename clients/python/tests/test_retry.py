@@ -1,4 +1,4 @@
-"""How calls are repeated, against scripted control nodes."""
+"""Retries, against scripted control nodes."""
 
 from __future__ import annotations
 
@@ -37,13 +37,13 @@ class Scripted(unittest.TestCase):
         return client
 
     def in_turn(self, *replies: Any) -> Script:
-        """Each reply once, and the last one for ever."""
+        """Sends each reply once, and repeats the last one forever."""
         left = list(replies)
         return lambda _: left.pop(0) if len(left) > 1 else left[0]
 
 
-class Repeating(Scripted):
-    def test_a_503_and_a_429_are_repeated_no_sooner_than_they_say(self) -> None:
+class Retries(Scripted):
+    def test_retries_of_503_and_429_respect_retry_after(self) -> None:
         clock = VirtualClock(self)
         for status, code in [(503, "no_leader"), (429, "overloaded")]:
             node = self.node(self.in_turn(problem(status, code, retry_after="1"), PAUSED))
@@ -59,7 +59,7 @@ class Repeating(Scripted):
         self.assertEqual(len({(asked.headers["idempotency-key"], asked.body) for asked in node.asked}), 1)
         self.assertGreaterEqual(len(node.asked), len(replies))
 
-    def test_another_write_has_another_key_and_reads_have_none(self) -> None:
+    def test_each_write_has_a_new_key_and_reads_have_none(self) -> None:
         node = self.node(lambda asked: Reply(200, HEALTH) if asked.method == "GET" else PAUSED)
         client = self.client(node.addr)
         client.pause()
@@ -71,7 +71,7 @@ class Repeating(Scripted):
         self.assertNotEqual(keys[0], keys[1])
         self.assertEqual(keys[2:], [None, "mine"])
 
-    def test_a_write_that_may_have_happened_says_so_and_with_which_key_to_repeat_it(self) -> None:
+    def test_unknown_outcome_reports_the_idempotency_key(self) -> None:
         VirtualClock(self)
         silent, absent = self.node(lambda _: SILENCE), nobody()
         with self.assertRaises(OutcomeUnknown) as caught:
@@ -81,19 +81,19 @@ class Repeating(Scripted):
         self.assertEqual(error.idempotency_key, silent.asked[0].headers["idempotency-key"])
         self.assertIn(error.idempotency_key, str(error))
         self.assertEqual(set(error.attempts), {silent.url, f"http://{absent}"})
-        self.assertEqual(error.attempts[silent.url], "no answer in time")
+        self.assertEqual(error.attempts[silent.url], "timed out waiting for a response")
         self.assertIn("ConnectionRefused", error.attempts[f"http://{absent}"])
 
-    def test_a_write_that_certainly_did_not_happen_is_unavailable(self) -> None:
+    def test_write_without_effect_raises_unavailable(self) -> None:
         VirtualClock(self)
         node = self.node(lambda _: problem(503, "no_leader", retry_after="4"))
         with self.assertRaises(Unavailable) as caught:
-            # There is no time for what it asks for, so nothing is waited for.
+            # The requested wait exceeds the deadline, so the client fails without waiting.
             self.client(node.addr, nobody(), deadline=3.0).pause()
         self.assertIn("503 no_leader", caught.exception.attempts[node.url])
         self.assertEqual((caught.exception.waited_s, len(node.asked)), (0, 1))
 
-    def test_the_deadline_bounds_a_node_that_sends_a_byte_now_and_then(self) -> None:
+    def test_deadline_bounds_a_trickling_response(self) -> None:
         def drip(_: Asked) -> Reply:
             return Reply(200, b"{", length=1_000)
 
@@ -103,10 +103,10 @@ class Repeating(Scripted):
         self.assertLess(clock.elapsed_s, 10)
         # The rest of this body never comes, so only the deadline can end the call.
         stalled = self.node(lambda _: Reply(200, b"{", length=1_000, stays_open=True))
-        with self.assertRaisesRegex(Unavailable, "no answer in time"):
+        with self.assertRaisesRegex(Unavailable, "timed out waiting for a response"):
             self.client(stalled.addr, timeout=3_600, deadline=0.05).health()
 
-    def test_refusals_are_raised_at_once_by_their_class(self) -> None:
+    def test_rejections_raise_their_class_immediately(self) -> None:
         for status, code, kind in [(404, "not_found", NotFound), (409, "already_migrating", Conflict), (418, "tea", Refused)]:
             node = self.node(lambda _, status=status, code=code: problem(status, code))
             with self.assertRaises(Refused) as caught:
@@ -116,24 +116,24 @@ class Repeating(Scripted):
             self.assertEqual(caught.exception.request_id, "r-1")
             self.assertEqual(len(node.asked), 1)
 
-    def test_a_refusal_that_is_no_problem_document(self) -> None:
+    def test_rejection_without_problem_document(self) -> None:
         node = self.node(lambda _: Reply(404, b"<h1>nothing here</h1>"))
         with self.assertRaises(NotFound) as caught:
             self.client(node.addr).health()
         self.assertEqual((caught.exception.code, caught.exception.detail), ("unknown", "<h1>nothing here</h1>"))
 
-    def test_an_answer_of_another_shape_names_the_field(self) -> None:
+    def test_malformed_response_names_the_field(self) -> None:
         node = self.node(lambda _: Reply(200, {**HEALTH, "healthy_nodes": "three"}))
         with self.assertRaises(BadAnswer) as caught:
             self.client(node.addr).health()
         self.assertIn("field `healthy_nodes`", str(caught.exception))
 
-    def test_who_answers_no_json_is_passed_over(self) -> None:
+    def test_non_json_response_fails_over(self) -> None:
         odd, fine = self.node(lambda _: Reply(200, b"It works!")), self.node(lambda _: Reply(200, HEALTH))
         for _ in range(4):
             self.assertEqual(self.client(odd.addr, fine.addr).health().status, "healthy")
 
-    def test_a_body_that_breaks_off_is_no_answer(self) -> None:
+    def test_truncated_body_is_a_failed_attempt(self) -> None:
         cut = Reply(200, json.dumps(HEALTH).encode(), length=5_000)
         node = self.node(self.in_turn(cut, Reply(200, HEALTH)))
         self.assertEqual(self.client(node.addr).health().leader, "n1")
@@ -141,7 +141,7 @@ class Repeating(Scripted):
 
 
 class Leaders(Scripted):
-    def test_a_421_leads_to_the_leader_which_is_asked_first_from_then_on(self) -> None:
+    def test_status_421_redirects_to_leader_which_is_then_tried_first(self) -> None:
         leader = self.node(lambda _: PAUSED)
         other = self.node(lambda _: problem(421, "not_leader", leader_url=leader.url))
         client = self.client(other.addr)
@@ -149,7 +149,7 @@ class Leaders(Scripted):
         client.pause()
         self.assertEqual((len(other.asked), len(leader.asked)), (1, 2))
 
-    def test_members_are_learned_so_that_a_dead_seed_is_no_harm(self) -> None:
+    def test_discovered_members_replace_a_dead_seed(self) -> None:
         second = self.node(lambda _: Reply(200, HEALTH))
         member = {"id": "n2", "raft_id": 1, "role": "voter", "peer_url": "", "matched": None, "last_contact_ms": None}
         cluster = {
@@ -167,7 +167,7 @@ class Leaders(Scripted):
 
 
 class Connections(Scripted):
-    def test_they_are_kept_and_replaced_when_the_other_side_closed_them(self) -> None:
+    def test_connections_are_reused_and_replaced_when_closed(self) -> None:
         node = self.node(lambda _: PAUSED)
         client = self.client(node.addr)
         for _ in range(5):
@@ -197,7 +197,7 @@ class Connections(Scripted):
             thread.join()
         self.assertEqual((wrong, len(node.asked)), ([], 160))
 
-    def test_a_closed_client_says_so_also_to_who_waits(self) -> None:
+    def test_close_fails_new_and_waiting_calls(self) -> None:
         node = self.node(lambda _: problem(503, "no_leader", retry_after="5"))
         client, met = self.client(node.addr, deadline=60.0), []
 
@@ -220,7 +220,7 @@ class Connections(Scripted):
 
 
 class Arguments(Scripted):
-    def test_what_can_not_work_is_refused_before_anything_is_sent(self) -> None:
+    def test_invalid_arguments_are_rejected_before_sending(self) -> None:
         node = self.node(lambda _: PAUSED)
         client = self.client(node.addr)
         for call in [
@@ -243,7 +243,7 @@ class Arguments(Scripted):
                 call()
         self.assertEqual(node.asked, [])
 
-    def test_a_policy_is_put_as_it_was_read_with_what_is_unknown(self) -> None:
+    def test_policy_round_trips_unknown_fields(self) -> None:
         policy = {
             "enabled": True, "max_migrations": 16, "max_in_per_node": 2, "max_out_per_node": 2, "max_bytes_per_s": 0,
             "start_imbalance": 1.1, "stop_imbalance": 1.05, "down_grace_ms": 1, "phase_timeout_ms": 1,
@@ -258,7 +258,7 @@ class Arguments(Scripted):
         self.assertEqual(json.loads(node.asked[-1].body), policy)
         self.assertEqual(node.asked[-1].headers["if-match"], '"44"')
 
-    def test_requests_are_what_the_api_says(self) -> None:
+    def test_requests_match_the_api(self) -> None:
         node = self.node(lambda _: problem(422, "invalid"))
         client = self.client(node.addr)
         for call, expected in [
@@ -278,7 +278,7 @@ class Arguments(Scripted):
 
 
 class Backups(Scripted):
-    def test_a_backup_that_breaks_off_leaves_the_file_as_it_was(self) -> None:
+    def test_interrupted_backup_leaves_the_file_unchanged(self) -> None:
         kind = {"Content-Type": "application/octet-stream"}
         node = self.node(lambda _: Reply(200, b"half", kind, length=1_000))
         with tempfile.TemporaryDirectory() as folder:
@@ -290,8 +290,8 @@ class Backups(Scripted):
             self.assertEqual([entry.name for entry in Path(folder).iterdir()], ["backup"])
 
 
-class Packed(Scripted):
-    def test_packed_answers_are_asked_for_and_unpacked(self) -> None:
+class Gzip(Scripted):
+    def test_gzip_is_requested_and_decompressed(self) -> None:
         node = self.node(lambda _: Reply(200, gzip.compress(json.dumps(HEALTH).encode()), {"Content-Encoding": "gzip"}))
         client = self.client(node.addr)
         self.assertEqual(client.health().leader, "n1")
@@ -299,7 +299,7 @@ class Packed(Scripted):
         self.assertEqual({asked.headers.get("accept-encoding") for asked in node.asked}, {"gzip"})
         self.assertEqual(node.connections, 1, "the connection is kept")
 
-    def test_what_is_packed_and_breaks_off_or_is_damaged_is_asked_for_again(self) -> None:
+    def test_truncated_or_corrupt_gzip_is_retried(self) -> None:
         whole = gzip.compress(json.dumps(HEALTH).encode())
         damaged = whole[:-8] + bytes(8)
         kind = {"Content-Encoding": "gzip"}

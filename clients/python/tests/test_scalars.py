@@ -1,4 +1,4 @@
-"""Values of numpy and pandas count as the plain values that they stand for."""
+"""Values of numpy and pandas are treated like the equivalent plain values."""
 
 from __future__ import annotations
 

@@ -89,7 +89,7 @@ class Files(Secure):
         bad = [("urls", []), ("urls", [token]), ("trust", token), ("trust", "t1"), ("token", f"{token}\nx"), ("token", 1)]
         bad += [("ca_pem", value) for value in (token, "", "é", None)]
         files = [(f"`{name}", json.dumps({**self.fields, name: value}).encode()) for name, value in bad]
-        files += [("no JSON", self.text[:-3].encode()), ("object", b"[]"), ("UTF-8", self.text.encode("utf-16"))]
+        files += [("not valid JSON", self.text[:-3].encode()), ("object", b"[]"), ("UTF-8", self.text.encode("utf-16"))]
         for rule, content in files:
             self.path.write_bytes(content)
             with self.assertRaisesRegex(ConfigError, f"admin.json: .*{rule}.*tokens create") as caught:
@@ -101,7 +101,7 @@ class Files(Secure):
                 Client(access=access)
             self.assertNotIn(token, str(caught.exception))
 
-    def test_a_python_without_tls_1_3_is_blamed_and_not_the_file(self) -> None:
+    def test_missing_tls_1_3_is_not_reported_as_a_file_error(self) -> None:
         with mock.patch("ssl.HAS_TLSv1_3", False), self.assertRaisesRegex(ConfigError, "TLS 1.3.*this Python") as caught:
             Client(access=self.path)
         self.assertNotIn("access file", str(caught.exception))
@@ -131,7 +131,7 @@ class Files(Secure):
             self.assertEqual({access.trust for _ in range(3)}, {self.fields["trust"]})
         self.assertEqual(len(logs.output), 1)
 
-    def test_the_file_is_read_only_when_that_is_due(self) -> None:
+    def test_file_reloads_are_rate_limited(self) -> None:
         access = Access.read(self.path)
         self.write(urls=["http://a:1"])
         self.reread_every(3_600)
@@ -141,7 +141,7 @@ class Files(Secure):
 
     def test_deadlines_cover_the_handshake(self) -> None:
         _, addr = self.listener()
-        with self.assertRaisesRegex(Unavailable, "no answer in time"):
+        with self.assertRaisesRegex(Unavailable, "timed out waiting for a response"):
             self.kept(Client(addr, access=self.path, deadline=1)).pause()
         with self.assertRaises(socket.timeout):
             search(Access.read(self.path).data_connection(addr, timeout=0.2))
@@ -211,7 +211,7 @@ class Running(Secure):
         self.assertEqual(vectors.search([50, 0, 0], 1)[0].id, "secure")
         self.assertRaises(Forbidden, vectors.delete, "secure")
         shutil.copy(self.kept(SecureCluster()).admin, path)
-        self.assertRaisesRegex(DataUntrusted, "no data node passes.*another cluster", vectors.get, "secure")
+        self.assertRaisesRegex(DataUntrusted, "no data node passed.*another cluster", vectors.get, "secure")
 
     def test_asyncio_speaks_tls(self) -> None:
         async def work() -> None:
@@ -240,7 +240,7 @@ class Running(Secure):
             while time.monotonic() < until:
                 next(watch)
 
-    def test_a_new_token_counts_from_the_next_request(self) -> None:
+    def test_new_token_applies_from_the_next_request(self) -> None:
         path, points = self.cluster.token("before", "reader"), {"points": [{"id": "b", "vector": [7, 8, 9]}]}
         access = Access.read(path)
         client, node = self.client(access), self.kept(access.data_connection(self.data_addr))
@@ -250,7 +250,7 @@ class Running(Secure):
         client.resume()
         wait_for("a write", lambda: post(node, "/v1/vectors", points) == 200)
 
-    def test_another_cluster_is_named_also_where_connections_were_kept(self) -> None:
+    def test_foreign_cluster_is_reported_despite_pooled_connections(self) -> None:
         path = shutil.copy(self.cluster.admin, self.cluster.path("replaced.json"))
         client, node = self.client(path), self.kept(Access.read(path).data_connection(self.data_addr))
         client.map()
@@ -261,12 +261,12 @@ class Running(Secure):
 
     def test_a_node_of_the_other_kind_is_rejected(self) -> None:
         access = Access.read(self.cluster.admin)
-        self.assert_untrusted(self.client(access, self.data_addr), "no control node:", "that of a data node")
-        self.assertRaisesRegex(ssl.SSLError, "no data node", search, access.data_connection(self.cluster.seeds[0]))
+        self.assert_untrusted(self.client(access, self.data_addr), "not a control node:", "that of a data node")
+        self.assertRaisesRegex(ssl.SSLError, "not a data node", search, access.data_connection(self.cluster.seeds[0]))
         for _ in range(5):
             self.client(access, [self.data_addr, self.cluster.seeds[0]]).map()
 
-    def test_a_child_has_connections_of_its_own(self) -> None:
+    def test_child_has_its_own_connections(self) -> None:
         access = Access.read(self.cluster.admin)
         client, node = self.client(access), self.kept(access.data_connection(self.data_addr))
 
@@ -281,7 +281,7 @@ class Running(Secure):
 
 
 class Members(Secure):
-    def test_learned_members_are_asked_over_tls(self) -> None:
+    def test_discovered_members_use_tls(self) -> None:
         cluster = self.kept(SecureCluster(control=3))
         cluster.start()
         client = self.client(cluster.admin, cluster.seeds[0])
@@ -291,7 +291,7 @@ class Members(Secure):
 
 
 class Rotation(Secure):
-    def test_old_and_refreshed_files_work_until_it_is_finished(self) -> None:
+    def test_old_and_refreshed_files_work_until_rotation_finishes(self) -> None:
         cluster = self.kept(SecureCluster(data=1))
         cluster.start()
         old = shutil.copy(cluster.admin, cluster.path("old.json"))

@@ -1,4 +1,4 @@
-"""Vectors: on real `vector-node` processes, and on scripted nodes for the rare answers."""
+"""Vector operations: against real `vector-node` processes, and against scripted nodes for rare responses."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Real(Scripted):
         self.assertRaisesRegex(Invalid, "3 components", self.vectors.put, "a", [1])
         self.assertIsNone(Child(lambda: self.vectors.get("plain")).answer())
 
-    def test_batches_span_shards_and_the_last_point_of_an_id_counts(self) -> None:
+    def test_batches_span_shards_and_the_last_point_of_an_id_wins(self) -> None:
         self.assertEqual(self.vectors.put_many(Point(f"p{n % 50}", [n, 9, 9]) for n in range(10_050)), 10_050)
         ids = [f"p{n}" for n in range(50)]
         self.assertEqual([self.vectors.get(id_).vector[0] for id_ in ids], list(range(10_000, 10_050)))
@@ -58,7 +58,7 @@ class Real(Scripted):
         self.assertEqual({self.vectors.get(id_) for id_ in ids}, {None})
         self.assertEqual(self.vectors.put_many([]), 0)
 
-    def test_a_vector_of_another_length_is_named_with_what_was_written(self) -> None:
+    def test_wrong_dimensions_report_the_point_and_the_progress(self) -> None:
         ids = [f"doc-{n}" for n in range(1_100)]
         self.addCleanup(self.vectors.delete_many, ids)
         with self.assertRaisesRegex(Invalid, r"points\[1050\] \(id .doc-1050.\): the vector must have 3 components") as caught:
@@ -97,7 +97,7 @@ class Real(Scripted):
             working.result()
         self.assertEqual([self.vectors.get(point.id) for point in written], written)
 
-    def test_a_data_node_as_seed_is_named_at_once_or_passed_over(self) -> None:
+    def test_data_node_as_seed_is_reported_or_skipped(self) -> None:
         addr = self.admin.node("d1").addr
         clock, client = VirtualClock(self), self.client(addr)
         for call in (client.health, client.pause, lambda: client.route("k"), lambda: client.node("d1"), client.watch().__next__):
@@ -152,12 +152,12 @@ class Rare(Scripted):
         control = self.node(self.in_turn(Reply(200, map_at(7, nodes=nodes)), *later))
         return self.client(control.addr, **options)
 
-    def test_silent_control_nodes_leave_time_for_the_request(self) -> None:
+    def test_unresponsive_control_nodes_leave_time_for_the_request(self) -> None:
         client = self.on(accept, accept, SILENCE, max_map_age=1e-9, timeout=2, deadline=2)
         client.refresh()
         client.vectors.put("a", [1])
 
-    def test_another_node_stands_in_for_the_primary(self) -> None:
+    def test_request_fails_over_from_the_primary(self) -> None:
         for failure in (HANG_UP, SILENCE, problem(421, "misdirected"), problem(504, "outcome_unknown")):
             self.on(self.in_turn(failure), accept, timeout=1).vectors.put("a", [1])
             for name, node in self.data.items():

@@ -1,7 +1,7 @@
-"""Client of ruvector-cluster, the coordinator of a sharded vector database.
+"""The client for ruvector-cluster, the coordinator of a sharded vector database.
 
-`Client` routes keys by a cached map, follows what changes, and administers the cluster. Everything it raises on purpose is a
-`ClusterError`. `AsyncClient` has the same calls for asyncio. `hashing` has the functions from a key to its shard.
+`Client` routes keys with a cached shard map, watches changes, and administers the cluster. `AsyncClient` has the same methods for
+asyncio. All documented errors derive from `ClusterError`. `hashing` maps a key to its shard.
 """
 
 from . import hashing

@@ -1,4 +1,4 @@
-"""An access file, followed: a new token or CA needs no restart."""
+"""Access files. They are reloaded on change, so a new token or CA needs no restart."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from .errors import ConfigError
 from .forks import notice_fork, register
 from .origin import parse_origin
 
-#: The file is read again at most so often, in seconds.
+#: Minimum interval between two reads of the file, in seconds.
 REREAD_EVERY_S = 1.0
 
 _log = logging.getLogger("ruvector_cluster")
 
 
 class Access:
-    """Where a secure cluster is, how to recognize it, and the token to show it. Made by `Access.read`.
+    """A secure cluster's addresses, its CA, and the client's token. Create it with `Access.read`.
 
-    For any number of threads and clients. It may be taken across a fork.
+    Thread-safe and fork-safe. Several clients may share it.
     """
 
     def __init__(self, credentials: Credentials) -> None:
@@ -34,31 +34,31 @@ class Access:
         # A pipe can be read only once.
         self._is_followed = credentials.path.is_file()
         self._read_at = time.monotonic()
-        self._fault: Optional[str] = None
+        self._last_error: Optional[str] = None
         self._reading = threading.Lock()
         register(self)
 
     @classmethod
     def read(cls, path: Union[str, os.PathLike[str]]) -> Access:
-        """Reads `{urls, ca_pem, trust, token?}`. RUVECTOR_CLUSTER_TOKEN replaces the token, unless it is empty.
+        """Reads an access file: `{urls, ca_pem, trust, token?}`. A non-empty RUVECTOR_CLUSTER_TOKEN overrides the token.
 
-        While it is used, the file is read again at most once a second. A bad file logs one warning, and the last good one
-        stays in use. Raises ConfigError.
+        While in use, the file is reloaded at most once a second. If it becomes invalid, one warning is logged and the last valid
+        version stays in use. Raises ConfigError.
         """
         if not isinstance(path, (str, os.PathLike)) or '"ca_pem"' in str(path):
-            raise ConfigError("access is no path: give the path of an access file, not its content")
+            raise ConfigError("access is not a path: give the path of an access file, not its content")
         if str(path).startswith("rvc_") and not Path(path).exists():
-            raise ConfigError("a token is given in place of an access file: put it into RUVECTOR_CLUSTER_TOKEN")
-        # Links stay unresolved: Kubernetes replaces a secret by changing one.
+            raise ConfigError("expected the path of an access file, but got a token: pass the token in RUVECTOR_CLUSTER_TOKEN")
+        # Don't resolve symbolic links: Kubernetes replaces a secret by changing a link.
         return cls(read_credentials(Path(path).absolute()))
 
     def after_fork(self) -> None:
-        """For `forks`: called in the child."""
+        """Resets the lock in a forked child."""
         self._reading = threading.Lock()
 
     @property
     def urls(self) -> tuple[str, ...]:
-        """The control nodes."""
+        """The URLs of the control nodes."""
         return tuple(origin.url for origin in self._current().origins)
 
     @property
@@ -67,12 +67,13 @@ class Access:
         return self._current().trust
 
     def data_connection(self, addr: str, timeout: float = 15.0) -> http.client.HTTPConnection:
-        """A TLS connection to the data node at `host:port`, which adds the token to each request. For one thread, and to be closed.
+        """Returns a TLS connection to the data node at `host:port`, which adds the token to each request.
 
-        It connects on first use, and anew after a fork, a change of the file, or when the node has closed it. `timeout` bounds
-        each request from connecting to the end of its answer, in seconds.
+        The connection is not thread-safe, and the caller must close it. It connects on first use. It reconnects after a fork, after a
+        change to the file, and when the node has closed it. `timeout` limits each request, from connecting to the end of the response,
+        in seconds.
 
-        Raises ConfigError. Requests raise as those of http.client, and ssl.SSLError if the node fails verification.
+        Raises ConfigError. Requests raise the errors of http.client, and ssl.SSLError if the node fails verification.
         """
         origin = parse_origin(addr, "https") if isinstance(addr, str) else None
         if origin is None:
@@ -80,9 +81,9 @@ class Access:
         return DataConnection(origin, self._current, bound("timeout", timeout))
 
     def _current(self) -> Credentials:
-        """For this package alone, since it has the token."""
+        """Returns the current credentials. Private, since they include the token."""
         notice_fork()
-        # One thread reads; the others go on with what there is.
+        # One thread reloads the file. The others continue with the cached credentials.
         reading = self._reading
         if self._is_followed and reading.acquire(blocking=False):
             try:
@@ -95,11 +96,11 @@ class Access:
     def _reread(self) -> None:
         self._read_at = time.monotonic()
         try:
-            self._credentials, self._fault = read_credentials(self._credentials.path), None
+            self._credentials, self._last_error = read_credentials(self._credentials.path), None
         except ConfigError as error:
-            if self._fault != str(error):
-                self._fault = str(error)
-                _log.warning("the last good access file stays in use: %s", self._fault)
+            if self._last_error != str(error):
+                self._last_error = str(error)
+                _log.warning("failed to reload the access file; using the last valid version: %s", self._last_error)
 
     def __repr__(self) -> str:
         return f"Access(path={str(self._credentials.path)!r}, trust={self._credentials.trust!r})"

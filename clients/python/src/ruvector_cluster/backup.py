@@ -1,4 +1,4 @@
-"""`GET /v1/snapshot` into a file."""
+"""Downloads a backup from `GET /v1/snapshot` to a file."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from .judge import Elsewhere
 from .origin import Origin
 from .stream import Stream, open_stream
 
-#: A control node that sends nothing for so long is given up, in seconds: it checks its whole state before it begins.
-_SILENCE_S = 30.0
+#: Read timeout, in seconds. It is long because a control node verifies its whole state before it sends the first byte.
+_READ_TIMEOUT_S = 30.0
 
 
 def save_snapshot(caller: Caller, path: Path, consistency: str, deadline_s: float) -> int:
-    """Saves a backup under `path`; its length in bytes. The file is there whole and on disk, or, on any error, as it was before.
+    """Saves a backup to `path` atomically and durably, and returns its size in bytes. On an error the file is unchanged.
 
-    Raises as `Caller.call`, and OSError of the file.
+    Raises the errors of `Caller.call`, and OSError if the file can't be written.
     """
     request = Call("GET", "/v1/snapshot", {"consistency": consistency}).request()
     handle, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
@@ -31,7 +31,7 @@ def save_snapshot(caller: Caller, path: Path, consistency: str, deadline_s: floa
         with os.fdopen(handle, "wb") as file:
 
             def attempt(origin: Origin, until: float) -> Union[int, Refused, Elsewhere]:
-                opened = open_stream(origin, caller, request, "application/octet-stream", _silence_until(until))
+                opened = open_stream(origin, caller, request, "application/octet-stream", _read_deadline(until))
                 if not isinstance(opened, Stream):
                     return opened
                 caller.revisions.note_answer(opened.headers)
@@ -56,26 +56,26 @@ def _copy(stream: Stream, file: BinaryIO, until: float) -> Union[int, Elsewhere]
     try:
         while True:
             if time.monotonic() >= until:
-                return Elsewhere("the backup was read too slowly", spoke=True)
-            stream.bound(_silence_until(until))
-            piece = stream.read()
-            if not piece:
+                return Elsewhere("the backup download did not finish before the deadline", spoke=True)
+            stream.bound(_read_deadline(until))
+            chunk = stream.read()
+            if not chunk:
                 return length
-            file.write(piece)
-            length += len(piece)
+            file.write(chunk)
+            length += len(chunk)
     except ExchangeFailed as error:
-        return Elsewhere(f"the backup broke off: {error}")
+        return Elsewhere(f"the backup download was interrupted: {error}")
     finally:
         stream.close()
 
 
-def _silence_until(until: float) -> float:
-    """When to give up waiting for the next piece: after a silence, and at the end of all."""
-    return min(until, time.monotonic() + _SILENCE_S)
+def _read_deadline(until: float) -> float:
+    """Returns the deadline for the next chunk: the read timeout, capped by the overall deadline."""
+    return min(until, time.monotonic() + _READ_TIMEOUT_S)
 
 
 def _sync_folder(folder: Path) -> None:
-    """The new name is on disk too. (Windows opens no folders, and has no way to ask for that.)"""
+    """Makes the rename durable. Windows can't open or sync a directory."""
     if os.name == "nt":
         return
     handle = os.open(folder, os.O_RDONLY)

@@ -1,7 +1,7 @@
 """Streams any number of points or ids to the data nodes, and tracks which of them are done.
 
-Items are read into a bounded buffer, which is split by primary and sent completely before more are read. So writes of one id keep
-their order when its shard moves, and after an error only the items of one buffer are in doubt.
+Items are read into a bounded buffer, which is split by primary and sent completely before more are read. So writes to one id stay in
+order when its shard moves, and after an error only the items of one buffer have an unknown outcome.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from .model import NodeAddr
 from .router import Router
 from .rows import Row, check_point, checked_id, id_row, point_row
 
-#: Of one request. Far below a node's limits (10,000 and 64 MiB), so that it fits into one attempt's timeout.
+#: Limits for one request. They are far below a node's limits (10,000 rows and 64 MiB), so that a request fits into one attempt's timeout.
 MAX_BATCH_ROWS, MAX_BATCH_BYTES = 1_000, 4 << 20
 
-#: The buffer holds this share of a request for each data node, so that an uneven split seldom needs a second request.
+#: The buffer holds this fraction of a request per data node, so that an uneven split rarely needs a second request.
 _FILL = 0.9
-#: Most requests' worth in the buffer, however many data nodes there are.
+#: Maximum size of the buffer in requests, regardless of the number of data nodes.
 _MAX_BUFFERED_REQUESTS = 16
 
 
@@ -34,10 +34,10 @@ class Operation:
     path: str
     #: The request's field that lists the items.
     field: str
-    #: The response's field that counts them, which is also the word for what was done.
+    #: The response field that counts the items. Error summaries also use it as their verb.
     verb: str
     encode: Callable[[Any], Row]
-    #: Raises as `encode`.
+    #: Validates an item without encoding it. Raises the same errors as `encode`.
     check: Callable[[Any], object]
 
     def call(self, rows: list[Row]) -> DataCall:
@@ -50,7 +50,7 @@ DELETE = Operation("/v1/delete", "ids", "deleted", id_row, checked_id)
 
 
 class Batch:
-    """One call of `put_many` or `delete_many`. For one thread at a time."""
+    """One call of `put_many` or `delete_many`. Not thread-safe."""
 
     def __init__(self, operation: Operation, caller: DataCaller, router: Router) -> None:
         self._operation = operation
@@ -60,7 +60,7 @@ class Batch:
         self.failure: Optional[ClusterError] = None
         self._read = 0
         self._done = 0
-        # By position in the input: the rows that are not acknowledged, and those of them that may have taken effect.
+        # The unacknowledged rows by input position, and the positions of those that may have taken effect.
         self._buffer: dict[int, Row] = {}
         self._unknown: list[int] = []
         self._buffered_bytes = 0
@@ -69,7 +69,7 @@ class Batch:
 
     def run(self, items: Iterable[Any]) -> int:
         """Sends all items, and returns their number."""
-        # Not any Collection: a progress bar around a generator is one too, and can be read only once.
+        # Only built-in containers: a progress bar that wraps a generator is a Collection too, but can be read only once.
         if isinstance(items, (list, tuple, set, frozenset, dict, deque, MappingView)):
             self._check_all(items)
         try:
@@ -115,8 +115,8 @@ class Batch:
         return self._done
 
     def interrupt(self, error: Exception) -> None:
-        """After a bad item or an error of the input: says in `error` what is done. Raises as `flush`."""
-        # A load that has begun keeps all that it has read. Otherwise a failed input must cause nothing, least of all a delete.
+        """Handles an invalid item or an exception from the input: attaches the progress to `error`. Raises as `flush` does."""
+        # A load that has started writes every item that it has read. Otherwise a failed input must have no effect, especially no delete.
         if self._operation is PUT and self._done:
             self.flush()
         if self._bad_item is not None:
@@ -137,7 +137,7 @@ class Batch:
         return max(1.0, _FILL * min(len(self._router.held.alive_nodes()), _MAX_BUFFERED_REQUESTS))
 
     def _split(self) -> Iterator[list[int]]:
-        """The positions of each request. If a shard moves later, the node passes its rows on."""
+        """Yields the input positions for each request. If a shard moves meanwhile, the node forwards its rows."""
         if not self._buffer:
             return
         groups: dict[Optional[NodeAddr], list[int]] = {}
@@ -155,28 +155,28 @@ class Batch:
             yield request
 
     def _send(self, request: list[int]) -> None:
-        def doubt() -> None:
+        def mark_unknown() -> None:
             self._unknown = request
 
-        response = self._caller.call(self._operation.call([self._buffer[index] for index in request]), doubt)
-        doubt()
+        response = self._caller.call(self._operation.call([self._buffer[index] for index in request]), mark_unknown)
+        mark_unknown()
         self._done += response.read_part(self._operation.verb, int)
         self._unknown = []
         for index in request:
             del self._buffer[index]
 
     def _name_item(self, error: ConfigError, index: int, item: Any) -> Optional[str]:
-        """Puts the item's name before the error's text, and returns its id."""
+        """Prefixes the error message with the item's position and id, and returns the id."""
         id = getattr(item, "id", item)
         id = id if isinstance(id, str) else None
         error.args = (f"{self._name(index, id)}: {error}",)
         return id
 
     def _name_refused(self, error: Refused, request: list[int]) -> Optional[int]:
-        """Rewords a refusal, which speaks of one request, for the whole input. Returns the position of the item that it names."""
+        """Translates the position in a rejection from the request to the whole input. Returns the rejected item's position."""
         detail, index = re.sub(r"; nothing was \w+$", "", error.detail), None
         named = re.search(rf"\b{self._operation.field}\[(\d+)\]", detail)
-        # Nodes of version 0.1.0 name no point.
+        # Nodes of version 0.1.0 don't identify the point.
         length = re.fullmatch(r"a vector has (\d+) components, not (\d+)", detail)
         if named and int(named[1]) < len(request):
             index = request[int(named[1])]

@@ -1,9 +1,8 @@
-"""Calls to the control nodes: any of them answers anything, so a request that one can't answer now goes to the next.
+"""Sends requests to the control nodes, with retries. Any control node serves any request, so a failed attempt moves to the next node.
 
-Everything is bounded: an attempt by `timeout_s`, a call with all its attempts by `deadline_s`. Between two rounds over all control
-nodes the caller waits, longer each time, with full jitter, and no shorter than a `Retry-After` says. Every attempt of one write
-carries the same Idempotency-Key, so a repeated write takes effect once, also after a 504. A refusal that repeating can't change
-is raised at once.
+Every wait is bounded: an attempt by `timeout_s`, and a call with all its attempts by `deadline_s`. After each round over all control
+nodes, the caller backs off exponentially with full jitter, and waits at least as long as `Retry-After` says. Every attempt of a write
+carries the same Idempotency-Key, so the write takes effect once, even after a 504. A non-retryable error is raised immediately.
 """
 
 from __future__ import annotations
@@ -35,33 +34,33 @@ from .scalars import as_printed, plain, to_json
 
 T = TypeVar("T")
 
-#: Waits between rounds are drawn from 0 to a bound that begins here and doubles, in seconds.
+#: The initial and the maximum upper bound of the backoff between rounds, in seconds.
 _FIRST_WAIT_S, _LONGEST_WAIT_S = 0.05, 2.0
 
-#: Attempts at a long answer double in time so often.
-_MOST_DOUBLINGS = 8
+#: How many times the attempt timeout may double for a large response.
+_MAX_DOUBLINGS = 8
 
-#: Bytes of an Idempotency-Key that control nodes take.
+#: Maximum length of an Idempotency-Key, in bytes.
 _MAX_KEY_BYTES = 256
 
 
 @dataclass(frozen=True)
 class Call:
-    """One request, whoever answers it."""
+    """One request, independent of the control node that serves it."""
 
     method: str
-    #: Begins with `/v1/`; its parts are encoded already.
+    #: Begins with `/v1/`. Its segments are already percent-encoded.
     path: str
-    #: Those that are None are left out.
+    #: Parameters that are None are omitted.
     query: Mapping[str, Union[str, int, bool, None]] = field(default_factory=dict)
     body: Optional[Mapping[str, Any]] = None
     key: Optional[str] = None
     headers: Mapping[str, str] = field(default_factory=dict)
-    #: How long the answer may take beyond the usual, since the control node is asked to wait, in seconds.
+    #: Extra time for a long poll, added to the timeouts, in seconds.
     wait_s: float = 0.0
-    #: Instead of the caller's, in seconds.
+    #: Overrides the caller's deadline, in seconds.
     deadline_s: Optional[float] = None
-    #: The answer may be long: each further attempt at a control node may take twice as long as the one before.
+    #: Whether the response may be large. If so, the timeout doubles with each further attempt at the same control node.
     is_long: bool = False
 
     def request(self) -> Request:
@@ -84,23 +83,23 @@ class Call:
 
 @dataclass(frozen=True)
 class Success:
-    """A 2xx, whose body is JSON, or a 304, which has none."""
+    """A 2xx response with a JSON body, or a 304 without a body."""
 
     status: int
     url: str
     data: Any
-    #: The row's revision as the API quotes it.
+    #: The `ETag` header: the resource's revision, in quotes.
     etag: Optional[str]
 
     def read(self, kind: type[T]) -> T:
-        """The body as `kind`. Raises BadAnswer."""
+        """Decodes the body as `kind`. Raises BadAnswer."""
         try:
             return decode(kind, self.data)
         except BadShape as error:
             raise BadAnswer(self.url, str(error)) from error
 
     def read_part(self, name: str, kind: Any) -> Any:
-        """One field of the body as `kind`, which may be a tuple of things. Raises BadAnswer."""
+        """Decodes one field of the body as `kind`, which may be a tuple type. Raises BadAnswer."""
         if not isinstance(self.data, dict) or name not in self.data:
             raise BadAnswer(self.url, f"field `{name}`: is missing")
         try:
@@ -110,20 +109,20 @@ class Success:
 
 
 class Backoff:
-    """Growing waits with full jitter: those who failed together don't come back together."""
+    """Exponential backoff with full jitter, so that clients that failed together don't retry together."""
 
     def __init__(self, chance: random.Random) -> None:
-        self._chance = chance
+        self._rng = chance
         self._bound_s = _FIRST_WAIT_S
 
     def next_s(self) -> float:
         bound_s = self._bound_s
         self._bound_s = min(bound_s * 2, _LONGEST_WAIT_S)
-        return self._chance.uniform(0, bound_s)
+        return self._rng.uniform(0, bound_s)
 
 
 class Caller:
-    """For any number of threads."""
+    """Sends calls to the control nodes. Thread-safe."""
 
     def __init__(
         self, seeds: tuple[Origin, ...], timeout_s: float, deadline_s: float, credentials: Callable[[], Optional[Credentials]]
@@ -132,17 +131,17 @@ class Caller:
         self.deadline_s = bound("deadline", deadline_s)
         self.chance = random.Random()
         self.known = Known(seeds, self.chance)
-        #: Returns the present ones; None for an open cluster.
+        #: Returns the current credentials, or None if the cluster is not secured.
         self.credentials = credentials
         self.pool = Pool(credentials)
         self.identity = Identity()
         self.revisions = Revisions()
-        #: Set once the client is closed; whoever waits, waits on it.
+        #: Set when the client is closed. It interrupts every backoff.
         self.closing = threading.Event()
         register(self)
 
     def after_fork(self) -> None:
-        """Begins with connections, and with chance, of its own."""
+        """Gives a forked child its own connections and random seed."""
         self.closing = copy_of(self.closing)
         self.chance.seed()
         self.known.after_fork()
@@ -150,9 +149,9 @@ class Caller:
         self.revisions.after_fork()
 
     def call(self, call: Call) -> Success:
-        """Sends `call` until a control node gives a final answer.
+        """Sends `call`, retrying until a control node returns a final response.
 
-        Raises Refused, Unavailable, of a write OutcomeUnknown, and ClientClosed.
+        Raises Refused, Unavailable and ClientClosed. A write may also raise OutcomeUnknown.
         """
         deadline_s = self.deadline_s if call.deadline_s is None else call.deadline_s
         request = call.request()
@@ -160,7 +159,7 @@ class Caller:
 
         def attempt(origin: Origin, until: float) -> Union[Success, Refused, Elsewhere]:
             tries[origin] = tries.get(origin, -1) + 1
-            times = 2 ** min(tries[origin], _MOST_DOUBLINGS) if call.is_long else 1
+            times = 2 ** min(tries[origin], _MAX_DOUBLINGS) if call.is_long else 1
             return self._attempt(origin, request, until, self.timeout_s * times + call.wait_s)
 
         return self.run(
@@ -178,13 +177,13 @@ class Caller:
         to_leader: bool = False,
         key: Optional[str] = None,
     ) -> T:
-        """Makes attempts, each at a control node and until a point in time, until one is answered. Raises as `call`."""
+        """Calls `attempt` with a control node and a deadline until an attempt gets a final response. Raises as `call` does."""
         notice_fork()
         begun = time.monotonic()
         until = begun + deadline_s
         backoff, attempts, may_be_done = Backoff(self.chance), dict[str, str](), False
         while True:
-            wait_s, spoke, strangers = 0.0, None, Strangers(self.identity)
+            wait_s, spoke, unusable = 0.0, None, Strangers(self.identity)
             targets = self.known.round(to_leader)
             for origin in targets:
                 if time.monotonic() >= until:
@@ -194,11 +193,11 @@ class Caller:
                     raise met
                 if not isinstance(met, Elsewhere):
                     self.known.answered(origin)
-                    self._keep_members(origin, until)
+                    self._refresh_members(origin, until)
                     return met
                 cancellation.check()
                 attempts[origin.url] = met.why
-                strangers.note(origin, met)
+                unusable.note(origin, met)
                 may_be_done |= met.may_be_done
                 wait_s = max(wait_s, met.retry_after_s)
                 spoke = spoke or (origin if met.spoke else None)
@@ -206,14 +205,14 @@ class Caller:
                 leader = self.known.led_by(met.leader_url) if met.leader_url else None
                 if leader is not None:
                     targets.redirect(leader)
-            strangers.check()
+            unusable.check()
             # These errors would claim that the write had no effect.
             if key is None or not may_be_done:
-                strangers.check_trust()
-                strangers.check_kind()
+                unusable.check_trust()
+                unusable.check_kind()
             if spoke is not None:
-                # Whoever speaks without being able to answer may know who can.
-                self._keep_members(spoke, until)
+                # A control node that is reachable but can't serve the request may know members that can.
+                self._refresh_members(spoke, until)
             wait_s += backoff.next_s()
             if time.monotonic() + wait_s >= until:
                 waited_s = time.monotonic() - begun
@@ -228,7 +227,7 @@ class Caller:
             raise ClientClosed("the client is closed")
 
     def judge_refusal(self, origin: Origin, answer: Answer, until: float) -> Union[Refused, Elsewhere]:
-        """What an answer means that is neither a success nor 304."""
+        """Classifies an error response as final or retryable."""
         if is_data_node(self.pool, origin, answer, until):
             return Elsewhere("it is a data node, not a control node", is_data_node=True)
         met = self.identity.judge_refusal(answer) or judge(answer)
@@ -249,15 +248,15 @@ class Caller:
         try:
             success = success_of(origin, answer)
         except ValueError:
-            # It may be none of ours that listens there.
+            # The server at this address may not be a control node.
             return Elsewhere(f"{answer.status} with a body that is not JSON", may_be_done=True)
-        stranger = self.identity.judge(answer.headers, success.data)
-        if stranger is None:
+        foreign = self.identity.judge(answer.headers, success.data)
+        if foreign is None:
             self.revisions.note_answer(answer.headers)
-        return stranger or success
+        return foreign or success
 
-    def _keep_members(self, origin: Origin, until: float) -> None:
-        """Asks `origin` who takes part and who leads, unless that was done lately. That it can't say so is no harm."""
+    def _refresh_members(self, origin: Origin, until: float) -> None:
+        """Refreshes the members and the leader from `origin`, unless that was done recently. Ignores failures."""
         if not self.known.begin_looking():
             return
         request = Call("GET", "/v1/cluster", {"consistency": "stale"}).request()
@@ -283,42 +282,42 @@ def success_of(origin: Origin, answer: Answer) -> Success:
 
 
 class Strangers:
-    """Data nodes, and control nodes that are of other clusters or fail verification, which a round over all addresses meets."""
+    """Tracks the unusable nodes in one round: data nodes, nodes of other clusters, and nodes that fail TLS verification."""
 
     def __init__(self, identity: Identity) -> None:
         self._identity = identity
-        self._met: Optional[tuple[Origin, str]] = None
-        self._are_all = True
+        self._foreign: Optional[tuple[Origin, str]] = None
+        self._all_foreign = True
         self._begun = time.monotonic()
         self._attempts: dict[str, Elsewhere] = {}
 
     def note(self, origin: Origin, met: Elsewhere) -> None:
-        """What an attempt came to."""
+        """Records the result of an attempt."""
         self._attempts[origin.url] = met
         if met.other_cluster is None:
-            self._are_all = False
+            self._all_foreign = False
         else:
-            self._met = (origin, met.other_cluster)
+            self._foreign = (origin, met.other_cluster)
 
     def check(self) -> None:
-        """At the end of a round. Raises OtherCluster where nobody else is left to be asked."""
-        if self._met is not None and self._are_all:
-            origin, other = self._met
+        """Raises OtherCluster if every node in the round belongs to another cluster."""
+        if self._foreign is not None and self._all_foreign:
+            origin, other = self._foreign
             raise OtherCluster(origin.url, self._identity.cluster_id, other)
 
     def check_kind(self) -> None:
-        """At the end of a round. Raises NotControlNode if all are data nodes."""
+        """Raises NotControlNode if every node in the round is a data node."""
         if self._attempts and all(met.is_data_node for met in self._attempts.values()):
             raise NotControlNode(self._attempts)
 
     def check_trust(self) -> None:
-        """At the end of a round. Raises Untrusted if all have failed verification."""
+        """Raises Untrusted if every node in the round failed TLS verification."""
         if self._attempts and all(met.is_untrusted for met in self._attempts.values()):
             raise Untrusted(time.monotonic() - self._begun, {url: met.why for url, met in self._attempts.items()})
 
 
 def copy_of(event: threading.Event) -> threading.Event:
-    """An event in the same state, for a child: a thread that is gone may hold the lock of the parent's."""
+    """Copies an event for a forked child, since a thread of the parent may have held the original's lock."""
     copy = threading.Event()
     if event.is_set():
         copy.set()
@@ -331,16 +330,16 @@ def _text(value: Union[str, int, bool, None]) -> str:
 
 
 def bound(name: str, seconds: float) -> float:
-    """Checks a bound in seconds. Raises ConfigError."""
+    """Validates a timeout in seconds. Raises ConfigError."""
     seconds = plain(seconds)
     is_number = isinstance(seconds, (int, float)) and not isinstance(seconds, bool)
     if not is_number or not math.isfinite(seconds) or seconds <= 0:
-        raise ConfigError(f"{name} is {seconds!r}: give seconds, more than 0")
+        raise ConfigError(f"{name} is {seconds!r}: give a positive number of seconds")
     return float(seconds)
 
 
 def checked_key(key: Optional[str]) -> str:
-    """An Idempotency-Key: the one given, or a fresh one of 128 random bits. Raises ConfigError."""
+    """Validates an Idempotency-Key, or generates one of 128 random bits if `key` is None. Raises ConfigError."""
     if key is None:
         return secrets.token_hex(16)
     if not 0 < len(key) <= _MAX_KEY_BYTES or not all("!" <= char <= "~" for char in key):

@@ -1,7 +1,7 @@
-"""Ends a blocking call from another thread. The asyncio client runs each call under a `Cancellation`.
+"""Cancels a blocking call from another thread. The asyncio client runs each call under a `Cancellation`.
 
-A cancelled socket operation fails with an OSError, so the usual code closes its connection. The next `check` then raises
-`Cancelled`. A thread without a `Cancellation` waits as if this module were not there.
+A cancelled socket operation fails with an OSError, so the normal error path closes its connection. The next `check` then raises
+`Cancelled`. The module has no effect on a thread without a `Cancellation`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Callable, Iterator, Optional, TypeVar
 
 T = TypeVar("T")
 
-#: Waits that nothing can interrupt (locks, lookups, connects, pauses) look for a cancellation so often, in seconds.
+#: Uninterruptible waits (locks, DNS lookups, connects, backoffs) check for cancellation at this interval, in seconds.
 POLL_S = 0.05
 
 
@@ -23,7 +23,7 @@ class Cancelled(BaseException):
 
 
 class Cancellation:
-    """Of one call. Any thread may cancel it."""
+    """The cancellation state of one call. Any thread may cancel it."""
 
     def __init__(self) -> None:
         self.is_cancelled = False
@@ -40,7 +40,7 @@ class Cancellation:
             _current.reset(token)
 
     def cancel(self) -> None:
-        """Returns at once."""
+        """Cancels the call without blocking."""
         # Under the lock, or the socket could be serving another call by the time it is aborted.
         with self._lock:
             self.is_cancelled = True
@@ -67,7 +67,7 @@ def check() -> None:
 
 @contextmanager
 def aborted_by(abort: Callable[[], None]) -> Iterator[None]:
-    """Surrounds one socket operation, which `abort` ends without blocking. Raises OSError if the call is cancelled."""
+    """Wraps one socket operation, which `abort` must interrupt without blocking. Raises OSError if the call is cancelled."""
     current = _current.get()
     if current is None:
         yield
@@ -80,8 +80,8 @@ def aborted_by(abort: Callable[[], None]) -> Iterator[None]:
 
 
 def wait(poll: Callable[[float], T], seconds: float) -> T:
-    """As `poll(seconds)`, which blocks until it has a truthy result or the time is over. Raises Cancelled."""
-    # `seconds` may be infinite, which no system call takes.
+    """Like `poll(seconds)`, but cancellable. `poll` must block until it has a truthy result or times out. Raises Cancelled."""
+    # `seconds` may be infinite, which system calls don't accept.
     slice_s = 3_600.0 if _current.get() is None else POLL_S
     until = time.monotonic() + seconds
     while True:

@@ -1,4 +1,4 @@
-"""What a watch tells: events, and the changes in them, typed."""
+"""The typed events of a watch, and the changes in them."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from .sse import StreamEvent
 
 @dataclass(frozen=True)
 class ShardChanged:
-    """A shard, as it was from this revision on. Soft fields are None."""
+    """A shard changed; `shard` is its new state. Fields that are not replicated are None."""
 
     shard: Shard
 
 
 @dataclass(frozen=True)
 class NodeChanged:
-    """A data node registered, or changed. Soft fields are None."""
+    """A data node registered or changed. Fields that are not replicated are None."""
 
     node: Node
 
@@ -34,21 +34,21 @@ class NodeRemoved:
 
 @dataclass(frozen=True)
 class MigrationChanged:
-    """A migration started, went on or ended. Soft fields are None."""
+    """A migration started, advanced or ended. Fields that are not replicated are None."""
 
     migration: Migration
 
 
 @dataclass(frozen=True)
 class PolicyChanged:
-    """The rebalance policy was set, or paused, or resumed."""
+    """The rebalance policy was set, or rebalancing was paused or resumed."""
 
     revision: int
 
 
 @dataclass(frozen=True)
 class OtherChange:
-    """From a newer control node; to be ignored."""
+    """A type of change that only newer control nodes know. Ignore it."""
 
     type: str
     data: Mapping[str, Any]
@@ -59,7 +59,7 @@ Change = Union[ShardChanged, NodeChanged, NodeRemoved, MigrationChanged, PolicyC
 
 @dataclass(frozen=True)
 class Snapshot:
-    """The whole map: what is told next builds on it, whatever was told before."""
+    """The whole shard map. It supersedes all earlier events, and later events apply to it."""
 
     map: ShardMap
 
@@ -70,7 +70,7 @@ class Snapshot:
 
 @dataclass(frozen=True)
 class Changes:
-    """All that one revision changed, in the order of its making."""
+    """All changes of one revision, in the order in which they were applied."""
 
     revision: int
     changes: tuple[Change, ...]
@@ -78,7 +78,7 @@ class Changes:
 
 @dataclass(frozen=True)
 class Bookmark:
-    """Nothing happened up to this revision that was not told; while idle, every 5 s."""
+    """The watch has delivered all changes up to this revision. An idle watch gets one every 5 s."""
 
     revision: int
 
@@ -109,13 +109,13 @@ class _AtRevision:
 
 
 def read_event(event: StreamEvent) -> Union[WatchEvent, None]:
-    """An event of the stream; None for one of a kind that is unknown. Raises BadShape."""
+    """Decodes a stream event. Returns None for an unknown event type. Raises BadShape."""
     if event.name not in ("snapshot", "change", "bookmark"):
         return None
     try:
         data = json.loads(event.data)
     except ValueError as error:
-        raise BadShape(f"an event that is not JSON: {error}") from error
+        raise BadShape(f"an event is not valid JSON: {error}") from error
     if event.name == "snapshot":
         return Snapshot(decode(ShardMap, data))
     if event.name == "bookmark":
@@ -124,19 +124,19 @@ def read_event(event: StreamEvent) -> Union[WatchEvent, None]:
 
 
 def read_poll(data: Any) -> list[WatchEvent]:
-    """The answer of a long poll: its changes, then how far it reaches. Raises BadShape."""
+    """Decodes a long poll's response into its changes, followed by a bookmark at its revision. Raises BadShape."""
     poll = decode(_Poll, data)
     return [*map(_changes, poll.events), Bookmark(poll.revision)]
 
 
 def _changes(data: Any) -> Changes:
-    told = decode(_ChangesOnWire, data)
-    return Changes(told.revision, tuple(_change(change) for change in told.changes))
+    event = decode(_ChangesOnWire, data)
+    return Changes(event.revision, tuple(_change(change) for change in event.changes))
 
 
 def _change(data: Any) -> Change:
     if not isinstance(data, dict) or not isinstance(data.get("type"), str):
-        raise BadShape("a change without a `type`")
+        raise BadShape("a change has no `type`")
     fields = {name: value for name, value in data.items() if name != "type"}
     kind = data["type"]
     if kind == "shard":

@@ -1,4 +1,4 @@
-"""The client: routing from a cached map, and every call of the API that is not for data nodes to make."""
+"""The blocking client: key routing with a cached shard map, and all API calls except those that only data nodes make."""
 
 from __future__ import annotations
 
@@ -27,18 +27,20 @@ from .writes import Writes
 
 
 class Client(Reads, Writes):
-    """Asks the control nodes of one cluster; connects on first use. For any number of threads, and to be closed.
+    """A client for one cluster. It connects on first use and is thread-safe. Close it after use.
 
-    It may be taken across a fork: the child's copy begins with connections, and with a follower, of its own.
+    It is also fork-safe: a child gets its own connections and its own `follow` thread.
 
-    `seeds`: `host:port` of control nodes (IPv6 in brackets), a list or one string with commas; the others are learned from
-    them. Seconds, more than 0: `timeout` bounds one attempt at one control node, `deadline` a call with all its attempts,
-    `max_map_age` how old the map may be by which keys are routed. `consistency`: of reads that don't say another.
+    `seeds` has the `host:port` of control nodes (IPv6 in brackets), as a list or a comma-separated string. The client discovers the
+    other members from them. `consistency` is the default for reads.
 
-    `access`: for a secure cluster, an `Access` or the path of an access file. The client then speaks TLS alone, whatever scheme
-    a URL has, and takes the seeds from the file unless they are given.
+    Durations are positive and in seconds. `timeout` limits one attempt at one control node, `deadline` a call with all its attempts,
+    and `max_map_age` the age of the cached map that routes keys.
 
-    Raises ConfigError, which names the argument.
+    For a secure cluster, `access` is an `Access` or the path of an access file. The client then uses only TLS, regardless of a URL's
+    scheme. It takes the seeds from the file unless `seeds` is given.
+
+    Raises ConfigError, which names the invalid argument.
     """
 
     def __init__(
@@ -62,61 +64,61 @@ class Client(Reads, Writes):
         self._consistency = consistency_of(consistency)
         self._router = Router(self._caller, bound("max_map_age", max_map_age))
         self._data_caller = DataCaller(self._caller, self._router)
-        #: The vectors of a cluster of `vector-node`.
+        #: Vector operations, for clusters whose data nodes run `vector-node`.
         self.vectors = Vectors(self._data_caller, self._router)
         self._watches: weakref.WeakSet[Watch] = weakref.WeakSet()
         self._lock = threading.Lock()
         register(self)
 
     def after_fork(self) -> None:
-        """For `forks`: called in the child."""
+        """Resets the lock in a forked child."""
         self._lock = threading.Lock()
 
     def route(self, key: str) -> Route:
-        """Where `key` belongs, by the held map: no I/O while that is fresh.
+        """Returns the shard and the nodes for `key` from the cached map. Does no I/O while the map is fresh.
 
-        It is read when it is older than `max_map_age`, as a whole and only if it changed, unless `follow` keeps it fresh. Where
-        nobody answers, an older one does; the epoch that goes with each data request makes that harmless.
+        A map older than `max_map_age` is reloaded with a conditional request, unless `follow` keeps it fresh. If no control node
+        responds, the stale map is used. That is safe, since each data request carries the shard's epoch.
 
-        It first catches up with the newest revision that this client has seen in an answer or a watch: after a migration was
-        returned as done, the route names the new primary.
+        The map first catches up with the newest revision that this client has seen in a response or a watch. So once a migration has
+        been reported as done, the route names the new primary.
 
-        Raises Unavailable, UnknownHash, BadAnswer and ClientClosed, and UnicodeEncodeError for a key that has no UTF-8 form.
+        Raises Unavailable, UnknownHash, BadAnswer and ClientClosed, and UnicodeEncodeError if the key can't be encoded as UTF-8.
         """
         return self.routes([key])[0]
 
     def routes(self, keys: Iterable[str]) -> list[Route]:
-        """As `route`, in the order of the keys, all by one revision of the map."""
+        """Like `route`, for several keys. The routes are in key order, and all come from one revision of the map."""
         return self._router.routes(list(keys))
 
     def shard_of(self, key: str) -> int:
-        """The shard of `key`, which never changes. Reads the map once, for the number of shards. Raises as `route`."""
+        """Returns the shard of `key`, which never changes. Loads the map once, for the shard count. Raises as `route` does."""
         notice_fork()
         shard = self._router.held.shard_of(key)
         return self.route(key).shard if shard is None else shard
 
     def refresh(self) -> bool:
-        """Reads the map, linearizably; says whether it is newer than what was held.
+        """Reloads the map with a linearizable read, and returns whether it is newer than the cached one.
 
-        For whoever was refused by a data node that knows of a newer epoch: `refresh`, then `route` again. Raises as `route`.
+        If a data node rejects a request for a stale epoch, call `refresh` and then `route` again. Raises as `route` does.
         """
         return self._router.refresh()
 
     def follow(self) -> None:
-        """From now on a thread follows the watch, so that `route` knows of a change within milliseconds, without asking."""
+        """Starts a background thread that watches the map, so that `route` sees a change within milliseconds without a request."""
         self._router.follow()
 
     def freshness(self) -> Freshness:
-        """How old the held map may be, and what went wrong last."""
+        """Returns how stale the cached map may be, and the last error."""
         return self._router.freshness()
 
     def watch(
         self, from_revision: Optional[int] = None, *, consistency: Optional[Consistency] = None
     ) -> Watch:
-        """Every change after `from_revision`, in order, without gap or duplicate; without it the whole map first, as a Snapshot.
+        """Watches all changes after `from_revision`, in order, without gaps or duplicates. If it is None, starts with a Snapshot.
 
-        It survives the death of the control node that serves it. Where what comes next is no longer kept, `from_revision`
-        makes it raise Compacted; without it there comes a new Snapshot, from which on everything counts anew.
+        The watch survives the failure of the control node that serves it. If the next revision has been compacted, it raises Compacted
+        when `from_revision` was given, and otherwise yields a new Snapshot.
         """
         if from_revision is not None:
             from_revision = number("from_revision", from_revision)
@@ -136,13 +138,15 @@ class Client(Reads, Writes):
         deadline: float = 600.0,
         consistency: Optional[Consistency] = None,
     ) -> int:
-        """Saves a checked backup of the whole state as a file, which `ruvector-cluster snapshot restore` reads; its length in
-        bytes. On an error the file is as it was. `deadline`: of all of it, in seconds. Raises OSError too."""
+        """Saves a verified backup of the cluster state for `ruvector-cluster snapshot restore`, and returns its size in bytes.
+
+        On an error the file is unchanged. `deadline` limits the whole download, in seconds. Also raises OSError.
+        """
         chosen = consistency_of(consistency or self._consistency)
         return save_snapshot(self._caller, Path(path), chosen, bound("deadline", deadline))
 
     def close(self) -> None:
-        """Closes connections and ends watches; calls in other threads raise ClientClosed. More than once is harmless."""
+        """Closes connections and ends watches. Calls in other threads raise ClientClosed. Idempotent."""
         notice_fork()
         with self._lock:
             self._caller.close()

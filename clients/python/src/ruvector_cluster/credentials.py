@@ -1,6 +1,6 @@
-"""What an access file holds at one moment, and the TLS that follows from it.
+"""The contents of an access file at one point in time, and the TLS configuration derived from them.
 
-Invariant: no error quotes a value of the file, or keeps an exception that does. Any field may hold a misplaced token.
+Invariant: no error quotes a value from the file, or chains an exception that does. Any field may hold a misplaced token.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from typing import Any, Literal, Optional
 from .errors import ConfigError
 from .origin import Origin, parse_origin
 
-#: Its token replaces that of an access file.
+#: The environment variable whose token overrides that of an access file.
 TOKEN_VARIABLE = "RUVECTOR_CLUSTER_TOKEN"
 
-#: As in Rust. An access file has about 1 kB.
+#: The same limit as in the Rust client. An access file has about 1 kB.
 _MAX_BYTES = 16 << 20
 
-_REMEDY = "copy the access file again, or make one with `ruvector-cluster tokens create`"
+_REMEDY = "copy the access file again, or create one with `ruvector-cluster tokens create`"
 
 # X509_V_ERR_* of OpenSSL.
 _NOT_YET_VALID, _EXPIRED, _HOSTNAME_MISMATCH = 9, 10, 62
@@ -33,12 +33,12 @@ NodeKind = Literal["control", "data"]
 
 
 class PeerRejected(ssl.SSLError):
-    """A handshake failed, as it would again."""
+    """A TLS handshake failed, and a retry would fail too."""
 
 
 @dataclass(frozen=True)
 class Credentials:
-    """Two are equal if a connection that was made with one may serve the other."""
+    """A parsed access file. Two values are equal if a connection opened with one can be reused for the other."""
 
     path: Path
     origins: tuple[Origin, ...] = field(compare=False)
@@ -47,33 +47,33 @@ class Credentials:
     token: Optional[str] = field(repr=False)
 
     def wrap(self, sock: socket.socket, kind: NodeKind) -> ssl.SSLSocket:
-        """Takes `sock` over. The handshake is left to the caller. Raises OSError."""
+        """Wraps `sock` in TLS and takes ownership of it. The caller runs the handshake. Raises OSError."""
         with sock:
             context = _context()
             context.load_verify_locations(cadata=self.ca_pem)
             return context.wrap_socket(sock, server_hostname=f"{kind}.{self.trust}", do_handshake_on_connect=False)
 
     def rejection(self, origin: Origin, kind: NodeKind, error: ssl.SSLError) -> PeerRejected:
-        """Words a failed handshake for operators."""
+        """Turns a failed handshake into an error with a remedy for operators."""
         if not isinstance(error, ssl.SSLCertVerificationError):
             why = (
-                f"it does not speak TLS 1.3 ({error.reason}): check the address, and start the node with "
-                f"{'--security-dir' if kind == 'control' else '--access'}; an open cluster needs no access file"
+                f"it does not support TLS 1.3 ({error.reason}): check the address, and start the node with "
+                f"{'--security-dir' if kind == 'control' else '--access'}; an unsecured cluster needs no access file"
             )
         elif error.verify_code in (_NOT_YET_VALID, _EXPIRED):
             why = f"its {error.verify_message}: check the clocks of both machines, then `ruvector-cluster security status`"
         elif error.verify_code == _HOSTNAME_MISMATCH:
             why = (
-                f"its certificate does not name {kind}.{self.trust}, so it is no {kind} node: check the address, which is "
+                f"its certificate does not name {kind}.{self.trust}, so it is not a {kind} node: check the address, which is "
                 f"probably that of a {'data' if kind == 'control' else 'control'} node"
             )
         else:
             why = (
                 f"its certificate is not signed by the CA in that file ({error.verify_message}): if it belongs to another "
-                f"cluster than that of trust {self.trust}, check the address; if the file has missed a rotation, run "
-                "`ruvector-cluster security refresh` on it; if the node has, give it the present security files"
+                f"cluster (expected trust id {self.trust}), check the address; if the file has missed a rotation, run "
+                "`ruvector-cluster security refresh` on it; if the node has, give it the current security files"
             )
-        return PeerRejected(ssl.SSL_ERROR_SSL, f"{origin.netloc} is not accepted under the access file {self.path}: {why}")
+        return PeerRejected(ssl.SSL_ERROR_SSL, f"{origin.netloc} failed verification against the access file {self.path}: {why}")
 
 
 def read_credentials(path: Path) -> Credentials:
@@ -82,20 +82,20 @@ def read_credentials(path: Path) -> Credentials:
     file = _read_object(path)
     urls, trust, ca_pem, token = (file.get(name) for name in ("urls", "trust", "ca_pem", "token"))
     if not isinstance(urls, list) or not urls:
-        raise _fault(path, "has no list of control nodes in `urls`")
+        raise _file_error(path, "has no list of control nodes in `urls`")
     origins = [parse_origin(url, "https") if isinstance(url, str) else None for url in urls]
     if None in origins:
-        raise _fault(path, f"`urls[{origins.index(None)}]` is not https://HOST:PORT")
+        raise _file_error(path, f"`urls[{origins.index(None)}]` is not https://HOST:PORT")
     trust = trust.strip().lower() if isinstance(trust, str) else ""
     if not re.fullmatch("t[a-z0-9]{0,62}", trust):
-        raise _fault(path, "`trust` is no trust id")
+        raise _file_error(path, "`trust` is not a valid trust id")
     if not isinstance(ca_pem, str) or not _has_ca_of(ca_pem, trust):
-        raise _fault(path, "`ca_pem` holds no CA of the cluster that `trust` names")
+        raise _file_error(path, "`ca_pem` contains no CA for the trust id in `trust`")
     if token is not None and not _is_token(token):
-        raise _fault(path, "`token` is no token")
+        raise _file_error(path, "`token` is not a valid token")
     given = os.environ.get(TOKEN_VARIABLE)
     if given and not _is_token(given):
-        raise ConfigError(f"{TOKEN_VARIABLE}: is no token: correct it, or unset it")
+        raise ConfigError(f"{TOKEN_VARIABLE} is not a valid token: correct it, or unset it")
     token = given or token
     return Credentials(path, tuple(filter(None, origins)), trust, ca_pem, token.strip() if token else None)
 
@@ -114,19 +114,19 @@ def _read_object(path: Path) -> dict[str, Any]:
             found = json.loads(file.read(_MAX_BYTES).decode("utf-8-sig"))
         if isinstance(found, dict):
             return found
-        why = "is no JSON object"
+        why = "is not a JSON object"
     except OSError as error:
         why = f"can't be read ({error.strerror})"
     except UnicodeError:
         why = "is not UTF-8"
     except (ValueError, RecursionError) as error:
-        why = f"is no JSON ({error})"
-    # Outside the handlers, since the errors of decoders hold the whole text.
-    raise _fault(path, why)
+        why = f"is not valid JSON ({error})"
+    # Raise outside the handlers, since a chained decoder exception would include the whole file.
+    raise _file_error(path, why)
 
 
 def _context() -> ssl.SSLContext:
-    """One for each connection: it is cheap with a single CA, and threads and forks share none of its locks."""
+    """Creates a context for one connection. That is cheap with a single CA, and threads and forks then share no locks."""
     # Not `create_default_context`, whose rules depend on the version of Python.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -146,5 +146,5 @@ def _is_token(text: object) -> bool:
     return isinstance(text, str) and re.fullmatch("[!-~]+", text.strip()) is not None
 
 
-def _fault(path: Path, why: str) -> ConfigError:
+def _file_error(path: Path, why: str) -> ConfigError:
     return ConfigError(f"{path}: {why}: {_REMEDY}")

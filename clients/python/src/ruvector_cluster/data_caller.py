@@ -1,10 +1,10 @@
-"""Requests to `vector-node`: to the key's primary, and if that fails to other nodes, which pass them on.
+"""Sends requests to `vector-node`: first to the key's primary, and if that fails to other nodes, which forward them.
 
-Requests name no epoch. A node that has lost the shard then forwards instead of refusing, so an old map costs one hop and no
-retry. An answer with a newer epoch, and every failure, make the router read the map again. Requests do name node and cluster,
-since another node may have taken over the address.
+Requests carry no epoch. A node that has lost the shard then forwards the request instead of rejecting it, so a stale map costs one hop
+and no retry. A response with a newer epoch, and any failure, makes the router reload the map. Requests do carry the node id and the
+cluster id, since another node may have taken over the address.
 
-Caveat: data nodes keep no idempotency keys. An attempt that timed out may still take effect after the one that succeeded.
+Caveat: data nodes store no idempotency keys. An attempt that timed out may still take effect after the one that succeeded.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from .origin import parse_origin
 from .revisions import number_in
 from .router import Router
 
-#: Nodes that are tried before the map is looked at again: as many as a shard usually has copies.
+#: Nodes to try before checking the map again. It matches the usual replication factor.
 _NODES_PER_ROUND = 3
 
 _EPOCH = "x-shard-epoch"
@@ -32,18 +32,18 @@ _EPOCH = "x-shard-epoch"
 
 @dataclass(frozen=True)
 class DataCall:
-    """One request, which may be repeated."""
+    """One request that is safe to retry."""
 
     method: str
     path: str
-    #: It goes to this key's primary; None: to any node.
+    #: The request goes to this key's primary, or to any node if None.
     key: Optional[str]
     body: Optional[bytes] = None
     is_write: bool = False
 
 
 class DataCaller:
-    """For any number of threads."""
+    """Sends calls to the data nodes. Thread-safe."""
 
     def __init__(self, caller: Caller, router: Router) -> None:
         self._caller = caller
@@ -55,17 +55,17 @@ class DataCaller:
         self._pool.after_fork()
 
     def call(self, call: DataCall, on_unknown: Callable[[], None] = lambda: None) -> Success:
-        """Sends `call` until a data node gives a final answer. A missing vector is a Success with status 404.
+        """Sends `call`, retrying until a data node returns a final response. A missing vector is a Success with status 404.
 
         `on_unknown` is called after each failed attempt that may have taken effect.
 
-        Raises Refused, DataUnavailable, DataUntrusted, DataOutcomeUnknown, and as `Router.routes`.
+        Raises Refused, DataUnavailable, DataUntrusted, DataOutcomeUnknown, and the errors of `Router.routes`.
         """
         begun, within_s = time.monotonic(), self._caller.timeout_s
         until = begun + self._caller.deadline_s
         backoff, attempts, may_be_done = Backoff(self._caller.chance), dict[str, str](), False
         while True:
-            # Control nodes that are away must leave time for the request itself.
+            # Limit the map refresh to half of the time, so that unreachable control nodes can't use up the deadline.
             self._router.keep_fresh((time.monotonic() + until) / 2)
             routes = self._router.held.routes([] if call.key is None else [call.key])
             route, failures = routes[0] if routes else None, list[Elsewhere]()
@@ -73,16 +73,16 @@ class DataCaller:
                 if time.monotonic() >= until:
                     break
                 attempt_until = min(until, time.monotonic() + within_s)
-                met = self._attempt(node, call, route, attempt_until)
+                result = self._attempt(node, call, route, attempt_until)
                 cancellation.check()
-                if isinstance(met, Refused):
-                    raise met
-                if isinstance(met, Success):
-                    return met
+                if isinstance(result, Refused):
+                    raise result
+                if isinstance(result, Success):
+                    return result
                 self._router.doubt()
-                failures.append(met)
-                attempts[f"{node.id} at {node.addr}"] = met.why
-                if call.is_write and met.may_be_done:
+                failures.append(result)
+                attempts[f"{node.id} at {node.addr}"] = result.why
+                if call.is_write and result.may_be_done:
                     may_be_done = True
                     on_unknown()
                 if time.monotonic() >= attempt_until:
@@ -90,9 +90,9 @@ class DataCaller:
                     within_s *= 2
             if not failures:
                 self._router.doubt()
-            elif not may_be_done and all(met.is_untrusted for met in failures):
+            elif not may_be_done and all(result.is_untrusted for result in failures):
                 raise DataUntrusted(time.monotonic() - begun, attempts)
-            wait_s = max((met.retry_after_s for met in failures), default=0.0) + backoff.next_s()
+            wait_s = max((result.retry_after_s for result in failures), default=0.0) + backoff.next_s()
             if time.monotonic() + wait_s >= until:
                 raise (DataOutcomeUnknown if may_be_done else DataUnavailable)(time.monotonic() - begun, attempts)
             self._caller.pause(wait_s)
@@ -112,19 +112,19 @@ class DataCaller:
             return Elsewhere("its address is not HOST:PORT")
         request = Request(call.method, call.path, {"Content-Type": "application/json", "X-Node-Id": node.id}, call.body)
         try:
-            answer = self._pool.exchange(origin, self._caller.identity.addressed(request), until)
+            response = self._pool.exchange(origin, self._caller.identity.addressed(request), until)
         except ExchangeFailed as error:
             return Elsewhere(str(error), may_be_done=error.sent, is_untrusted=error.is_untrusted)
-        if route is not None and number_in(answer.headers, _EPOCH) > route.epoch:
+        if route is not None and number_in(response.headers, _EPOCH) > route.epoch:
             self._router.doubt()
-        # A 404 without an epoch is about the path: the node has another API.
-        if answer.status == 204 or (answer.status == 404 and _EPOCH in answer.headers):
-            return Success(answer.status, origin.url, None, None)
-        if answer.status != 200:
-            problem = problem_of(answer)
-            return problem if problem.code == "damaged" else judge(answer)
+        # A 404 without an epoch means an unknown path: the node has a different API.
+        if response.status == 204 or (response.status == 404 and _EPOCH in response.headers):
+            return Success(response.status, origin.url, None, None)
+        if response.status != 200:
+            problem = problem_of(response)
+            return problem if problem.code == "damaged" else judge(response)
         try:
-            return success_of(origin, answer)
+            return success_of(origin, response)
         except ValueError:
             return Elsewhere("200 with a body that is not JSON", may_be_done=True)
 

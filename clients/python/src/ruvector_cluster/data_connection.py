@@ -1,4 +1,4 @@
-"""A connection to a data node of a secure cluster. It repeats no request: only its user knows which ones may be repeated."""
+"""A connection to a data node of a secure cluster. It never retries, since only the caller knows which requests are safe to retry."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .origin import Origin
 
 
 class DataConnection(Connection):
-    """Made by `Access.data_connection`."""
+    """Created by `Access.data_connection`."""
 
     kind = "data"
 
@@ -21,17 +21,17 @@ class DataConnection(Connection):
         super().__init__(origin, current())
         self._current = current
         self._timeout_s = timeout_s
-        # The answer to the last request, once it has begun.
-        self._answer: Optional[http.client.HTTPResponse] = None
+        # The response to the last request, once its headers have arrived.
+        self._last_response: Optional[http.client.HTTPResponse] = None
         register(self)
 
     def after_fork(self) -> None:
-        """Forgets the parent's socket, and a request that was under way."""
-        # The socket may be collected here, before its own turn.
+        """Discards the parent's socket and any request in flight."""
+        # Detach the socket now, since it may be garbage collected before its own `after_fork` runs.
         if self._wire is not None:
             self._wire.after_fork()
         super().__init__(self.origin, self.credentials)
-        self._answer = None
+        self._last_response = None
 
     def connect(self) -> None:
         self.close()
@@ -40,10 +40,10 @@ class DataConnection(Connection):
 
     def putrequest(self, method: str, url: str, skip_host: bool = False, skip_accept_encoding: bool = False) -> None:
         until, credentials = time.monotonic() + self._timeout_s, self._current()
-        is_idle = self._answer is not None and self._answer.isclosed()
+        is_idle = self._last_response is not None and self._last_response.isclosed()
         if self.sock is None or credentials != self.credentials or (is_idle and not self.is_alive()):
             self.connect()
-        self._answer = None
+        self._last_response = None
         self.bound(until)
         super().putrequest(method, url, skip_host, skip_accept_encoding)
 
@@ -51,14 +51,14 @@ class DataConnection(Connection):
         try:
             super().send(data)
         except OSError:
-            # Or http.client would refuse all further requests.
+            # Otherwise http.client would reject all further requests.
             self.close()
             raise
 
     def getresponse(self) -> http.client.HTTPResponse:
         try:
-            self._answer = super().getresponse()
+            self._last_response = super().getresponse()
         except OSError:
             self.close()
             raise
-        return self._answer
+        return self._last_response

@@ -1,8 +1,8 @@
-"""From JSON to frozen dataclasses, checked: by the dataclass's own annotations.
+"""Decodes JSON into frozen dataclasses, and validates it against their type annotations.
 
-A field that is missing or of another type is an error that names it. One that is unknown is kept in the dataclass's `extra`, so
-that a newer control node does no harm. An Optional field may be missing. A name that ends in an
-underscore, since Python has taken it (`from_`), stands without it on the wire.
+A missing or mistyped field is an error that names the field. An Optional field may be missing. Unknown fields go into the dataclass's
+`extra`, for compatibility with newer control nodes. A field that is named after a Python keyword (`from_`) has no trailing underscore
+on the wire.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ from typing import Any, Callable, Hashable, Literal, Mapping, TypeVar, Union, ca
 T = TypeVar("T")
 Decoder = Callable[[Any], Any]
 
-#: The annotation of the field that keeps what is unknown.
+#: The type of the field that holds unknown fields.
 Extra = Mapping[str, Any]
 
 
 def extra_field() -> Any:
-    """The `extra` of a dataclass: neither shown nor compared."""
+    """Declares a dataclass's `extra` field, which is excluded from repr and comparison."""
     return dataclasses.field(default_factory=dict, repr=False, compare=False)
 
 
 def local(default: Any) -> Any:
-    """A field that does not stand in the JSON, but is added by the client."""
+    """Declares a field that the client sets, and that is not part of the JSON."""
     return dataclasses.field(default=default, metadata={"local": True})
 
 
 class BadShape(Exception):
-    """What does not fit; `path` leads to it."""
+    """A value does not match its type. `path` locates it, innermost field first."""
 
     def __init__(self, why: str) -> None:
         super().__init__(why)
@@ -50,7 +50,7 @@ class BadShape(Exception):
 
 
 def decode(kind: type[T], data: Any) -> T:
-    """`data` as `kind`. Raises BadShape."""
+    """Decodes `data` as `kind`. Raises BadShape."""
     decoded: T = _decoder(cast(Hashable, kind))(data)
     return decoded
 
@@ -104,7 +104,7 @@ def _of_dataclass(kind: Any) -> Decoder:
 
 
 def _if_missing(field: dataclasses.Field[Any], hint: Any) -> Any:
-    """What stands for a field that is not there; MISSING where it has to be."""
+    """Returns the value for an absent field, or MISSING if the field is required."""
     is_optional = get_origin(hint) is Union
     return None if field.default is dataclasses.MISSING and is_optional else field.default
 
@@ -150,7 +150,7 @@ def _text(value: Any) -> str:
 
 
 def _integer(value: Any) -> int:
-    # True is an int in Python, and none in JSON.
+    # A bool is an int in Python, but not in JSON.
     if not isinstance(value, int) or isinstance(value, bool):
         raise BadShape(f"an integer was expected, not {_shown(value)}")
     return value
@@ -172,7 +172,7 @@ _TIME = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?(?:Z|\+00:00)",
 
 
 def _time(value: Any) -> datetime:
-    """RFC 3339 in UTC, as the API has all times; finer than microseconds is cut off."""
+    """Parses an RFC 3339 time in UTC, the format of all API times. Truncates it to microseconds."""
     match = _TIME.fullmatch(value) if isinstance(value, str) else None
     if match is None:
         raise BadShape(f"a time in UTC was expected, not {_shown(value)}")

@@ -1,4 +1,4 @@
-"""Everything that this package raises on purpose: one tree under `ClusterError`."""
+"""The exceptions of this package. All derive from `ClusterError`."""
 
 from __future__ import annotations
 
@@ -8,25 +8,25 @@ from typing import Iterable, Mapping, Optional
 
 @dataclass(frozen=True)
 class BatchProgress:
-    """How far `put_many` or `delete_many` came before its error. Positions count the items of the input from 0."""
+    """The progress of `put_many` or `delete_many` when it failed. Positions are zero-based indices into the input."""
 
     #: How many items were written or deleted.
     done: int
     #: All items before this position are done, and some later ones may be. Repeating the call from here is safe.
     resume_at: int
-    #: The ids that were read and had no effect. Items that were not read yet had none either.
+    #: The ids that were read from the input but not applied. Unread items were not applied either.
     not_done: tuple[str, ...] = field(repr=False)
     #: The ids whose request may have taken effect, wholly or in part.
     unknown: tuple[str, ...] = field(repr=False)
-    #: The position and the id of the item that was refused, if the error is about one.
+    #: The position and the id of the rejected item, if the error is about one item.
     bad_index: Optional[int]
     bad_id: Optional[str]
-    #: For people; the error's text ends with it.
+    #: A human-readable summary, which is appended to the error message.
     summary: str = field(repr=False)
 
 
 class ClusterError(Exception):
-    """The base of all of them."""
+    """The base class of all errors of this package."""
 
     #: Set if `put_many` or `delete_many` raised it.
     batch: Optional[BatchProgress] = None
@@ -39,14 +39,14 @@ class ClusterError(Exception):
 
 
 class ConfigError(ClusterError, ValueError):
-    """An argument that can't work, such as a bad seed: the text names it and says what to give instead.
+    """An argument is invalid, such as a malformed seed. The message names it and says what to pass instead.
 
     Nothing was sent, except for the items that `batch` counts.
     """
 
 
 class NotControlNode(ConfigError):
-    """Every address that was given as a control node's is a data node's. Nothing was done there."""
+    """Every seed is the address of a data node, not a control node. The request had no effect."""
 
     def __init__(self, urls: Iterable[str]) -> None:
         self.urls = tuple(urls)
@@ -58,13 +58,13 @@ class NotControlNode(ConfigError):
 
 
 class ClientClosed(ClusterError):
-    """The client was closed before or during the call. A write that was under way may have taken effect."""
+    """The client was closed before or during the call. A write in flight may have taken effect."""
 
 
 class Refused(ClusterError):
-    """A node understood the request and refuses it, as it would again: an RFC 9457 problem.
+    """A node rejected the request with an RFC 9457 problem.
 
-    Programs branch on the class or on `code`, people read `detail`. Where `retryable`, the same request may succeed later.
+    Branch on the class or on `code`; `detail` is human-readable. If `retryable` is true, the same request may succeed later.
     """
 
     def __init__(
@@ -81,18 +81,18 @@ class Refused(ClusterError):
         super().__init__(f"{status} {code}: {detail}")
         #: The HTTP status.
         self.status = status
-        #: Stable; `unknown` where the answer was no problem document.
+        #: A stable, machine-readable code, or `unknown` if the response was not a problem document.
         self.code = code
         self.detail = detail
         self.title = title
         self.retryable = retryable
-        #: Under which the request stands in the control node's log.
+        #: The id of the request in the node's log.
         self.request_id = request_id
         self.leader_url = leader_url
 
 
 class Malformed(Refused):
-    """400: a wrong type, an unknown field or parameter, an id outside the alphabet; named in `detail`."""
+    """400: a wrong type, an unknown field or parameter, or an id with invalid characters. `detail` names it."""
 
 
 class Unauthenticated(Refused):
@@ -108,16 +108,19 @@ class NotFound(Refused):
 
 
 class Conflict(Refused):
-    """409: what is there now is in the way. `code` says more precisely: `already_migrating`, `stale_epoch`, `too_late`,
-    `holds_shards`, `last_copy`, `quorum_lost`, `conflict` and others."""
+    """409: the request conflicts with the current state.
+
+    `code` has the reason: `already_migrating`, `stale_epoch`, `too_late`, `holds_shards`, `last_copy`, `quorum_lost`, `conflict` and
+    others.
+    """
 
 
 class Compacted(Refused):
-    """410: what was asked for is no longer kept. Of a watch: read the map anew."""
+    """410: the requested revision has been compacted. A watcher must reload the map."""
 
 
 class PreconditionFailed(Refused):
-    """412: the row is at another revision than `if_revision`."""
+    """412: the resource's revision differs from `if_revision`."""
 
 
 class TooLarge(Refused):
@@ -125,10 +128,10 @@ class TooLarge(Refused):
 
 
 class Invalid(Refused):
-    """422: well formed, not possible; `detail` says why."""
+    """422: the request is well-formed, but can't be carried out. `detail` says why."""
 
 
-#: By HTTP status; all others are plain `Refused`.
+#: The exception class for each HTTP status. Other statuses raise plain `Refused`.
 REFUSALS: Mapping[int, type[Refused]] = {
     400: Malformed,
     401: Unauthenticated,
@@ -143,33 +146,33 @@ REFUSALS: Mapping[int, type[Refused]] = {
 
 
 class Unavailable(ClusterError):
-    """No control node gave an answer within the deadline. If it was a write, it certainly did not take effect."""
+    """No control node responded within the deadline. A write definitely did not take effect."""
 
     def __init__(self, waited_s: float, attempts: Mapping[str, str]) -> None:
-        super().__init__(f"no control node answered within {waited_s:.1f} s; last attempts: {_told(attempts)}")
-        #: How long was tried, in seconds.
+        super().__init__(f"no control node answered within {waited_s:.1f} s; last attempts: {_format_attempts(attempts)}")
+        #: How long the client tried, in seconds.
         self.waited_s = waited_s
-        #: Of each control node by its URL: what the last attempt met.
+        #: The error of the last attempt at each control node, by URL.
         self.attempts = dict(attempts)
 
 
 class Untrusted(Unavailable):
-    """Every control node fails TLS verification, so the deadline was not waited for. `attempts` has each rule and remedy."""
+    """Every control node failed TLS verification. Raised before the deadline. `attempts` has each cause and remedy."""
 
     def _describe(self) -> str:
-        return f"no control node passes verification: {'; '.join(self.attempts.values())}"
+        return f"no control node passed TLS verification: {'; '.join(self.attempts.values())}"
 
 
 class OutcomeUnknown(ClusterError):
-    """A write got no answer within the deadline, and may have taken effect, or still may.
+    """A write got no response within the deadline. It may have taken effect, or may still do so.
 
-    To find out, make the same call with `idempotency_key` set to this one's: it takes effect once, however often it is sent.
+    To find out, retry the call with this error's `idempotency_key`. The write takes effect once, however often it is sent.
     """
 
     def __init__(self, waited_s: float, attempts: Mapping[str, str], idempotency_key: str) -> None:
         super().__init__(
-            f"no answer within {waited_s:.1f} s, and it may have taken effect: repeat it with "
-            f"idempotency_key={idempotency_key!r}; last attempts: {_told(attempts)}"
+            f"no response within {waited_s:.1f} s, and the write may have taken effect: retry it with "
+            f"idempotency_key={idempotency_key!r}; last attempts: {_format_attempts(attempts)}"
         )
         self.waited_s = waited_s
         self.attempts = dict(attempts)
@@ -177,58 +180,60 @@ class OutcomeUnknown(ClusterError):
 
 
 class DataUnavailable(Unavailable):
-    """No data node served the request within the deadline. `attempts` has each node by its id and address."""
+    """No data node served the request within the deadline. `attempts` is keyed by node id and address."""
 
     def _describe(self) -> str:
-        why = f"last attempts: {_told(self.attempts)}" if self.attempts else "the map has none that is alive, or came too late"
+        why = "the shard map has no live data node, or was not loaded in time"
+        if self.attempts:
+            why = f"last attempts: {_format_attempts(self.attempts)}"
         return f"no data node served the request within {self.waited_s:.1f} s; {why}"
 
 
 class DataUntrusted(DataUnavailable, Untrusted):
-    """Every data node that was tried fails TLS verification."""
+    """Every data node that was tried failed TLS verification."""
 
     def _describe(self) -> str:
-        return f"no data node passes verification: {'; '.join(self.attempts.values())}"
+        return f"no data node passed TLS verification: {'; '.join(self.attempts.values())}"
 
 
 class DataOutcomeUnknown(OutcomeUnknown):
-    """A write of vectors may have taken effect, wholly or in part. Repeat the call; it needs no `idempotency_key`."""
+    """A vector write may have taken effect, wholly or in part. Retry the call; it needs no `idempotency_key`."""
 
     def __init__(self, waited_s: float, attempts: Mapping[str, str]) -> None:
         super().__init__(waited_s, attempts, "")
         self.args = (
             f"no data node acknowledged the write within {waited_s:.1f} s, and it may have taken effect, wholly or in part: "
-            f"repeat it; last attempts: {_told(attempts)}",
+            f"retry it; last attempts: {_format_attempts(attempts)}",
         )
 
 
 class BadAnswer(ClusterError):
-    """A control node's answer is not what the API says: a field is missing or of another type, or another cluster answered."""
+    """A response does not match the API: a field is missing or has the wrong type, or it came from another cluster."""
 
     def __init__(self, url: str, why: str) -> None:
-        super().__init__(f"{url} sent an answer that is not understood: {why}")
+        super().__init__(f"invalid response from {url}: {why}")
         self.url = url
         self.why = why
 
 
 class OtherCluster(BadAnswer):
-    """Every address leads to control nodes of another cluster than the one that this client met first. Nothing was done there.
+    """Every address belongs to a different cluster than the one that this client is bound to. The request had no effect.
 
-    A cluster that was restored from a backup of that one is followed instead.
+    A cluster that was restored from a backup of the client's cluster does not raise this: the client switches to it.
     """
 
     def __init__(self, url: str, own: Optional[str], other: str) -> None:
-        why = f"it belongs to cluster {other}, and this client to {own}; if that is wanted, make a new Client"
+        why = f"it belongs to cluster {other}, but this client is bound to {own}; to use that cluster, create a new Client"
         super().__init__(url, why)
-        #: The cluster that this client belongs to.
+        #: The id of the cluster that this client is bound to.
         self.own = own
-        #: The one that answered.
+        #: The id of the cluster that responded.
         self.other = other
 
 
 class UnknownHash(ClusterError):
-    """The map names a hash function that this version does not have: nothing may be routed. Take a newer version."""
+    """The map uses a hash function that this version lacks, so no key can be routed. Upgrade the client."""
 
 
-def _told(attempts: Mapping[str, str]) -> str:
+def _format_attempts(attempts: Mapping[str, str]) -> str:
     return "; ".join(f"{url}: {why}" for url, why in attempts.items()) or "none was made"

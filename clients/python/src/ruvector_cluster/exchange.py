@@ -1,9 +1,8 @@
-"""One HTTP request and its answer, over connections that are kept.
+"""The HTTP transport: one request and its response, over pooled connections.
 
-Everything is bounded by a point in time (`until`, of `time.monotonic`), a peer that sends one byte now and then included: each
-wait on the socket ends there. Caveat: looking a host name up is not; the system's resolver has its own bounds.
+Every socket operation ends at a deadline (`until`, by `time.monotonic`), even if the peer trickles bytes.
 
-Invariant: only `Connection` adds the token, and only that of the credentials by which it has verified its peer.
+Invariant: only `Connection` adds the token, and only the token of the credentials with which it verified its peer.
 """
 
 from __future__ import annotations
@@ -26,17 +25,17 @@ from .errors import ClientClosed
 from .forks import register
 from .origin import Origin
 
-#: The largest answer that is read, in bytes, unpacked: a map of a million shards has about 90 MB.
+#: Maximum size of a response, in bytes after decompression. A map of a million shards takes about 90 MB.
 MAX_ANSWER_BYTES = 256 << 20
 
-#: Connections to one control node that are kept while nobody uses them.
+#: Maximum number of idle connections per node.
 MAX_IDLE = 8
 
-_PIECE_BYTES = 64 << 10
+_CHUNK_BYTES = 64 << 10
 
 
 class ExchangeFailed(Exception):
-    """There is no answer. `sent`: the request may have reached the control node. `is_untrusted`: that failed verification."""
+    """A request got no response. `sent`: it may have reached the node. `is_untrusted`: the node failed TLS verification."""
 
     def __init__(self, why: str, *, sent: bool, is_untrusted: bool = False) -> None:
         super().__init__(why)
@@ -46,7 +45,7 @@ class ExchangeFailed(Exception):
 
 @dataclass(frozen=True)
 class Request:
-    """`target` is the path with its query."""
+    """An HTTP request. `target` is the path with its query string."""
 
     method: str
     target: str
@@ -56,7 +55,7 @@ class Request:
 
 @dataclass(frozen=True)
 class Answer:
-    """Header names are in lower case."""
+    """An HTTP response. Header names are in lower case."""
 
     status: int
     headers: Mapping[str, str]
@@ -64,7 +63,7 @@ class Answer:
 
 
 class _Reading(io.RawIOBase):
-    """The receiving half of a socket, each of whose reads ends in time."""
+    """The read half of a socket. Each read ends at the deadline."""
 
     def __init__(self, wire: _Wire) -> None:
         self._wire = wire
@@ -85,7 +84,7 @@ class _Reading(io.RawIOBase):
 
 
 class _Wire:
-    """As much of a socket as http.client uses, with one end in time for all of it."""
+    """The subset of the socket interface that http.client uses, with one deadline for all operations."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
@@ -93,7 +92,7 @@ class _Wire:
         register(self)
 
     def after_fork(self) -> None:
-        """The connection is the parent's: here it is closed, which the other side does not see while the parent has it."""
+        """Closes the child's copy of the descriptor. The parent's connection stays open."""
         handle = self.sock.detach()
         if handle >= 0:
             socket.close(handle)
@@ -101,11 +100,11 @@ class _Wire:
     def arm(self) -> None:
         left_s = self.until - time.monotonic()
         if left_s <= 0:
-            raise socket.timeout("no answer in time")
+            raise socket.timeout("timed out waiting for a response")
         self.sock.settimeout(None if math.isinf(left_s) else left_s)
 
     def sendall(self, data: bytes) -> None:
-        # The `sendall` of a TLS socket would begin its timeout anew with each piece.
+        # The `sendall` of a TLS socket would restart its timeout with each chunk.
         left = memoryview(data).cast("B")
         while left:
             self.arm()
@@ -114,24 +113,24 @@ class _Wire:
 
     def abort(self) -> None:
         try:
-            # The `shutdown` of a TLS socket first turns TLS off: the other thread could send its token in plain.
+            # The `shutdown` of a TLS socket first turns TLS off, so the other thread could send its token in plaintext.
             socket.socket.shutdown(self.sock, socket.SHUT_RDWR)
         except OSError:
-            # It is closed already, which is what is wanted.
+            # The socket is already closed.
             return
 
     def makefile(self, _mode: str) -> io.BufferedReader:
-        return io.BufferedReader(_Reading(self), _PIECE_BYTES)
+        return io.BufferedReader(_Reading(self), _CHUNK_BYTES)
 
     def close(self) -> None:
         self.sock.close()
 
 
 class Connection(http.client.HTTPConnection):
-    """To one node, over TLS if there are `credentials`. Not for two threads at once, `abort` apart."""
+    """A connection to one node, over TLS if there are `credentials`. Only `abort` is thread-safe."""
 
     kind: NodeKind = "control"
-    # Or http.client would replace a closed connection by a plain one.
+    # Otherwise http.client would reopen a closed connection without TLS.
     auto_open = 0
 
     def __init__(self, origin: Origin, credentials: Optional[Credentials]) -> None:
@@ -141,13 +140,13 @@ class Connection(http.client.HTTPConnection):
         self._wire: Optional[_Wire] = None
 
     def bound(self, until: float) -> None:
-        """Whatever is waited for from now on ends then."""
+        """Sets the deadline for all further operations."""
         if self._wire is not None:
             self._wire.until = until
 
     def open(self, until: float, connected: Optional[Callable[[Connection], None]] = None) -> None:
         """Connects. Calls `connected` as soon as `abort` works, which is before the handshake. Raises OSError."""
-        sock = connect_to(*self._place(), until)
+        sock = connect_to(*self._address(), until)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self.credentials is not None:
             sock = self.credentials.wrap(sock, self.kind)
@@ -156,13 +155,13 @@ class Connection(http.client.HTTPConnection):
         try:
             if connected is not None:
                 connected(self)
-            self._shake_hands(self._wire)
+            self._handshake(self._wire)
         except BaseException:
             sock.close()
             raise
         self.sock = self._wire
 
-    def _shake_hands(self, wire: _Wire) -> None:
+    def _handshake(self, wire: _Wire) -> None:
         if self.credentials is None:
             return
         assert isinstance(wire.sock, ssl.SSLSocket)
@@ -171,7 +170,7 @@ class Connection(http.client.HTTPConnection):
             with aborted_by(wire.abort):
                 wire.sock.do_handshake()
         except ssl.SSLError as error:
-            # A node that stops or is full hangs up. Some versions of Python have no class for that.
+            # A node that is stopping or overloaded closes the connection. Some Python versions have no exception class for that.
             hung_up = isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError))
             if hung_up or error.reason == "UNEXPECTED_EOF_WHILE_READING":
                 raise
@@ -182,11 +181,11 @@ class Connection(http.client.HTTPConnection):
         if self.credentials is not None and self.credentials.token is not None:
             self.putheader("Authorization", f"Bearer {self.credentials.token}")
 
-    def _place(self) -> tuple[str, int]:
+    def _address(self) -> tuple[str, int]:
         return self.origin.host, self.origin.port
 
     def is_alive(self) -> bool:
-        """Whether an idle connection is still open: there is nothing to read then, not even an end."""
+        """Returns whether an idle connection is still open, which means that there is neither data nor EOF to read."""
         if self._wire is None:
             return False
         try:
@@ -199,14 +198,14 @@ class Connection(http.client.HTTPConnection):
         return False
 
     def abort(self) -> None:
-        """Ends whatever waits on this connection, from another thread."""
+        """Interrupts any operation on this connection. Called from another thread."""
         wire = self._wire
         if wire is not None:
             wire.abort()
 
 
 class Pool:
-    """Connections that are kept, of all nodes of one kind. For any number of threads."""
+    """A connection pool for all nodes of one kind. Thread-safe."""
 
     def __init__(self, credentials: Callable[[], Optional[Credentials]], kind: NodeKind = "control") -> None:
         self._kind = kind
@@ -216,11 +215,11 @@ class Pool:
         self._is_closed = False
 
     def after_fork(self) -> None:
-        """Begins without connections."""
+        """Discards the parent's connections."""
         self._lock, self._idle = threading.Lock(), {}
 
     def exchange(self, origin: Origin, request: Request, until: float) -> Answer:
-        """Sends `request` and reads the whole answer. Raises ExchangeFailed, and ClientClosed."""
+        """Sends `request` and reads the whole response. Raises ExchangeFailed and ClientClosed."""
         credentials = self._credentials()
         connection = self._take(origin, credentials)
         if connection is None:
@@ -228,7 +227,7 @@ class Pool:
         try:
             return self._exchange_on(connection, request, until)
         except ExchangeFailed:
-            # It was kept too long, perhaps. What is sent again is a read, a put or a delete of vectors, or carries
+            # The pooled connection may have been stale. Resending is safe: the request is a read, a put or delete of vectors, or has
             # an idempotency key.
             if time.monotonic() >= until:
                 raise
@@ -238,14 +237,14 @@ class Pool:
             raise ExchangeFailed(str(error), sent=True, is_untrusted=error.is_untrusted) from error
 
     def _exchange_on(self, connection: Connection, request: Request, until: float) -> Answer:
-        # A map comes packed; `finish` unpacks what does.
-        asked = replace(request, headers={**request.headers, "Accept-Encoding": "gzip"})
-        response = begin(connection, asked, until)
+        # Control nodes gzip the map. `finish` decompresses it.
+        with_gzip = replace(request, headers={**request.headers, "Accept-Encoding": "gzip"})
+        response = begin(connection, with_gzip, until)
         answer = finish(connection, response)
         if response.will_close:
             connection.close()
         else:
-            self._keep(connection)
+            self._release(connection)
         return answer
 
     def _take(self, origin: Origin, credentials: Optional[Credentials]) -> Optional[Connection]:
@@ -261,7 +260,7 @@ class Pool:
                 return connection
             connection.close()
 
-    def _keep(self, connection: Connection) -> None:
+    def _release(self, connection: Connection) -> None:
         with self._lock:
             idle = self._idle.setdefault(connection.origin, [])
             if not self._is_closed and len(idle) < MAX_IDLE:
@@ -270,7 +269,7 @@ class Pool:
         connection.close()
 
     def close(self) -> None:
-        """Closes what is idle; what is in use is closed by whoever uses it."""
+        """Closes the idle connections. A connection in use is closed when its request ends."""
         with self._lock:
             self._is_closed = True
             idle = [connection for kept in self._idle.values() for connection in kept]
@@ -286,7 +285,7 @@ def connect(
     connected: Optional[Callable[[Connection], None]] = None,
     kind: NodeKind = "control",
 ) -> Connection:
-    """A new connection. Raises ExchangeFailed."""
+    """Opens a new connection. Raises ExchangeFailed."""
     connection = Connection(origin, credentials)
     connection.kind = kind
     try:
@@ -299,7 +298,7 @@ def connect(
 
 
 def begin(connection: Connection, request: Request, until: float) -> http.client.HTTPResponse:
-    """Sends `request` and reads the head of the answer. Raises ExchangeFailed; the connection is closed then."""
+    """Sends `request` and reads the response headers. On failure, closes the connection and raises ExchangeFailed."""
     connection.bound(until)
     try:
         connection.request(request.method, request.target, body=request.body, headers=dict(request.headers))
@@ -310,7 +309,7 @@ def begin(connection: Connection, request: Request, until: float) -> http.client
 
 
 def finish(connection: Connection, response: http.client.HTTPResponse) -> Answer:
-    """Reads the rest of an answer. Raises ExchangeFailed; the connection is closed then."""
+    """Reads the response body. On failure, closes the connection and raises ExchangeFailed."""
     try:
         body = _read_whole(response)
     except (OSError, http.client.HTTPException) as error:
@@ -321,36 +320,36 @@ def finish(connection: Connection, response: http.client.HTTPResponse) -> Answer
 
 
 def _read_whole(response: http.client.HTTPResponse) -> bytes:
-    announced, unpack = response.length, _unpacking(response.getheader("Content-Encoding"))
-    pieces, read, length = [], 0, 0
-    while piece := response.read(_PIECE_BYTES):
-        read += len(piece)
-        if unpack is not None:
-            piece = _unpacked(unpack, piece)
-        pieces.append(piece)
-        length += len(piece)
+    announced, decompressor = response.length, _decompressor_for(response.getheader("Content-Encoding"))
+    chunks, read, length = [], 0, 0
+    while chunk := response.read(_CHUNK_BYTES):
+        read += len(chunk)
+        if decompressor is not None:
+            chunk = _decompress(decompressor, chunk)
+        chunks.append(chunk)
+        length += len(chunk)
         if length > MAX_ANSWER_BYTES:
-            raise http.client.HTTPException(f"an answer of more than {MAX_ANSWER_BYTES} bytes")
-    if (announced is not None and read < announced) or (unpack is not None and read > 0 and not unpack.eof):
-        raise http.client.HTTPException("the answer broke off")
-    return b"".join(pieces)
+            raise http.client.HTTPException(f"the response is larger than {MAX_ANSWER_BYTES} bytes")
+    if (announced is not None and read < announced) or (decompressor is not None and read > 0 and not decompressor.eof):
+        raise http.client.HTTPException("the response was truncated")
+    return b"".join(chunks)
 
 
-def _unpacking(coding: Optional[str]) -> Optional[zlib._Decompress]:
-    # 16: with the head and the end that gzip has.
+def _decompressor_for(coding: Optional[str]) -> Optional[zlib._Decompress]:
+    # 16 selects the gzip header and trailer.
     return zlib.decompressobj(zlib.MAX_WBITS | 16) if (coding or "").lower() == "gzip" else None
 
 
-def _unpacked(unpack: zlib._Decompress, piece: bytes) -> bytes:
+def _decompress(decompressor: zlib._Decompress, chunk: bytes) -> bytes:
     try:
-        return unpack.decompress(piece)
+        return decompressor.decompress(chunk)
     except zlib.error as error:
-        raise http.client.HTTPException(f"an answer can't be unpacked: {error}") from error
+        raise http.client.HTTPException(f"cannot decompress the response: {error}") from error
 
 
 def described(error: Exception) -> str:
-    """An error in one line."""
+    """Formats an error as one line."""
     if isinstance(error, socket.timeout):
-        return "no answer in time"
+        return "timed out waiting for a response"
     text = str(error)
     return f"{type(error).__name__}: {text}" if text else type(error).__name__

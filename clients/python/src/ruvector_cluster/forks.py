@@ -1,7 +1,7 @@
-"""What a fork leaves in the child: copies of the parent's sockets, locks that threads held which are gone, and no follower.
+"""Fork safety. A child inherits the parent's sockets and locks, but not the threads that use them.
 
-Whoever has such things registers here and puts itself right in the child, before anything else runs there; the parent never notices.
-An object changes only its own fields in `after_fork`, so their order does not matter.
+Objects with such state register here. They reset themselves in the child before anything else runs, without affecting the parent.
+`after_fork` changes only the object's own fields, so the order of the calls does not matter.
 """
 
 from __future__ import annotations
@@ -13,33 +13,33 @@ from typing import Protocol
 
 
 class Forkable(Protocol):
-    """What has to be put right in the child."""
+    """An object that must reset its state in a forked child."""
 
     def after_fork(self) -> None:
-        """Runs in the child. Locks of the parent may be held for ever, and what they guard may be half changed."""
+        """Runs in the child. The parent's locks may be held forever, and the data that they guard may be inconsistent."""
 
 
 _registered: weakref.WeakSet[Forkable] = weakref.WeakSet()
 _process = os.getpid()
-# By process: a lock that was made in this process is held by nobody who is gone.
-_turns: dict[int, threading.Lock] = {}
+# One lock per process id. A lock that was created in this process can't be held by a thread of the parent.
+_reset_locks: dict[int, threading.Lock] = {}
 
 
 def register(thing: Forkable) -> None:
-    """From now on a child puts its copy of `thing` right. Keeps nothing alive."""
+    """Makes every future child call `thing.after_fork`. Holds only a weak reference."""
     _registered.add(thing)
 
 
 def notice_fork() -> None:
-    """For servers that embed Python and fork without telling it (uWSGI by default): every operation begins with this."""
+    """Detects a fork that bypassed Python's hooks, as uWSGI's does by default. Every operation calls this first."""
     process = os.getpid()
     if process != _process:
-        with _turns.setdefault(process, threading.Lock()):
+        with _reset_locks.setdefault(process, threading.Lock()):
             if process != _process:
-                _begin_anew()
+                _reset_in_child()
 
 
-def _begin_anew() -> None:
+def _reset_in_child() -> None:
     global _process
     for thing in list(_registered):
         thing.after_fork()
@@ -47,4 +47,4 @@ def _begin_anew() -> None:
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_begin_anew)
+    os.register_at_fork(after_in_child=_reset_in_child)

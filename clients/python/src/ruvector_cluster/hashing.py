@@ -1,7 +1,7 @@
-"""From a key to its shard: XXH64 with seed 0 over the key's UTF-8 bytes, then jump consistent hash.
+"""Maps a key to its shard: XXH64 with seed 0 over the key's UTF-8 bytes, then jump consistent hash.
 
-docs/reference/hashing.md of the repository is the specification. Everyone must compute the same shard for the same key, so nothing here
-may ever change. Pure functions, without state.
+docs/reference/hashing.md in the repository is the specification. All clients and nodes must compute the same shard for a key, so the
+results must never change. The functions are pure.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _P5 = 0x27D4_EB2F_1656_67C5
 
 _STRIPE = struct.Struct("<4Q")
 
-#: What the map names where these functions are in use (`key_hash` and `shard_hash` of `GET /v1/map`).
+#: The names of these functions in the shard map (`key_hash` and `shard_hash` of `GET /v1/map`).
 KEY_HASH = "xxh64"
 SHARD_HASH = "jump"
 
@@ -47,7 +47,7 @@ def xxh64(data: bytes, seed: int = 0) -> int:
 
 
 def _stripes(data: bytes, seed: int) -> tuple[int, int]:
-    """Takes in all whole stripes of 32 bytes; the accumulator and how far it came."""
+    """Consumes all complete 32-byte stripes. Returns the accumulator and the number of bytes consumed."""
     lanes = [(seed + _P1 + _P2) & _MASK, (seed + _P2) & _MASK, seed & _MASK, (seed - _P1) & _MASK]
     end = len(data) - len(data) % 32
     for words in _STRIPE.iter_unpack(memoryview(data)[:end]):
@@ -68,11 +68,10 @@ def _rotl(value: int, bits: int) -> int:
 
 
 def jump_hash(hash_: int, buckets: int) -> int:
-    """Jump consistent hash (Lamping and Veach, 2014): a bucket from 0 to `buckets` - 1.
+    """Computes the jump consistent hash (Lamping and Veach, 2014): a bucket from 0 to `buckets` - 1.
 
-    The division and the multiplication are IEEE doubles, as in the published code; both operands of each convert exactly.
-
-    Raises ValueError where there is no bucket.
+    The division and the multiplication use IEEE doubles, as in the published code; all operands convert exactly. Raises ValueError if
+    `buckets` is below 1.
     """
     if buckets < 1:
         raise ValueError(f"jump hash needs at least 1 bucket, not {buckets}")
@@ -85,16 +84,16 @@ def jump_hash(hash_: int, buckets: int) -> int:
 
 
 def hash_of_key(key: str) -> int:
-    """XXH64 of the key's UTF-8 bytes, as they are: no normalisation. The empty key is a key.
+    """Returns the XXH64 of the key's UTF-8 bytes, without Unicode normalization. The empty key is valid.
 
-    Raises UnicodeEncodeError for a str that has no UTF-8 form (lone surrogates).
+    Raises UnicodeEncodeError if the key can't be encoded as UTF-8 (lone surrogates).
     """
     return xxh64(key.encode("utf-8"))
 
 
 def shard_of_key(key: str, num_shards: int) -> int:
-    """The shard of `key` among `num_shards`: an integer from 0.
+    """Returns the shard of `key`: an integer from 0 to `num_shards` - 1.
 
-    Raises UnicodeEncodeError as `hash_of_key`, and ValueError where `num_shards` is below 1.
+    Raises UnicodeEncodeError as `hash_of_key` does, and ValueError if `num_shards` is below 1.
     """
     return jump_hash(hash_of_key(key), num_shards)

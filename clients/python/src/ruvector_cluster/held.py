@@ -1,6 +1,6 @@
-"""The shard map as a client holds it, changed by what it is told, never by what is older.
+"""The client's cache of the shard map. It ignores maps and events that are older than the cached version.
 
-Invariant: (generation, revision) never falls. Whoever looks something up sees one revision.
+Invariants: (generation, revision) never decreases. Each lookup sees a single revision.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from .model import MapNode, MapShard, NodeAddr, Route, ShardMap
 
 @dataclass(frozen=True)
 class Freshness:
-    """How old the held map may be."""
+    """How stale the cached map may be."""
 
-    #: None before a map was read, as `revision`.
+    #: Both `generation` and `revision` are None until a map has been loaded.
     generation: Optional[int]
     revision: Optional[int]
-    #: Seconds since a control node last said that this is its map; it may itself have been behind. None before one did.
+    #: Seconds since a control node last confirmed the map, or None if none has yet. That control node may itself have been stale.
     age_s: Optional[float]
-    #: What went wrong last, unless a control node has said since that the map is current.
+    #: The last error, unless a control node has confirmed the map since.
     last_error: Optional[str]
 
 
 class HeldMap:
-    """For any number of threads; a lock is held for as long as it takes to look up a few rows."""
+    """The cached shard map. Thread-safe; a lookup holds the lock only to read a few rows."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -53,7 +53,7 @@ class HeldMap:
         self._lock = threading.Lock()
 
     def version(self) -> Optional[tuple[int, int]]:
-        """(generation, revision); None before a map was read."""
+        """Returns (generation, revision), or None until a map has been loaded."""
         with self._lock:
             return self._version
 
@@ -71,7 +71,7 @@ class HeldMap:
             return Freshness(generation, revision, self._age_s(), self._last_error)
 
     def note_current(self) -> None:
-        """A control node just said that the held map is its own."""
+        """Records that a control node has just confirmed the cached map."""
         with self._lock:
             self._note_current()
 
@@ -83,20 +83,21 @@ class HeldMap:
             self._last_error = error
 
     def install(self, whole: ShardMap, said_by: str) -> None:
-        """Takes `whole` unless it is older than what is held. Raises UnknownHash and BadAnswer."""
+        """Installs `whole` unless it is older than the cached map. Raises UnknownHash and BadAnswer."""
         if (whole.key_hash, whole.shard_hash) != (KEY_HASH, SHARD_HASH):
             raise UnknownHash(
-                f"{said_by} routes by {whole.key_hash} and {whole.shard_hash}, this client only by {KEY_HASH} and {SHARD_HASH}"
+                f"{said_by} uses the hash functions {whole.key_hash} and {whole.shard_hash}, but this client supports only "
+                f"{KEY_HASH} and {SHARD_HASH}: upgrade the client"
             )
         if whole.num_shards < 1 or len(whole.shards) != whole.num_shards:
-            raise BadAnswer(said_by, f"a map of {whole.num_shards} shards with {len(whole.shards)} rows")
+            raise BadAnswer(said_by, f"the map has num_shards={whole.num_shards}, but its list of shards has length {len(whole.shards)}")
         version = (whole.generation, whole.revision)
         with self._lock:
             is_of_another = self._version is not None and whole.cluster_id != self._cluster_id
-            # A restored cluster has an id of its own, and a higher generation. A second restore may have the same generation.
+            # A restored cluster has a new id and a higher generation. A second restore may have the same generation.
             is_newer = self._version is not None and whole.generation > self._version[0]
             if is_of_another and not is_newer and not is_later_restore(whole.cluster_id, self._cluster_id):
-                raise BadAnswer(said_by, f"the map of cluster {whole.cluster_id}, where {self._cluster_id} was held")
+                raise BadAnswer(said_by, f"the map is from cluster {whole.cluster_id}, but the cached one is from {self._cluster_id}")
             if self._version is not None and version < self._version:
                 return
             self._version, self._cluster_id, self._num_shards = version, whole.cluster_id, whole.num_shards
@@ -104,7 +105,7 @@ class HeldMap:
             self._note_current()
 
     def take(self, event: WatchEvent, said_by: str) -> None:
-        """Takes in what a watch tells. Raises as `install`."""
+        """Applies a watch event. Raises as `install` does."""
         if isinstance(event, Snapshot):
             self.install(event.map, said_by)
             return
@@ -125,20 +126,20 @@ class HeldMap:
                     self._rows[shard.id] = MapShard(shard.epoch, shard.primary, shard.replicas, shard.in_sync)
             elif isinstance(change, NodeChanged):
                 node = change.node
-                # The map knows committed verdicts only.
+                # The map has only committed statuses, and `suspect` is never committed.
                 status = "down" if node.status == "down" else "alive"
                 self._nodes[node.id] = MapNode(node.addr, node.zone, node.rack, status)
             elif isinstance(change, NodeRemoved):
                 self._nodes.pop(change.id, None)
 
     def shard_of(self, key: str) -> Optional[int]:
-        """The shard of `key`; None before a map was read."""
+        """Returns the shard of `key`, or None until a map has been loaded."""
         with self._lock:
             num_shards = self._num_shards
         return jump_hash(hash_of_key(key), num_shards) if num_shards else None
 
     def routes(self, keys: Iterable[str]) -> Optional[list[Route]]:
-        """Where the keys belong, all by one revision; None before a map was read."""
+        """Returns the routes of `keys` from one revision, or None until a map has been loaded."""
         shards = [(key, self.shard_of(key)) for key in keys]
         with self._lock:
             if self._version is None:

@@ -1,9 +1,9 @@
-"""Which cluster a client belongs to: the first one that answered it.
+"""Binds a client to one cluster: the first one that responds.
 
-An address may come to be another cluster's: a control node that was replaced, a port that was given away. So each request names the
-cluster that it is meant for, and an answer that names another one is none. Released control nodes name theirs only in `/v1/map` and
-`/v1/cluster`; what names no cluster is taken. A cluster that was restored from a backup has an id of its own: clients of the one before go
-over to it.
+Another cluster may take over an address, for example when a control node is replaced or a port is reused. So each request carries the
+client's cluster id, and a response from another cluster counts as a failed attempt. Older control nodes send their id only in
+`/v1/map` and `/v1/cluster`, so a response without an id is accepted. A cluster that was restored from a backup has a new id, and
+clients of its predecessor switch to it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from .exchange import Answer, Request
 from .judge import Elsewhere, code_of
 
 HEADER = "X-Cluster-Id"
-#: In answers of a restored cluster: the one that its backup is of.
+#: A response header of a restored cluster, which names the cluster that it succeeds.
 RESTORED_FROM = "X-Cluster-Restored-From"
 
 
@@ -33,25 +33,25 @@ def is_later_restore(cluster_id: str, than: Optional[str]) -> bool:
 
 
 class Identity:
-    """For any number of threads."""
+    """The client's cluster binding. Thread-safe."""
 
     def __init__(self) -> None:
-        # One entry at most. `setdefault` is atomic, so threads whose first answers come together agree on one.
+        # At most one entry. `setdefault` is atomic, so threads with concurrent first responses agree on one cluster.
         self._met: dict[str, str] = {}
 
     @property
     def cluster_id(self) -> Optional[str]:
-        """None before any answer named a cluster."""
+        """The cluster's id, or None until a response has named one."""
         return self._met.get("id")
 
     def addressed(self, request: Request) -> Request:
-        """`request`, meant for this cluster alone."""
+        """Returns `request` with the header that restricts it to the client's cluster."""
         if self.cluster_id is None:
             return request
         return replace(request, headers={**request.headers, HEADER: self.cluster_id})
 
     def judge(self, headers: Mapping[str, str], body: Any = None) -> Optional[Elsewhere]:
-        """None for an answer of this cluster. `body`: what is said in JSON, if anything."""
+        """Checks which cluster a response came from. Returns None if it is the client's. `body` is the parsed JSON, if any."""
         said = headers.get(HEADER.lower())
         if said is not None and self.cluster_id is not None and headers.get(RESTORED_FROM.lower()) == self.cluster_id:
             self._met["id"] = said
@@ -60,12 +60,12 @@ class Identity:
         return self.judge_id(said) if isinstance(said, str) and said else None
 
     def judge_id(self, said: str) -> Optional[Elsewhere]:
-        """As `judge`, of the id alone."""
+        """Like `judge`, for a cluster id."""
         own = self._met.setdefault("id", said)
         return None if own == said else self._elsewhere(said)
 
     def judge_refusal(self, answer: Answer) -> Optional[Elsewhere]:
-        """As `judge`, of an answer that is no success: a control node may refuse because the request names another cluster."""
+        """Like `judge`, for an error response. A control node rejects a request that names another cluster."""
         if code_of(answer) == "other_cluster":
             return self._elsewhere(answer.headers.get(HEADER.lower()) or "another one")
         return self.judge(answer.headers)

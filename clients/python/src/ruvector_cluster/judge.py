@@ -1,4 +1,4 @@
-"""What one attempt came to. Pure, but for the clock that a date in `Retry-After` may need."""
+"""Classifies the result of one attempt as final or retryable. Pure, except that a date in `Retry-After` may need the clock."""
 
 from __future__ import annotations
 
@@ -12,82 +12,84 @@ from typing import Any, Mapping, Optional, Union
 from .errors import REFUSALS, Refused
 from .exchange import Answer
 
-#: The longest wait that an answer can ask for, in seconds: one odd answer can't put a client to sleep.
+#: The longest wait that a `Retry-After` can cause, in seconds, so that one bad response can't stall the client.
 MAX_RETRY_AFTER_S = 5.0
 
-#: Another control node, or the same one later, may answer.
-_ELSEWHERE = frozenset({408, 421, 425, 429, *range(500, 600)})
+#: Retryable statuses: another control node may succeed, or the same one later.
+_RETRYABLE_STATUSES = frozenset({408, 421, 425, 429, *range(500, 600)})
 
-#: With one of these codes a node says that nothing was done.
-_NOTHING_DONE = frozenset(
+#: Error codes which guarantee that the request had no effect.
+_NO_EFFECT_CODES = frozenset(
     {"not_leader", "other_cluster", "overloaded", "no_leader", "disk_full", "unready", "founding", "too_slow", "misdirected"}
 )
 
 
 @dataclass(frozen=True)
 class Elsewhere:
-    """Another attempt may have success."""
+    """A retryable failure of one attempt."""
 
     why: str
     retry_after_s: float = 0.0
     leader_url: Optional[str] = None
-    #: It said something, so it may know who can answer.
+    #: Whether the node responded. If so, it may know members that can serve the request.
     spoke: bool = False
     #: The request may have taken effect.
     may_be_done: bool = False
-    #: A control node of this cluster answered, which is not the client's.
+    #: The id of the cluster that responded, if it is not the client's.
     other_cluster: Optional[str] = None
-    #: It failed TLS verification.
+    #: Whether the node failed TLS verification.
     is_untrusted: bool = False
-    #: A data node answered in place of a control node.
+    #: Whether a data node responded instead of a control node.
     is_data_node: bool = False
 
 
 def judge(answer: Answer) -> Union[Refused, Elsewhere]:
-    """What an answer means that is neither a success nor 304."""
+    """Classifies an error response as final or retryable."""
     problem = problem_of(answer)
-    if answer.status not in _ELSEWHERE:
+    if answer.status not in _RETRYABLE_STATUSES:
         return problem
     return Elsewhere(
         why=str(problem),
         retry_after_s=min(retry_after_s(answer.headers) or 0.0, MAX_RETRY_AFTER_S),
         leader_url=problem.leader_url,
         spoke=True,
-        may_be_done=problem.code not in _NOTHING_DONE,
+        may_be_done=problem.code not in _NO_EFFECT_CODES,
     )
 
 
 def code_of(answer: Answer) -> str:
-    """The stable code of an answer that is neither a success nor 304."""
+    """Returns the stable code of an error response."""
     return problem_of(answer).code
 
 
 def problem_of(answer: Answer) -> Refused:
-    """An answer that is neither a success nor 304, as an error."""
+    """Converts an error response to an exception."""
     try:
-        said: Any = json.loads(answer.body)
+        document: Any = json.loads(answer.body)
     except ValueError:
-        said = None
-    if not isinstance(said, dict) or not isinstance(said.get("code"), str):
-        # A proxy's page, say.
+        document = None
+    if not isinstance(document, dict) or not isinstance(document.get("code"), str):
+        # For example, a proxy's error page.
         detail = answer.body[:300].decode("utf-8", "replace")
-        said = {"code": "unknown", "detail": detail, "title": http.client.responses.get(answer.status, "")}
+        document = {"code": "unknown", "detail": detail, "title": http.client.responses.get(answer.status, "")}
     kind = REFUSALS.get(answer.status, Refused)
-    leader_url = said.get("leader_url")
+    leader_url = document.get("leader_url")
     return kind(
         answer.status,
-        said["code"],
-        str(said.get("detail", "")),
-        title=str(said.get("title", "")),
-        retryable=said.get("retryable") is True,
-        request_id=str(said.get("request_id", "")),
+        document["code"],
+        str(document.get("detail", "")),
+        title=str(document.get("title", "")),
+        retryable=document.get("retryable") is True,
+        request_id=str(document.get("request_id", "")),
         leader_url=leader_url if isinstance(leader_url, str) else None,
     )
 
 
 def retry_after_s(headers: Mapping[str, str]) -> Optional[float]:
-    """`Retry-After` in seconds: a number, or a date (RFC 9110, section 10.2.3), which is counted from the answer's own date, so
-    that clocks that disagree don't matter."""
+    """Returns `Retry-After` in seconds. The header is a number or a date (RFC 9110, section 10.2.3).
+
+    A date is taken relative to the response's `Date`, so that clock skew doesn't matter.
+    """
     value = headers.get("retry-after", "").strip()
     if value.isascii() and value.isdigit():
         return float(value[:9])

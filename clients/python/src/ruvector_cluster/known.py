@@ -1,6 +1,6 @@
-"""Which control nodes are known, who answered last, who leads.
+"""The control nodes that a client knows: their addresses, the one that responded last, and the leader.
 
-Invariant: the seeds come first and stay; what was learned is replaced whole by what is learned next.
+Invariant: the seeds come first and are never dropped. Each new member list replaces the previous one.
 """
 
 from __future__ import annotations
@@ -12,47 +12,47 @@ from typing import Iterable, Iterator, Optional
 
 from .origin import Origin, parse_origin
 
-#: Members that are taken in beside the seeds.
+#: Maximum number of members in addition to the seeds.
 MAX_LEARNED = 32
 
-#: How often members are asked for, in seconds: they change when an operator changes them.
+#: The refresh interval of the member list, in seconds. Membership changes are rare.
 LOOK_EVERY_S = 60.0
 
-#: The same after something failed.
+#: The refresh interval after a failure.
 LOOK_SOON_S = 1.0
 
 
 class Known:
-    """For any number of threads."""
+    """The known control nodes. Thread-safe."""
 
     def __init__(self, seeds: tuple[Origin, ...], chance: random.Random) -> None:
         self._lock = threading.Lock()
         self._seeds = seeds
         self._scheme = seeds[0].scheme
-        self._chance = chance
+        self._rng = chance
         self._origins = list(seeds)
-        # Clients that start together should not all ask the same control node.
+        # Start at a random seed, so that clients that start together don't all contact the same control node.
         self._preferred = chance.choice(seeds)
         self._leader: Optional[Origin] = None
-        self._looked_at: Optional[float] = None
-        self._is_doubtful = False
+        self._refreshed_at: Optional[float] = None
+        self._may_be_outdated = False
 
     def after_fork(self) -> None:
-        """Children of one process should not all ask the same control node either."""
+        """Picks a new preferred node, so that the children of one process don't all contact the same control node."""
         self._lock = threading.Lock()
         # Another thread may have been changing it.
         self._origins = list(dict.fromkeys([*self._seeds, *self._origins]))
-        self._preferred = self._chance.choice(self._origins)
-        self._leader, self._looked_at = None, None
+        self._preferred = self._rng.choice(self._origins)
+        self._leader, self._refreshed_at = None, None
 
     def origins_from(self, turn: int) -> list[Origin]:
-        """All of them, beginning `turn` places behind the preferred one."""
+        """Returns all control nodes, starting `turn` positions after the preferred one."""
         with self._lock:
             first = self._origins.index(self._preferred) + turn
             return _rotated(self._origins, first)
 
     def round(self, to_leader: bool) -> Round:
-        """Whom to ask, in order."""
+        """Returns the control nodes to try, in order."""
         with self._lock:
             first = self._leader if to_leader and self._leader else self._preferred
             return Round(_rotated(self._origins, self._origins.index(first)))
@@ -63,52 +63,52 @@ class Known:
                 self._preferred = origin
 
     def failed(self, origin: Origin) -> None:
-        """It could not answer, so it leads no longer, as far as is known."""
+        """Records a failed attempt. If `origin` was the known leader, the leader becomes unknown."""
         with self._lock:
-            self._is_doubtful = True
+            self._may_be_outdated = True
             if self._leader == origin:
                 self._leader = None
 
     def led_by(self, url: str) -> Optional[Origin]:
-        """A control node says who leads; the leader, if it can be taken in."""
+        """Records the leader that a control node reported. Returns None if the URL is invalid or the list is full."""
         origin = parse_origin(url, self._scheme)
         with self._lock:
-            if origin is None or not self._take_in(origin):
+            if origin is None or not self._add(origin):
                 return None
             self._leader = origin
             return origin
 
     def learn(self, urls: Iterable[str], leader_url: Optional[str]) -> None:
-        """Takes what a control node says of all."""
+        """Replaces the members and the leader with those that a control node reported."""
         members = [origin for url in urls if (origin := parse_origin(url, self._scheme)) is not None]
         leader = parse_origin(leader_url, self._scheme) if leader_url else None
         with self._lock:
             self._origins = list(self._seeds)
             for origin in members:
-                self._take_in(origin)
+                self._add(origin)
             self._leader = leader if leader in self._origins else None
             if self._preferred not in self._origins:
                 self._preferred = self._leader or self._origins[0]
-            self._is_doubtful = False
+            self._may_be_outdated = False
 
-    def _take_in(self, origin: Origin) -> bool:
+    def _add(self, origin: Origin) -> bool:
         if origin not in self._origins and len(self._origins) < len(self._seeds) + MAX_LEARNED:
             self._origins.append(origin)
         return origin in self._origins
 
     def begin_looking(self) -> bool:
-        """Whether it is time to ask for members; who is told so is to ask."""
+        """Returns whether the member list is due for a refresh. A caller that gets True must refresh it."""
         with self._lock:
             now = time.monotonic()
-            every_s = LOOK_SOON_S if self._is_doubtful else LOOK_EVERY_S
-            is_due = self._looked_at is None or now - self._looked_at >= every_s
+            every_s = LOOK_SOON_S if self._may_be_outdated else LOOK_EVERY_S
+            is_due = self._refreshed_at is None or now - self._refreshed_at >= every_s
             if is_due:
-                self._looked_at = now
+                self._refreshed_at = now
             return is_due
 
 
 class Round:
-    """One turn over all control nodes, with at most one detour to who is said to lead."""
+    """One pass over all control nodes, with at most one redirect to the leader."""
 
     def __init__(self, origins: list[Origin]) -> None:
         self._left = origins

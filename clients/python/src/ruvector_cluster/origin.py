@@ -1,4 +1,4 @@
-"""Where a control node is: host and port."""
+"""Parses node addresses."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ class Origin:
 
     host: str
     port: int
-    #: What the client speaks there, whatever the URL had.
+    #: The scheme that the client uses, regardless of the original URL's.
     scheme: str = "http"
 
     @property
     def netloc(self) -> str:
-        """As it stands in a URL and in `Host`."""
+        """The `host:port`, as in a URL or a `Host` header."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
@@ -32,7 +32,7 @@ class Origin:
 
 
 def parse_origin(text: str, scheme: str = "http") -> Optional[Origin]:
-    """`host:port`, `[v6]:port`, or either behind `http://`, or behind `https://` if that is `scheme`; None for anything else."""
+    """Parses `host:port` or `[v6]:port`, optionally after `http://`, or after `https://` if that is `scheme`. Returns None if invalid."""
     if scheme == "http" and _asks_for_tls(text):
         return None
     match = _ORIGIN.fullmatch(text.strip())
@@ -48,18 +48,18 @@ def parse_origin(text: str, scheme: str = "http") -> Optional[Origin]:
 
 
 def parse_seeds(seeds: Union[str, Iterable[str]], scheme: str = "http") -> tuple[Origin, ...]:
-    """Distinct seeds in their order; one string may hold several, with commas between them.
+    """Parses seeds, keeping their order and dropping duplicates. A single string is split at commas.
 
-    Raises ConfigError, which names the one that is wrong.
+    Raises ConfigError, which names the invalid seed.
     """
     given = seeds.split(",") if isinstance(seeds, str) else list(seeds)
     origins: dict[Origin, None] = {}
-    for place, seed in enumerate(given):
+    for index, seed in enumerate(given):
         if not isinstance(seed, str):
-            raise ConfigError(f"seeds[{place}] is {seed!r}: give a string such as '10.0.0.1:7001'")
+            raise ConfigError(f"seeds[{index}] is {seed!r}: give a string such as '10.0.0.1:7001'")
         origin = parse_origin(seed, scheme)
         if origin is None:
-            raise ConfigError(f"seeds[{place}] is {seed!r}: {_remedy(seed, scheme)}")
+            raise ConfigError(f"seeds[{index}] is {seed!r}: {_remedy(seed, scheme)}")
         origins[origin] = None
     if not origins:
         raise ConfigError("seeds is empty: give the address of at least one control node, such as '10.0.0.1:7001'")
@@ -73,7 +73,7 @@ def _asks_for_tls(url: str) -> bool:
 def _remedy(seed: str, scheme: str) -> str:
     seed = seed.strip()
     if scheme == "http" and _asks_for_tls(seed):
-        return "there is no TLS without an access file; give `access`, or HOST:PORT of an open cluster"
+        return "TLS requires an access file: give `access`, or HOST:PORT of an unsecured cluster"
     if seed.count(":") > 1 and "[" not in seed and "//" not in seed:
-        return "an IPv6 address stands in brackets, as in '[::1]:7001'"
+        return "put an IPv6 address in brackets, as in '[::1]:7001'"
     return "give HOST:PORT, the address that a control node listens on for clients, such as '10.0.0.1:7001'"

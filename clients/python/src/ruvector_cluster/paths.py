@@ -1,4 +1,4 @@
-"""Paths and parameters of requests, from arguments."""
+"""Validates arguments, and builds request paths and query parameters from them."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from urllib.parse import quote
 from .errors import ConfigError
 from .scalars import plain
 
-#: How fresh an answer must be: `linearizable` has every change that was acknowledged before the call; `stale` is what the
-#: control node that answers has, also without a quorum.
+#: Read consistency. `linearizable` sees every change that was acknowledged before the call. `stale` returns the local state of the
+#: responding control node, and needs no quorum.
 Consistency = Literal["linearizable", "stale"]
 
 
@@ -31,15 +31,15 @@ def migration_path(migration: int) -> str:
 
 
 def number(name: str, value: int) -> int:
-    """A whole number from 0. Raises ConfigError."""
+    """Validates a non-negative integer. Raises ConfigError."""
     whole = plain(value)
     if not isinstance(whole, int) or isinstance(whole, bool) or whole < 0:
-        raise ConfigError(f"{name} is {value!r}: give an integer from 0")
+        raise ConfigError(f"{name} is {value!r}: give a non-negative integer")
     return whole
 
 
 def time_text(name: str, value: Union[datetime, str, None]) -> Optional[str]:
-    """RFC 3339. The control node checks a string. Raises ConfigError."""
+    """Formats a datetime as RFC 3339. A string is passed on for the control node to validate. Raises ConfigError."""
     if value is None or isinstance(value, str):
         return value
     if not isinstance(value, datetime) or value.utcoffset() is None:
@@ -48,22 +48,22 @@ def time_text(name: str, value: Union[datetime, str, None]) -> Optional[str]:
 
 
 def consistency_of(value: str) -> str:
-    """Raises ConfigError."""
+    """Validates a consistency level. Raises ConfigError."""
     if value not in ("linearizable", "stale"):
         raise ConfigError(f"consistency is {value!r}: give 'linearizable' or 'stale'")
     return value
 
 
 def _part(name: str, value: str) -> str:
-    """One part of a path. Whether it is an id is the control node's to say; an empty one would be another path."""
+    """Encodes one path segment. The control node validates the id, but an empty one would select a different route."""
     if not isinstance(value, str) or not value:
         raise ConfigError(f"{name} is {value!r}: give a name such as 'd1'")
     return encoded(name, value)
 
 
 def encoded(name: str, value: str) -> str:
-    """Percent-encoded, all but unreserved characters. Raises ConfigError for what has no UTF-8 form."""
+    """Percent-encodes all but unreserved characters. Raises ConfigError if the text can't be encoded as UTF-8."""
     try:
         return quote(value, safe="")
     except UnicodeEncodeError as error:
-        raise ConfigError(f"{name} is {value!r}: give text that has a UTF-8 form") from error
+        raise ConfigError(f"{name} is {value!r}: give text that can be encoded as UTF-8") from error

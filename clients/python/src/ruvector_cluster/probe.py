@@ -1,7 +1,7 @@
-"""Recognizes a data node at an address that was given as a control node's.
+"""Detects a data node at an address that was configured as a control node's.
 
-Its 404 reads like that of a missing row, so `GET /v1/stats` decides: only data nodes have it. Over TLS the certificate decides
-before any request.
+A data node's 404 looks like that for a missing resource, so the client probes `GET /v1/stats`, which only data nodes serve. With TLS,
+the certificate identifies the kind of node before any request.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from .origin import Origin
 
 
 def is_data_node(pool: Pool, origin: Origin, refusal: Answer, until: float) -> bool:
-    """Whether a data node sent `refusal`. Costs no request if it names a cluster, as those of control nodes do."""
+    """Returns whether a data node sent `refusal`. Sends no probe if it has a cluster id, as a control node's responses do."""
     if HEADER.lower() in refusal.headers or refusal.headers.get("content-type") != "application/problem+json":
         return False
     if refusal.status != 404:

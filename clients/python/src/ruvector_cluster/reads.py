@@ -1,4 +1,4 @@
-"""The calls that read. Each takes `consistency` where it is not to be the client's."""
+"""The read methods of `Client`. Their `consistency` argument overrides the client's default."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .model import Cluster, Event, Explanation, Health, Hotspots, Member, Migrat
 from .model.enums import EventOrder, ShardStatus
 from .paths import Consistency, consistency_of, migration_path, node_path, number, shard_path, time_text
 
-#: Control nodes wait at most 60 s in one request; shorter waits are noticed sooner when one dies. In milliseconds.
+#: The length of one long poll, in milliseconds. Control nodes allow 60 s, but shorter polls detect a failed node sooner.
 _WAIT_SLICE_MS = 10_000
 
 _RANK = {"healthy": 0, "degraded": 1}
@@ -22,7 +22,7 @@ Query = Mapping[str, Union[str, int, bool, None]]
 
 
 class Reads:
-    """Part of `Client`. All of these raise Refused, Unavailable, BadAnswer, ConfigError and ClientClosed."""
+    """Part of `Client`. All methods may raise Refused, Unavailable, BadAnswer, ConfigError and ClientClosed."""
 
     _caller: Caller
     _consistency: str
@@ -37,17 +37,19 @@ class Reads:
         page_size: int = 1_000,
         consistency: Optional[Consistency] = None,
     ) -> Iterator[Shard]:
-        """All shards, or those of a `status` or with a copy on `node`, in `rack`, in `zone`; page by page (1 to 1,000 shards), as
-        they are consumed."""
+        """Lists the shards, optionally only those with a `status`, or with a copy on `node`, in `rack` or in `zone`.
+
+        Pages of `page_size` shards (1 to 1,000) are fetched as the iterator is consumed.
+        """
         query = {"node": node, "status": status, "rack": rack, "zone": zone}
         return self._pages("shards", Shard, query, page_size, consistency)
 
     def shard(self, id: int, *, consistency: Optional[Consistency] = None) -> Shard:
-        """One shard."""
+        """Returns one shard."""
         return self._get(shard_path(id), {}, consistency).read(Shard)
 
     def explain(self, id: int, *, consistency: Optional[Consistency] = None) -> Explanation:
-        """Why each copy of a shard is where it is, and for every node why it may or may not take one."""
+        """Explains why each copy of a shard is on its node, and whether each node is eligible for a copy."""
         return self._get(f"{shard_path(id)}/explain", {}, consistency).read(Explanation)
 
     def nodes(
@@ -58,15 +60,15 @@ class Reads:
         page_size: int = 1_000,
         consistency: Optional[Consistency] = None,
     ) -> Iterator[Node]:
-        """All data nodes, or those in `rack` and `zone`; page by page."""
+        """Lists the data nodes page by page, optionally only those in `rack` and `zone`."""
         return self._pages("nodes", Node, {"rack": rack, "zone": zone}, page_size, consistency)
 
     def node(self, id: str, *, consistency: Optional[Consistency] = None) -> Node:
-        """One data node."""
+        """Returns one data node."""
         return self._get(node_path(id), {}, consistency).read(Node)
 
     def map(self, *, consistency: Optional[Consistency] = None) -> ShardMap:
-        """The whole map, read anew; `route` has one of its own."""
+        """Fetches the whole shard map. It bypasses the cache that `route` uses."""
         query = {"consistency": consistency_of(consistency or self._consistency)}
         return self._caller.call(Call("GET", "/v1/map", query, is_long=True)).read(ShardMap)
 
@@ -78,12 +80,12 @@ class Reads:
         page_size: int = 1_000,
         consistency: Optional[Consistency] = None,
     ) -> Iterator[Migration]:
-        """Migrations by id, page by page: those that are kept, or only those that have not ended."""
+        """Lists the retained migrations page by page, in order of id. With `active`, lists only those that have not ended."""
         query = {"active": active or None, "shard": None if shard is None else number("shard", shard)}
         return self._pages("migrations", Migration, query, page_size, consistency)
 
     def migration(self, id: int, *, wait_ms: int = 0, consistency: Optional[Consistency] = None) -> Migration:
-        """One migration; with `wait_ms` once it has ended, or as it is after so long."""
+        """Returns one migration. With `wait_ms`, first waits up to that long for it to end."""
         path, until = migration_path(id), _after_ms(wait_ms)
         while True:
             slice_ms = _slice_ms(until)
@@ -99,9 +101,10 @@ class Reads:
         wait_ms: int = 0,
         consistency: Optional[Consistency] = None,
     ) -> Health:
-        """How the cluster does; with `wait_for` ("healthy" or "degraded") once it does so well, or as it is after `wait_ms`.
+        """Returns the cluster's health. With `wait_for` ("healthy" or "degraded"), first waits up to `wait_ms` for that status or
+        better.
 
-        Without a quorum of control nodes that is `unavailable`, and not an exception.
+        Without a quorum of control nodes, it returns the status `unavailable` instead of raising.
         """
         until = _after_ms(wait_ms)
         while True:
@@ -113,11 +116,11 @@ class Reads:
                 return health
 
     def cluster(self, *, consistency: Optional[Consistency] = None) -> Cluster:
-        """The control cluster: its id, its leader, its members, what was fixed at bootstrap."""
+        """Returns the control cluster's id, leader, members and bootstrap settings."""
         return self._get("/v1/cluster", {}, consistency).read(Cluster)
 
     def members(self, *, page_size: int = 1_000, consistency: Optional[Consistency] = None) -> Iterator[Member]:
-        """All control nodes, page by page."""
+        """Lists the control nodes page by page."""
         return self._pages("members", Member, {}, page_size, consistency)
 
     def events(
@@ -133,10 +136,10 @@ class Reads:
         page_size: int = 1_000,
         consistency: Optional[Consistency] = None,
     ) -> Iterator[Event]:
-        """What happened after revision `since`, page by page. Raises Compacted where that is no longer kept.
+        """Lists the events after revision `since`, page by page. Raises Compacted if they are no longer retained.
 
-        `kind`: one word or several; an event matches if its kind contains one. `after`, `before`: a datetime with a time zone, or
-        RFC 3339. `order`: which come first, the oldest by default.
+        `kind` is one word or several; an event matches if its kind contains any of them. `after` and `before` are datetimes with a
+        time zone, or RFC 3339 strings. `order` defaults to oldest first.
         """
         kinds = kind if kind is None or isinstance(kind, str) else ",".join(kind)
         if kinds == "":
@@ -153,11 +156,11 @@ class Reads:
         return self._pages("events", Event, query, page_size, consistency)
 
     def policy(self, *, consistency: Optional[Consistency] = None) -> Policy:
-        """The rebalance policy."""
+        """Returns the rebalance policy."""
         return policy_of(self._get("/v1/rebalance/policy", {}, consistency))
 
     def hotspots(self) -> Hotspots:
-        """What carries more than its share, by what the leader heard of load; always linearizable."""
+        """Returns the shards and nodes with more than their share of the load, as reported to the leader. Always linearizable."""
         return self._caller.call(Call("GET", "/v1/hotspots")).read(Hotspots)
 
     def _get(self, path: str, query: Query, consistency: Optional[str], wait_ms: int = 0) -> Success:
@@ -177,7 +180,7 @@ class Reads:
 
 
 def policy_of(said: Success) -> Policy:
-    """A policy with the revision that stands in the ETag."""
+    """Decodes a policy, and sets its revision from the ETag."""
     policy = said.read(Policy)
     tag = (said.etag or "").strip('"')
     return dataclasses.replace(policy, revision=int(tag)) if tag.isascii() and tag.isdigit() else policy

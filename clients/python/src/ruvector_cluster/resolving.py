@@ -1,6 +1,6 @@
-"""The addresses of a name, within a deadline. While name servers fail or are slow, the last addresses are used.
+"""DNS resolution with a deadline. It falls back to a name's last known addresses while the name servers fail or are slow.
 
-`getaddrinfo` has no timeout, so it runs on a thread of its own: one for each name, however many callers wait.
+`getaddrinfo` has no timeout, so it runs on a separate thread. Concurrent callers share one lookup per name.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import Any, Sequence
 
 from . import cancellation, forks
 
-#: How long a caller waits for a fresh answer if there is an earlier one. A name server nearby takes a few milliseconds.
+#: How long a caller waits for a fresh result if a cached one exists. A nearby name server takes a few milliseconds.
 FRESH_WITHIN_S = 0.1
-#: Names whose addresses are kept. Beyond that the one that was resolved longest ago is dropped.
+#: Maximum number of cached names. The least recently resolved name is evicted.
 MAX_NAMES = 1024
 
 #: As `socket.getaddrinfo` returns them.
@@ -24,7 +24,7 @@ _Name = tuple[str, int]
 
 
 class Resolver:
-    """For any number of threads."""
+    """A caching resolver. Thread-safe."""
 
     def __init__(self) -> None:
         self._last: dict[_Name, Addresses] = {}
@@ -32,12 +32,12 @@ class Resolver:
         forks.register(self)
 
     def after_fork(self) -> None:
-        """The threads of the parent's lookups are gone."""
+        """Discards the parent's lookups, whose threads don't exist in the child."""
         self._lock = threading.Lock()
         self._lookups: dict[_Name, Future[Addresses]] = {}
 
     def resolve(self, host: str, port: int, until: float) -> Addresses:
-        """Returns by `until`, of `time.monotonic`. Raises OSError."""
+        """Resolves `host` before the deadline `until` (`time.monotonic`). Raises OSError."""
         if _is_address(host):
             return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         name = (host, port)

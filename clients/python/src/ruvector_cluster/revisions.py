@@ -1,6 +1,6 @@
-"""The newest revision that the client has seen. The router compares its map with it.
+"""Tracks the newest revision that the client has seen. The router compares its map against it.
 
-Revisions of all generations compare, since a restore raises them by 2^32.
+Revisions are comparable across generations, since a restore raises them by 2^32.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from typing import Mapping
 
 
 class Revisions:
-    """For any number of threads."""
+    """The newest revision seen. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self.newest = 0
-        #: Counts the answers. While it stands still, there is no sign that the control nodes are back.
+        #: Number of responses so far. After an outage, an increase shows that the control nodes are reachable again.
         self.answers = 0
 
     def after_fork(self) -> None:
@@ -27,11 +27,11 @@ class Revisions:
             self.answers += 1
 
     def note_answer(self, headers: Mapping[str, str]) -> None:
-        """Only for final answers of the client's own cluster."""
+        """Records a response's revision. Call it only for final responses from the client's own cluster."""
         self.note(number_in(headers, "x-cluster-revision"))
 
 
 def number_in(headers: Mapping[str, str], name: str) -> int:
-    """A header's 64-bit number; 0 if it is missing or no number."""
+    """Parses a header as a 64-bit number. Returns 0 if it is missing or invalid."""
     text = headers.get(name, "")
     return int(text) if text.isascii() and text.isdigit() and len(text) <= 20 else 0

@@ -1,4 +1,4 @@
-"""Checks points and ids, and encodes them for `vector-node`. Pure."""
+"""Validates points and ids, and encodes them for `vector-node`. It does no I/O."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ class Row(NamedTuple):
 
     id: str
     json: bytes
-    #: The length of its vector; None for an id alone.
+    #: The vector's length, or None if the item is only an id.
     components: Optional[int] = None
 
 
 def point_row(point: Point) -> Row:
-    """Raises ConfigError."""
+    """Validates and encodes a point. Raises ConfigError."""
     id, metadata = _id_and_metadata(point)
     vector = floats(point.vector)
     return Row(id, b'{"id":%b,"vector":%b%b}' % (_json("id", id), _json("vector", vector), metadata), len(vector))
 
 
 def check_point(point: Point) -> None:
-    """Raises as `point_row`, at a fraction of its cost."""
+    """Validates a point like `point_row`, but skips the costly encoding."""
     _id_and_metadata(point)
     vector: Iterable[float] = point.vector
     # An iterator can be read only once.
@@ -39,13 +39,13 @@ def check_point(point: Point) -> None:
 
 
 def id_row(id: str) -> Row:
-    """Raises ConfigError."""
+    """Validates and encodes an id. Raises ConfigError."""
     id = checked_id(id)
     return Row(id, _json("id", id))
 
 
 def checked_id(given: str) -> str:
-    """Raises ConfigError."""
+    """Validates a vector id. Raises ConfigError."""
     id = given if type(given) is str else plain(given)
     if not isinstance(id, str) or not encoded("id", id) or len(id.encode()) > _MAX_ID_BYTES:
         hint = ", such as str(id)" if isinstance(id, int) else ""
@@ -54,7 +54,7 @@ def checked_id(given: str) -> str:
 
 
 def floats(vector: Iterable[SupportsFloat]) -> list[float]:
-    """Raises ConfigError."""
+    """Converts a vector to a list of finite floats. Raises ConfigError."""
     try:
         if isinstance(vector, (str, bytes, bytearray, dict, set)):
             raise TypeError(f"it is a {type(vector).__name__}")
@@ -76,7 +76,7 @@ def _id_and_metadata(point: Point) -> tuple[str, bytes]:
     if point.metadata is None:
         return id, b""
     if not isinstance(point.metadata, Mapping):
-        raise ConfigError(f"the metadata are a {type(point.metadata).__name__}: give a dict")
+        raise ConfigError(f"the metadata is a {type(point.metadata).__name__}: give a dict")
     return id, b',"metadata":' + _json("metadata", dict(point.metadata))
 
 

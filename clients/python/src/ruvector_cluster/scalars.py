@@ -12,7 +12,10 @@ _PLAIN_KINDS = frozenset("biufUTO")
 
 
 def plain(value: Any) -> Any:
-    """A scalar as a bool, int, float or str, an array or series as a list, a missing value as None. Other values stay as they are."""
+    """Converts a scalar to bool, int, float or str, an array or series to a list, and a missing value to None.
+
+    Other values are returned unchanged.
+    """
     kind = getattr(getattr(value, "dtype", None), "kind", None)
     if kind is not None:
         if kind not in _PLAIN_KINDS or not hasattr(value, "tolist"):
@@ -26,13 +29,13 @@ def plain(value: Any) -> Any:
 
 
 def as_printed(value: Any) -> Any:
-    """A narrow float as the decimal that it prints as, for settings: `float32(1.1)` is 1.1, not 1.100000023."""
+    """Converts a low-precision float by its printed form, for settings: `float32(1.1)` becomes 1.1, not 1.100000023."""
     is_scalar_float = getattr(getattr(value, "dtype", None), "kind", None) == "f" and isinstance(value, numbers.Real)
     return float(str(value)) if is_scalar_float else value
 
 
 def to_json(name: str, value: object) -> bytes:
-    """Compact JSON. Raises ValueError, which names the part of `name` that has no JSON form."""
+    """Encodes compact JSON. Raises ValueError, which names the part of `name` that can't be encoded."""
     try:
         try:
             return _dumps(value)

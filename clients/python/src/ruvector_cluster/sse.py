@@ -1,11 +1,11 @@
-"""The event stream format (WHATWG HTML, section 9.2), as much of it as control nodes send. Pure."""
+"""A parser for server-sent events (WHATWG HTML, section 9.2). It supports the subset that control nodes use, and does no I/O."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Optional
 
-#: The longest line that is taken, in bytes: a snapshot's data is one line.
+#: Maximum length of a line, in bytes. A whole map snapshot is one line.
 MAX_LINE_BYTES = 256 << 20
 
 
@@ -19,7 +19,7 @@ class StreamEvent:
 
 
 class EventReader:
-    """Cuts bytes, as they arrive, into events."""
+    """Parses bytes into events as they arrive."""
 
     def __init__(self) -> None:
         self._rest = bytearray()
@@ -28,11 +28,11 @@ class EventReader:
         self._id: Optional[str] = None
 
     def push(self, piece: bytes) -> list[StreamEvent]:
-        """The events that `piece` completes. Raises ValueError for what is no event stream; the reader is of no use then."""
+        """Returns the events that `piece` completes. Raises ValueError on invalid input; the reader must not be used after that."""
         look, begin = len(self._rest), 0
         self._rest += piece
         if len(self._rest) > MAX_LINE_BYTES:
-            raise ValueError(f"a line of more than {MAX_LINE_BYTES} bytes")
+            raise ValueError(f"a line is longer than {MAX_LINE_BYTES} bytes")
         events: list[StreamEvent] = []
         while (end := self._rest.find(b"\n", look)) >= 0:
             line = self._rest[begin:end].decode("utf-8")

@@ -1,4 +1,4 @@
-"""One long answer, read piece by piece, on a connection of its own."""
+"""A streamed response on a dedicated connection."""
 
 from __future__ import annotations
 
@@ -11,37 +11,37 @@ from .exchange import Connection, ExchangeFailed, Request, begin, connect, descr
 from .judge import Elsewhere
 from .origin import Origin
 
-_PIECE_BYTES = 64 << 10
+_CHUNK_BYTES = 64 << 10
 
 
 class Stream:
-    """The body of a 200. One thread reads."""
+    """The body of a 200 response. Only one thread may read it."""
 
     def __init__(self, origin: Origin, connection: Connection, response: http.client.HTTPResponse) -> None:
         self.origin = origin
         self.headers = {name.lower(): value for name, value in response.getheaders()}
         self._connection = connection
         self._response = response
-        # Bytes that are to come, where that was announced; Python's own count is wrong in some of its versions.
+        # The remaining bytes, if the response has a Content-Length. Some Python versions count them incorrectly.
         self._left = response.length
 
     def bound(self, until: float) -> None:
-        """Whatever is waited for from now on ends then (`time.monotonic`)."""
+        """Sets the deadline (`time.monotonic`) for all further reads."""
         self._connection.bound(until)
 
     def read(self) -> bytes:
-        """What there is, at least a byte; empty at the end. Raises ExchangeFailed."""
+        """Returns the available bytes, waiting for at least one. Returns no bytes at the end. Raises ExchangeFailed."""
         if self._left == 0:
             return b""
         try:
-            piece = self._response.read1(_PIECE_BYTES)
+            chunk = self._response.read1(_CHUNK_BYTES)
         except (OSError, http.client.HTTPException) as error:
             raise ExchangeFailed(described(error), sent=True) from error
         if self._left is not None:
-            if not piece:
-                raise ExchangeFailed("the answer broke off", sent=True)
-            self._left -= len(piece)
-        return piece
+            if not chunk:
+                raise ExchangeFailed("the response was truncated", sent=True)
+            self._left -= len(chunk)
+        return chunk
 
     def close(self) -> None:
         self._response.close()
@@ -56,8 +56,10 @@ def open_stream(
     until: float,
     connected: Optional[Callable[[Connection], None]] = None,
 ) -> Union[Stream, Refused, Elsewhere]:
-    """Sends `request` and reads the head of the answer, which has to be of `content_type`. `connected` is told of the connection
-    before anything is waited for on it."""
+    """Sends `request` and reads the response headers. The response must have `content_type`.
+
+    `connected` is called with the connection before any read or handshake on it.
+    """
     try:
         connection = connect(origin, caller.credentials(), until, connected)
         response = begin(connection, caller.identity.addressed(request), until)
@@ -68,11 +70,11 @@ def open_stream(
     except ExchangeFailed as error:
         return Elsewhere(str(error), may_be_done=error.sent, is_untrusted=error.is_untrusted)
     stream = Stream(origin, connection, response)
-    stranger = caller.identity.judge(stream.headers)
-    if stranger is not None:
+    foreign = caller.identity.judge(stream.headers)
+    if foreign is not None:
         stream.close()
-        return stranger
+        return foreign
     if not stream.headers.get("content-type", "").startswith(content_type):
         stream.close()
-        return Elsewhere(f"an answer that is not {content_type}", may_be_done=True)
+        return Elsewhere(f"the response's content type is not {content_type}", may_be_done=True)
     return stream

@@ -1,4 +1,4 @@
-"""The calls of `vector-node`'s HTTP API. `rows` encodes their arguments, `batch` streams many, `data_caller` delivers them."""
+"""The methods for `vector-node`'s HTTP API. `rows` encodes the arguments, `batch` streams batches, and `data_caller` sends requests."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ from .scalars import to_json
 
 
 class Vectors:
-    """`Client.vectors`: for clusters whose data nodes are `vector-node`. Calls go on across migrations and failovers.
+    """`Client.vectors`, for clusters whose data nodes run `vector-node`. Calls are retried across migrations and failovers.
 
-    All raise Refused, Unavailable, BadAnswer, UnknownHash, ConfigError and ClientClosed; writes also DataOutcomeUnknown.
+    All methods may raise Refused, Unavailable, BadAnswer, UnknownHash, ConfigError and ClientClosed. Writes may also raise
+    DataOutcomeUnknown.
     """
 
     def __init__(self, caller: DataCaller, router: Router) -> None:
@@ -36,21 +37,21 @@ class Vectors:
         self._caller.call(PUT.call([row])).read_part(PUT.verb, int)
 
     def put_many(self, points: Iterable[Point]) -> int:
-        """Writes any number of points, and returns how many were given. Of several with one id the last counts.
+        """Writes any number of points, and returns how many were given. If several have the same id, the last one wins.
 
-        Points are sent while `points` is read, so memory does not grow with their number. Not atomic: an error names the point, its
-        `batch` says what was written, and repeating the call is safe. `deadline` bounds each request.
+        Points are sent while `points` is consumed, so memory use is bounded. The call is not atomic. An error names the point, its
+        `batch` says what was written, and retrying the call is safe. `deadline` applies to each request.
         """
         return self._batch(PUT).run(points)
 
     def get(self, id: str) -> Optional[Point]:
-        """Reads a vector from its primary; None if there is none."""
+        """Reads a vector from its shard's primary. Returns None if it does not exist."""
         id = checked_id(id)
-        said = self._caller.call(DataCall("GET", _path(id), id))
-        return None if said.status == 404 else said.read(Point)
+        response = self._caller.call(DataCall("GET", _path(id), id))
+        return None if response.status == 404 else response.read(Point)
 
     def delete(self, id: str) -> None:
-        """Deletes a vector. A missing one is no error."""
+        """Deletes a vector. A missing vector is not an error."""
         id = checked_id(id)
         self._caller.call(DataCall("DELETE", _path(id), id, is_write=True))
 
@@ -61,10 +62,10 @@ class Vectors:
         return self._batch(DELETE).run(ids)
 
     def search(self, vector: Iterable[SupportsFloat], k: int) -> tuple[Hit, ...]:
-        """The `k` nearest vectors of all shards, nearest first. `k` is at most 10,000."""
+        """Returns the `k` nearest vectors across all shards, nearest first. `k` is at most 10,000."""
         body = to_json("search", {"vector": floats(vector), "k": number("k", k)})
-        said = self._caller.call(DataCall("POST", "/v1/search", None, body))
-        hits: tuple[Hit, ...] = said.read_part("results", tuple[Hit, ...])
+        response = self._caller.call(DataCall("POST", "/v1/search", None, body))
+        hits: tuple[Hit, ...] = response.read_part("results", tuple[Hit, ...])
         return hits
 
     def _batch(self, operation: Operation) -> Batch:

@@ -1,4 +1,4 @@
-"""`GET /v1/watch`, followed: every change in order, without gap or duplicate, across the death of the control node that serves it."""
+"""Follows `GET /v1/watch`. It delivers every change in order, without gaps or duplicates, even if a control node fails."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from .forks import notice_fork, register
 from .sse import EventReader
 from .stream import Stream, open_stream
 
-#: A stream without an event for so long is taken for dead, in seconds. Control nodes send one every 5 s.
+#: A stream without an event for this many seconds counts as dead. Control nodes send one every 5 s.
 SILENCE_S = 15.0
 
 
 class Watch(Iterator[WatchEvent]):
-    """An iterator over what changes, made by `Client.watch`. One thread iterates; any may `close`, which ends the iteration.
+    """An iterator over changes, created by `Client.watch`. Only one thread may iterate. Any thread may call `close`.
 
-    A stream that breaks off is resumed (`Last-Event-ID`) at the next control node. Raises Unavailable where that has not
-    succeeded for the client's deadline; `client.watch(from_revision=watch.revision)` goes on later. What is no longer kept
-    (410) raises Compacted if `from_revision` was given; otherwise a new Snapshot comes. Other refusals raise Refused, and
-    what is not understood BadAnswer.
+    A broken stream is resumed (`Last-Event-ID`) at the next control node. If that fails for the client's deadline, the watch raises
+    Unavailable; `client.watch(from_revision=watch.revision)` continues later. A compacted revision (410) raises Compacted if
+    `from_revision` was given, and otherwise yields a new Snapshot. Other rejections raise Refused, and an invalid event raises
+    BadAnswer.
 
-    In a child it goes on, on a stream of its own, after the last event that it had returned before the fork.
+    In a forked child, the watch opens a new stream and continues after the last event that it returned before the fork.
     """
 
     def __init__(
@@ -39,30 +39,30 @@ class Watch(Iterator[WatchEvent]):
         self._caller = caller
         self._consistency = consistency
         self._has_snapshots = from_revision is None
-        #: Up to here everything was told; None before the first event of a watch that begins with a snapshot.
+        #: The revision of the last returned event. It starts as `from_revision`, which is None if the watch begins with a snapshot.
         self.revision = from_revision
-        # From where a stream is resumed; None: with a snapshot.
+        # The revision that a new stream resumes from, or None to start with a snapshot.
         self._through = from_revision
-        # (generation, revision) of what came last: never falls.
+        # The (generation, revision) of the last received event. It never decreases.
         self._version = (0, from_revision if from_revision is not None else -1)
-        self._told: deque[WatchEvent] = deque()
+        self._pending: deque[WatchEvent] = deque()
         self._stream: Optional[Stream] = None
         self._reader = EventReader()
-        # Be it still opening.
+        # The stream's connection. It is set before the handshake, so that `close` can abort it.
         self._connection: Optional[Connection] = None
         self._turn = 0
         self._backoff = Backoff(caller.chance)
         self._attempts: dict[str, str] = {}
-        # Since when there is no stream; None before one was missed, and while events come.
+        # When the stream was lost, or None before the first failure and while events arrive.
         self._lost_at: Optional[float] = None
         self._closed = threading.Event()
         self._iterating = threading.Lock()
         register(self)
 
     def after_fork(self) -> None:
-        """What was read and not returned yet is read again: another thread may have been at it."""
+        """Discards buffered events, which another thread may have been changing. The new stream delivers them again."""
         self._closed, self._iterating = copy_of(self._closed), threading.Lock()
-        self._told, self._through = deque(), self.revision
+        self._pending, self._through = deque(), self.revision
         self._version = (self._version[0], -1 if self.revision is None else self.revision)
         self._stream = self._connection = self._lost_at = None
         self._attempts, self._backoff = {}, Backoff(self._caller.chance)
@@ -78,7 +78,7 @@ class Watch(Iterator[WatchEvent]):
 
     def _next(self) -> WatchEvent:
         try:
-            while not self._told:
+            while not self._pending:
                 if self._closed.is_set():
                     raise StopIteration
                 if self._stream is None:
@@ -86,44 +86,44 @@ class Watch(Iterator[WatchEvent]):
                 else:
                     self._read(self._stream)
         except Exception:
-            # Whatever is raised, no connection stays behind.
+            # Close the connection on any error.
             self._drop()
             raise
-        event = self._told.popleft()
+        event = self._pending.popleft()
         self.revision = event.revision
         if self._on_revision is not None:
             self._on_revision(event.revision)
         return event
 
     def _open(self) -> None:
-        """One turn over the control nodes, and a pause if none has a stream."""
-        wait_s, strangers = 0.0, Strangers(self._caller.identity)
+        """Tries each control node once, and backs off if none opens a stream."""
+        wait_s, unusable = 0.0, Strangers(self._caller.identity)
         for origin in self._caller.known.origins_from(self._turn):
             if self._closed.is_set():
                 return
             until = time.monotonic() + self._caller.timeout_s
-            met = open_stream(origin, self._caller, self._request(), "text/event-stream", until, self._connected)
-            if isinstance(met, Stream):
-                met.bound(time.monotonic() + SILENCE_S)
-                self._stream, self._reader = met, EventReader()
+            result = open_stream(origin, self._caller, self._request(), "text/event-stream", until, self._connected)
+            if isinstance(result, Stream):
+                result.bound(time.monotonic() + SILENCE_S)
+                self._stream, self._reader = result, EventReader()
                 return
-            if isinstance(met, Refused):
-                if not (isinstance(met, Compacted) and self._has_snapshots and self._through is not None):
-                    raise met
+            if isinstance(result, Refused):
+                if not (isinstance(result, Compacted) and self._has_snapshots and self._through is not None):
+                    raise result
                 self._through = None
                 return
-            self._attempts[origin.url] = met.why
-            strangers.note(origin, met)
-            wait_s = max(wait_s, met.retry_after_s)
-        strangers.check()
-        strangers.check_trust()
-        strangers.check_kind()
+            self._attempts[origin.url] = result.why
+            unusable.note(origin, result)
+            wait_s = max(wait_s, result.retry_after_s)
+        unusable.check()
+        unusable.check_trust()
+        unusable.check_kind()
         self._pause(wait_s)
 
     def _connected(self, connection: Connection) -> None:
         self._connection = connection
         if self._closed.is_set():
-            # Who closed it may not have seen the connection.
+            # `close` may have run before the connection was set.
             connection.abort()
 
     def _request(self) -> Request:
@@ -134,47 +134,47 @@ class Watch(Iterator[WatchEvent]):
 
     def _read(self, stream: Stream) -> None:
         try:
-            piece = stream.read()
-            if not piece:
+            chunk = stream.read()
+            if not chunk:
                 raise ExchangeFailed("the stream ended", sent=True)
         except ExchangeFailed as error:
             self._give_up(stream, str(error))
             return
         try:
-            events = [read_event(event) for event in self._reader.push(piece)]
+            events = [read_event(event) for event in self._reader.push(chunk)]
         except (BadShape, ValueError) as error:
             raise BadAnswer(stream.origin.url, str(error)) from error
         snapshots = (event.map for event in events if isinstance(event, Snapshot))
-        strangers = filter(None, (self._caller.identity.judge_id(snapshot.cluster_id) for snapshot in snapshots))
-        for stranger in strangers:
-            self._give_up(stream, stranger.why)
+        unusable = filter(None, (self._caller.identity.judge_id(snapshot.cluster_id) for snapshot in snapshots))
+        for foreign in unusable:
+            self._give_up(stream, foreign.why)
             return
         if events:
-            # Comments, which only keep the connection, don't count.
+            # Only events extend the deadline. Comments are just keep-alives.
             stream.bound(time.monotonic() + SILENCE_S)
             self._lost_at = None
             self._backoff = Backoff(self._caller.chance)
-        self._told.extend(event for event in events if event is not None and self._is_news(event))
+        self._pending.extend(event for event in events if event is not None and self._is_new(event))
 
     def _give_up(self, stream: Stream, why: str) -> None:
-        """The next control node goes on where `stream` ended."""
+        """Closes `stream`, so that the watch resumes at the next control node."""
         self._drop()
         self._attempts[stream.origin.url] = why
         self._turn += 1
         self._pause(0.0)
 
-    def _is_news(self, event: WatchEvent) -> bool:
+    def _is_new(self, event: WatchEvent) -> bool:
         if isinstance(event, Snapshot):
             version = (event.map.generation, event.map.revision)
-            is_news = version >= self._version
+            is_new = version >= self._version
         else:
             version = (self._version[0], event.revision)
-            # A bookmark may say of what is known that it is still all.
-            is_news = version > self._version or (version == self._version and isinstance(event, Bookmark))
-        if is_news:
+            # A bookmark at the current revision confirms that nothing has changed.
+            is_new = version > self._version or (version == self._version and isinstance(event, Bookmark))
+        if is_new:
             self._version = version
         self._through = self._version[1]
-        return is_news
+        return is_new
 
     def _pause(self, seconds: float) -> None:
         now = time.monotonic()
@@ -185,7 +185,7 @@ class Watch(Iterator[WatchEvent]):
         self._closed.wait(seconds + self._backoff.next_s())
 
     def close(self) -> None:
-        """Ends the watch, and an iteration that waits in another thread. More than once is harmless."""
+        """Ends the watch, including an iteration that is blocked in another thread. Idempotent."""
         notice_fork()
         self._closed.set()
         connection = self._connection

@@ -1,11 +1,11 @@
-"""The calls that change something.
+"""The write methods of `Client`.
 
-Each carries an Idempotency-Key, the same in all its attempts, so it takes effect once however often it is sent: a fresh one, or
-`idempotency_key` for whoever repeats a call of before. Control nodes keep keys for 24 h. `if_revision` is a row's revision as it
-was read: PreconditionFailed when it moved on.
+All attempts of a write carry the same Idempotency-Key, so the write takes effect once. The key is random, unless the caller passes
+`idempotency_key` to retry an earlier call. Control nodes retain keys for 24 h. With `if_revision`, a write raises PreconditionFailed
+unless the resource is still at that revision.
 
-Caveat: membership (`add_member`, `remove_member`, `transfer_leader`) is not kept with its key. A repeat of one that took effect
-may be refused (`conflict`, `not_found`): look at `members` then.
+Caveat: membership changes (`add_member`, `remove_member`, `transfer_leader`) are not deduplicated by key. A retry of one that took
+effect may be rejected (`conflict`, `not_found`). Check `members` in that case.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from .reads import policy_of
 
 
 class Writes:
-    """Part of `Client`. All of these raise Refused, Unavailable, OutcomeUnknown, BadAnswer, ConfigError and ClientClosed."""
+    """Part of `Client`. All methods may raise Refused, Unavailable, OutcomeUnknown, BadAnswer, ConfigError and ClientClosed."""
 
     _caller: Caller
 
@@ -33,15 +33,17 @@ class Writes:
         if_epoch: Optional[int] = None,
         idempotency_key: Optional[str] = None,
     ) -> Migration:
-        """Queues a migration of a shard to node `to`; `from_` is who gives its copy, else the primary. Raises Conflict where
-        the shard is migrating already, or its epoch is not `if_epoch`, and Invalid where the target can't take it."""
+        """Queues a migration of a shard's copy from node `from_` (by default the primary) to node `to`.
+
+        Raises Conflict if the shard is already migrating or its epoch is not `if_epoch`, and Invalid if the target is not eligible.
+        """
         body = {"shard": number("shard", shard), "to": to, "from": from_, "if_epoch": if_epoch}
         return self._write("POST", "/v1/migrations", body, idempotency_key).read(Migration)
 
     def cancel_migration(
         self, id: int, *, if_revision: Optional[int] = None, idempotency_key: Optional[str] = None
     ) -> Migration:
-        """Raises Conflict (`too_late`) from handing_over on."""
+        """Cancels a migration. Raises Conflict (`too_late`) once it has reached `handing_over`."""
         return self._write("DELETE", migration_path(id), {}, idempotency_key, if_revision).read(Migration)
 
     def rebalance(
@@ -52,42 +54,42 @@ class Writes:
         strategy: Union[Strategy, str, None] = None,
         idempotency_key: Optional[str] = None,
     ) -> Plan:
-        """Plans moves and queues them; with `dry_run` only plans. `strategy` (balanced, ketama, jump): instead of the policy's."""
+        """Plans moves and queues them. With `dry_run`, only plans. `strategy` (balanced, ketama or jump) overrides the policy's."""
         body = {"dry_run": dry_run, "max_moves": max_moves, "strategy": strategy}
         return self._write("POST", "/v1/rebalance", body, idempotency_key).read(Plan)
 
     def put_policy(
         self, policy: Policy, *, if_revision: Optional[int] = None, idempotency_key: Optional[str] = None
     ) -> Policy:
-        """Replaces the rebalance policy, by one made from `policy()` with `dataclasses.replace`. Raises Invalid, naming the field."""
+        """Replaces the rebalance policy. Derive it from `policy()` with `dataclasses.replace`. Raises Invalid, which names the field."""
         given = {field.name: getattr(policy, field.name) for field in dataclasses.fields(policy)}
         del given["revision"]
-        # What a newer control node told is given back to it.
+        # Send back the fields that only a newer control node knows.
         body = {**given.pop("extra"), **given}
         return policy_of(self._write("PUT", "/v1/rebalance/policy", body, idempotency_key, if_revision))
 
     def pause(self, *, idempotency_key: Optional[str] = None) -> int:
-        """No migration begins by itself until `resume`. The revision of that."""
+        """Pauses automatic migrations until `resume`. Returns the revision of the change."""
         return self._revision("POST", "/v1/rebalance/pause", idempotency_key)
 
     def resume(self, *, idempotency_key: Optional[str] = None) -> int:
-        """Ends a pause. The revision of that."""
+        """Resumes automatic migrations. Returns the revision of the change."""
         return self._revision("POST", "/v1/rebalance/resume", idempotency_key)
 
     def drain(
         self, node: str, *, if_revision: Optional[int] = None, idempotency_key: Optional[str] = None
     ) -> Node:
-        """Begins to move everything off a node. Raises Invalid with reasons where that could not finish."""
+        """Starts moving all copies off a node. Raises Invalid, with the reasons, if the drain could not finish."""
         return self._node("POST", f"{node_path(node)}/drain", {}, idempotency_key, if_revision)
 
     def plan_drain(self, node: str) -> Plan:
-        """What `drain` would take; changes nothing. Raises as it."""
+        """Returns the moves that `drain` would need, without changing anything. Raises as `drain` does."""
         return self._write("POST", f"{node_path(node)}/drain", {"dry_run": True}, None).read(Plan)
 
     def undrain(
         self, node: str, *, if_revision: Optional[int] = None, idempotency_key: Optional[str] = None
     ) -> Node:
-        """The node takes copies again."""
+        """Cancels a drain, so that the node can receive copies again."""
         return self._node("DELETE", f"{node_path(node)}/drain", {}, idempotency_key, if_revision)
 
     def maintenance(
@@ -98,14 +100,14 @@ class Writes:
         if_revision: Optional[int] = None,
         idempotency_key: Optional[str] = None,
     ) -> Node:
-        """The node is expected to be away for so long: its copies are not rebuilt meanwhile, its primaries are handed over."""
+        """Puts a node into maintenance for `duration_ms`. Its primary roles are handed over, and its copies are not rebuilt meanwhile."""
         body = {"duration_ms": number("duration_ms", duration_ms)}
         return self._node("POST", f"{node_path(node)}/maintenance", body, idempotency_key, if_revision)
 
     def end_maintenance(
         self, node: str, *, if_revision: Optional[int] = None, idempotency_key: Optional[str] = None
     ) -> Node:
-        """The node is back."""
+        """Ends a node's maintenance."""
         return self._node("DELETE", f"{node_path(node)}/maintenance", {}, idempotency_key, if_revision)
 
     def patch_node(
@@ -119,29 +121,33 @@ class Writes:
         if_revision: Optional[int] = None,
         idempotency_key: Optional[str] = None,
     ) -> Node:
-        """Changes what is given: `capacity` has at most three decimal places, an empty `zone` or `rack` clears it, `labels`
-        replaces all of them."""
+        """Updates the given fields of a node.
+
+        `capacity` has at most three decimal places. An empty `zone` or `rack` clears the field. `labels` replaces all labels.
+        """
         given = {"capacity": capacity, "zone": zone, "rack": rack, "labels": None if labels is None else dict(labels)}
         return self._node("PATCH", node_path(node), given, idempotency_key, if_revision)
 
     def delete_node(
         self, node: str, *, if_revision: Optional[int] = None, idempotency_key: Optional[str] = None
     ) -> int:
-        """Forgets a data node. The revision of that. Raises Conflict (`holds_shards`) while it holds some."""
+        """Deletes a data node, and returns the revision of the change. Raises Conflict (`holds_shards`) while it has copies."""
         return self._revision("DELETE", node_path(node), idempotency_key, if_revision)
 
     def force_primary(
         self, shard: int, node: str, *, accept_data_loss: bool, idempotency_key: Optional[str] = None
     ) -> Shard:
-        """Makes a node primary, alone in sync, where no in-sync copy will come back: writes that only others have are given up,
-        so `accept_data_loss` has to be True."""
+        """Makes a node the shard's primary and its only in-sync copy. Use it when no in-sync copy will come back.
+
+        Writes that only other copies have are lost, so `accept_data_loss` must be True.
+        """
         body = {"node": node, "accept_data_loss": accept_data_loss}
         return self._write("POST", f"{shard_path(shard)}/force-primary", body, idempotency_key).read(Shard)
 
     def transfer_leader(self, to: Optional[str] = None, *, idempotency_key: Optional[str] = None) -> Optional[Leader]:
-        """Hands leadership to control node `to`, else to the voter that is furthest. Who leads then, if that is known yet."""
-        said = self._write("POST", "/v1/leader/transfer", {"to": to}, idempotency_key)
-        leader: Optional[Leader] = said.read_part("leader", Optional[Leader])
+        """Transfers leadership to control node `to`, or to the most up-to-date voter. Returns the new leader if it is known yet."""
+        response = self._write("POST", "/v1/leader/transfer", {"to": to}, idempotency_key)
+        leader: Optional[Leader] = response.read_part("leader", Optional[Leader])
         return leader
 
     def add_member(
@@ -154,8 +160,10 @@ class Writes:
         learner_only: bool = False,
         idempotency_key: Optional[str] = None,
     ) -> Member:
-        """Takes a control node in, which has to run: as learner, promoted once it has caught up, in the seat of `replaces` if
-        that is given. URLs read `http://host:port`."""
+        """Adds a running control node as a learner, and promotes it to voter once it has caught up.
+
+        `replaces` names the member that it replaces. URLs have the form `http://host:port`.
+        """
         body = {
             "id": id,
             "client_url": client_url,
@@ -166,9 +174,9 @@ class Writes:
         return self._write("POST", "/v1/members", body, idempotency_key).read(Member)
 
     def remove_member(self, id: str, *, idempotency_key: Optional[str] = None) -> tuple[Member, ...]:
-        """Removes a control node; the members that are left. Raises Conflict (`quorum_lost`) where too few would be."""
-        said = self._write("DELETE", member_path(id), {}, idempotency_key)
-        members: tuple[Member, ...] = said.read_part("members", tuple[Member, ...])
+        """Removes a control node, and returns the remaining members. Raises Conflict (`quorum_lost`) if too few would remain."""
+        response = self._write("DELETE", member_path(id), {}, idempotency_key)
+        members: tuple[Member, ...] = response.read_part("members", tuple[Member, ...])
         return members
 
     def resume_cluster(
@@ -179,8 +187,10 @@ class Writes:
         accept_data_loss: bool = False,
         idempotency_key: Optional[str] = None,
     ) -> ResumeReport:
-        """Says of a restored cluster that its data nodes are back, those `without` apart, which will not come back. Raises
-        Conflict (`nodes_missing`, `last_copy`) where some are not, unless `accept_data_loss`."""
+        """Resumes a restored cluster once its data nodes have reported. `without` lists the nodes that will not come back.
+
+        Raises Conflict (`nodes_missing`, `last_copy`) if nodes or copies are missing, unless `accept_data_loss` is set.
+        """
         body = {"dry_run": dry_run, "without": list(without), "accept_data_loss": accept_data_loss}
         return self._write("POST", "/v1/cluster/resume", body, idempotency_key).read(ResumeReport)
 
@@ -201,7 +211,7 @@ class Writes:
         key: Optional[str],
         if_revision: Optional[int] = None,
     ) -> Success:
-        """Arguments that are None are left out of the body."""
+        """Sends a write. Arguments that are None are omitted from the body."""
         headers = {} if if_revision is None else {"If-Match": f'"{number("if_revision", if_revision)}"'}
         given = {name: value for name, value in body.items() if value is not None}
         return self._caller.call(Call(method, path, body=given, key=checked_key(key), headers=headers))

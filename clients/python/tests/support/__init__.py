@@ -1,1 +1,1 @@
-"""What the tests share: ports, processes of a real cluster, a control node that follows a script, waiting."""
+"""Shared test support: ports, real clusters, a scripted control node, and waiting for conditions."""

@@ -1,6 +1,6 @@
-"""A real cluster: the built binaries as processes on loopback. They die, and their files go, with `close`.
+"""A real cluster of the built binaries on loopback. `close` kills the processes and deletes their files.
 
-`RUVECTOR_CLUSTER_BIN` names the folder of the binaries; else it is target/debug of the repository.
+`RUVECTOR_CLUSTER_BIN` names the directory of the binaries. The default is the repository's target/debug.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def program(name: str) -> Path:
 
 
 class _Process:
-    """One program; what it prints goes to a file, and is shown if it ended by itself."""
+    """One process. Its output goes to a file, which is shown if the process exits unexpectedly."""
 
     def __init__(self, name: str, args: list[str], log: Path) -> None:
         self.name = name
@@ -45,7 +45,7 @@ class _Process:
             self._child = subprocess.Popen(self.args, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def kill(self) -> None:
-        """SIGKILL; one that is dead stays so."""
+        """Sends SIGKILL, unless the process is already dead."""
         if self._child is not None:
             if self._child.poll() not in (None, -signal.SIGKILL):
                 tail = self._log.read_bytes()[-_LOG_TAIL_BYTES:].decode("utf-8", "replace")
@@ -62,7 +62,7 @@ class Cluster:
     """
 
     def __init__(self, control: int = 3, data: int = 3, num_shards: int = 32, election_timeout: str = "1s") -> None:
-        # A test run that is told to end does so with its processes; unittest lets nothing else than KeyboardInterrupt end it.
+        # Turn SIGTERM into KeyboardInterrupt, the only exception that stops unittest, so that the processes are cleaned up.
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         self._folder = tempfile.TemporaryDirectory(prefix="ruvector-python.")
         self._ports = [PortPair() for _ in range(control + data)]
@@ -107,7 +107,7 @@ class Cluster:
         return self.seeds[int(control_node[1:]) - 1]
 
     def close(self) -> None:
-        """More than once is harmless."""
+        """Idempotent."""
         for process in [*self.data.values(), *self.control.values()]:
             process.kill()
         for ports in self._ports:

@@ -1,4 +1,4 @@
-"""Work in a forked child, whose answer comes back to the parent."""
+"""Runs work in a forked child, and returns its result to the parent."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from .waiting import DEADLINE_S
 
 
 class Child:
-    """Runs `work` in a child. What it returns has a JSON form."""
+    """Runs `work` in a child. Its result must be serializable as JSON."""
 
     def __init__(self, work: Callable[[], Any], fork: Callable[[], int] = os.fork) -> None:
         self._answers, answer = os.pipe()
         with warnings.catch_warnings():
-            # Python 3.12 and later warn of forks beside threads, which is what is tested.
+            # Python 3.12 and later warn about forking with threads, which is what these tests do.
             warnings.simplefilter("ignore", DeprecationWarning)
             self._pid = fork()
         if self._pid == 0:
@@ -27,7 +27,7 @@ class Child:
         os.close(answer)
 
     def answer(self) -> Any:
-        """Waits for it. Fails where the child failed, or stands still."""
+        """Waits for the result. Fails if the child failed or hangs."""
         said = b""
         try:
             while select.select([self._answers], [], [], DEADLINE_S)[0]:
@@ -53,5 +53,5 @@ def _work_and_end(work: Callable[[], Any], answer: int) -> None:
     except BaseException:
         said = {"failed": traceback.format_exc()}
     os.write(answer, json.dumps(said).encode())
-    # No clean-up of the parent's tests.
+    # Skip the cleanup of the parent's tests.
     os._exit(0)

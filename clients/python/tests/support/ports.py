@@ -52,7 +52,7 @@ class PortPair:
 
 def _is_free(port: int) -> bool:
     with socket.socket() as sock:
-        # As Rust's standard library binds; what is merely closing does not count as taken.
+        # Bind as Rust's standard library does, so that a port in TIME_WAIT counts as free.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             sock.bind(("127.0.0.1", port))

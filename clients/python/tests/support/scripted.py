@@ -1,4 +1,4 @@
-"""A control node that follows a script: for what a real one does too seldom to be tested."""
+"""A scripted control node, for responses that a real one sends too rarely to test."""
 
 from __future__ import annotations
 
@@ -24,8 +24,11 @@ class Asked:
 
 @dataclass(frozen=True)
 class Reply:
-    """An answer: a body in JSON, or bytes as they are. With `length` another length than the body's is announced, and what is
-    missing never comes: the connection is closed, or `stays_open` until the control node is closed."""
+    """A response with a JSON or raw body.
+
+    `length` announces a different Content-Length, and the missing bytes are never sent. The connection is then closed, or with
+    `stays_open` held open until the node is closed.
+    """
 
     status: int = 200
     body: Any = field(default_factory=dict)
@@ -34,14 +37,14 @@ class Reply:
     stays_open: bool = False
 
 
-#: Instead of an answer: the connection is closed; nothing is ever said; bytes that are no HTTP.
+#: Faults instead of a response: close the connection, never respond, or send bytes that are not HTTP.
 HANG_UP, SILENCE, GARBAGE = "hang up", "silence", "garbage"
 
 Script = Callable[[Asked], Union[Reply, str]]
 
 
 def problem(status: int, code: str, *, retry_after: Optional[str] = None, **more: Any) -> Reply:
-    """An RFC 9457 answer."""
+    """An RFC 9457 response."""
     body = {"type": "about:blank", "title": code, "status": status, "detail": f"for a test: {code}", "code": code}
     headers = {} if retry_after is None else {"Retry-After": retry_after}
     return Reply(status, {**body, "retryable": status >= 500, "request_id": "r-1", **more}, headers)
@@ -51,13 +54,13 @@ class _Server(ThreadingHTTPServer):
     daemon_threads = True
 
     def handle_error(self, *of: Any) -> None:
-        # A client that has given up is what is tested.
+        # Tests disconnect clients on purpose.
         if not isinstance(sys.exc_info()[1], OSError):
             super().handle_error(*of)
 
 
 class ScriptedNode:
-    """Answers what `script` says, but for `GET /v1/cluster`, unless `tells_members`. `asked` has all requests of the script."""
+    """Responds as `script` says. `GET /v1/cluster` reaches the script only with `tells_members`. `asked` has the script's requests."""
 
     def __init__(self, script: Script, *, tells_members: bool = False) -> None:
         self.asked: list[Asked] = []
@@ -142,7 +145,7 @@ def _hang_up(sock: socket.socket) -> None:
     try:
         sock.shutdown(socket.SHUT_RDWR)
     except OSError:
-        # The other side was first.
+        # The peer has already closed it.
         return
 
 

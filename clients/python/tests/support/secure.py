@@ -13,7 +13,7 @@ from .waiting import DEADLINE_S, wait_for
 
 
 class SecureCluster(Cluster):
-    """Its files are there before `start`."""
+    """Its security files exist before `start`."""
 
     def __init__(self, control: int = 1, data: int = 0) -> None:
         for name in ("TOKEN", "ACCESS", "URL"):

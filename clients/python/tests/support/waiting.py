@@ -7,12 +7,12 @@ from typing import Callable, TypeVar
 
 T = TypeVar("T")
 
-#: Far more than anything here takes; reached only where something is wrong. In seconds.
+#: In seconds. Far longer than any step takes, so only a failing test reaches it.
 DEADLINE_S = 30.0
 
 
 def wait_for(what: str, look: Callable[[], T]) -> T:
-    """The first truthy answer of `look`; an exception counts as none. Fails after DEADLINE_S, saying what it waited for."""
+    """Returns the first truthy result of `look`, ignoring exceptions. Fails after DEADLINE_S, and says what it waited for."""
     until = monotonic() + DEADLINE_S
     last: object = None
     while monotonic() < until:

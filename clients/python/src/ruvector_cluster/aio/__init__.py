@@ -1,6 +1,6 @@
-"""The asyncio client. It runs the blocking client's calls on threads of its own, so retries, TLS and routing exist once.
+"""The asyncio client. It runs the blocking client's calls on worker threads, so retries, TLS and routing are implemented once.
 
-Invariant: after the constructor, the event loop's thread waits for no socket, no file and no call of another thread.
+Invariant: after the constructor, the event loop's thread never blocks on a socket, a file or another thread's call.
 """
 
 from .client import AsyncClient, AsyncVectors

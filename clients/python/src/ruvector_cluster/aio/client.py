@@ -1,4 +1,4 @@
-"""The calls of `Client`, for asyncio. A new call needs one line here."""
+"""The methods of `Client`, for asyncio. Each new method of `Client` needs one line here."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from .mirror import Mirror, awaited, paged
 from .watch import AsyncWatch
 from .workers import Workers, run_to_end
 
-#: Calls that run at once. Each has a thread and a connection.
+#: Maximum number of concurrent calls. Each has a thread and a connection.
 MAX_CALLS = 64
-#: Watches and long polls that wait at once: the usual limit of open files.
+#: Maximum number of concurrent watches and long polls. It matches the usual open-file limit.
 MAX_WAITS = 1_024
-#: Items of an async iterable that are encoded before other tasks get a turn. One of 384 dimensions takes about 0.2 ms.
+#: Items of an async iterable to encode before yielding to the event loop. A point of 384 dimensions takes about 0.2 ms.
 _ITEMS_PER_TURN = 16
 
 
 class AsyncVectors(Mirror):
-    """`AsyncClient.vectors`, as `Vectors`."""
+    """The asyncio form of `Vectors`, available as `AsyncClient.vectors`."""
 
     _blocking: Vectors
 
@@ -38,13 +38,13 @@ class AsyncVectors(Mirror):
     search = awaited(Vectors.search)
 
     async def put_many(self, points: Union[Iterable[Point], AsyncIterable[Point]]) -> int:
-        """As `Vectors.put_many`. A plain iterable is read on a thread of the client, an async one by the calling task."""
+        """Like `Vectors.put_many`. A plain iterable is consumed on a worker thread, and an async iterable by the calling task."""
         if not isinstance(points, AsyncIterable) or isinstance(points, Iterable):
             return await self._calls.run(lambda: self._blocking.put_many(points))
         return await self._stream(PUT, points)
 
     async def delete_many(self, ids: Union[Iterable[str], AsyncIterable[str]]) -> int:
-        """As `Vectors.delete_many`, also for an async iterable."""
+        """Like `Vectors.delete_many`, but also accepts an async iterable."""
         if not isinstance(ids, AsyncIterable) or isinstance(ids, Iterable):
             return await self._calls.run(lambda: self._blocking.delete_many(ids))
         return await self._stream(DELETE, ids)
@@ -66,12 +66,12 @@ class AsyncVectors(Mirror):
 
 
 class AsyncClient(Mirror):
-    """As `Client`, with the same arguments and errors. For any number of tasks, and to be closed.
+    """The asyncio form of `Client`, with the same arguments and errors. Tasks may share it. Close it after use.
 
-    Lists and `watch` are for `async for`. `follow` and `freshness` are plain calls. All others are awaited. A cancelled call closes
-    its connection and makes no further attempt; a cancelled write may have taken effect.
+    Iterate over lists and `watch` with `async for`. `follow` and `freshness` are synchronous, and all other methods are coroutines. A
+    cancelled call closes its connection and is not retried. A cancelled write may have taken effect.
 
-    The constructor needs no running loop. It reads the access file.
+    The constructor reads the access file, and needs no running event loop.
     """
 
     def __init__(
@@ -88,7 +88,7 @@ class AsyncClient(Mirror):
             seeds, access=access, timeout=timeout, deadline=deadline, max_map_age=max_map_age, consistency=consistency
         )
         super().__init__(self._client, Workers(MAX_CALLS), Workers(MAX_WAITS))
-        #: The vectors of a cluster of `vector-node`.
+        #: Vector operations, for clusters whose data nodes run `vector-node`.
         self.vectors = AsyncVectors(self._client.vectors, self._calls, self._waits)
 
     shards = paged(Client.shards)
@@ -130,7 +130,7 @@ class AsyncClient(Mirror):
     resume_cluster = awaited(Client.resume_cluster)
 
     async def route(self, key: str) -> Route:
-        """As `Client.route`. While the map is fresh, it returns without a thread and without suspending."""
+        """Like `Client.route`. If the cached map is fresh, returns without using a thread or suspending."""
         return self._client._router.route_at_once(key) or await self._calls.run(lambda: self._client.route(key))
 
     async def shard_of(self, key: str) -> int:
@@ -151,7 +151,7 @@ class AsyncClient(Mirror):
         return AsyncWatch(self._client.watch(from_revision, consistency=consistency), self._waits)
 
     async def close(self) -> None:
-        """Closes connections and ends watches; calls of other tasks raise ClientClosed. More than once is harmless."""
+        """Closes connections and ends watches. Calls in other tasks raise ClientClosed. Idempotent."""
         jobs = [*self._calls.close(), *self._waits.close()]
         await run_to_end(self._client.close)
         for job in jobs:

@@ -1,4 +1,4 @@
-"""Makes asyncio methods of blocking ones. Each keeps its parameters and its docstring, also for type checkers."""
+"""Wraps blocking methods for asyncio. Each wrapper keeps the signature and the docstring, also for type checkers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ..scalars import plain
 from .workers import Workers
 
 if TYPE_CHECKING:
-    # Type checkers bring this module along; Python 3.9 lacks both names.
+    # Type checkers bundle this module. Python 3.9 lacks both names.
     from typing_extensions import Concatenate, ParamSpec
 
     P = ParamSpec("P")
@@ -19,17 +19,17 @@ T = TypeVar("T")
 
 
 class Mirror:
-    """The asyncio face of a blocking object."""
+    """Base class for the asyncio wrapper of a blocking object."""
 
     def __init__(self, blocking: object, calls: Workers, waits: Workers) -> None:
         self._blocking = blocking
         self._calls = calls
-        # For long polls and watches, which must not hold up other calls.
+        # A separate pool for long polls and watches, so that they can't block other calls.
         self._waits = waits
 
 
 def awaited(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Mirror, P], Coroutine[Any, Any, T]]:
-    """`method` as a coroutine function."""
+    """Wraps `method` as a coroutine function."""
 
     @functools.wraps(method)
     async def call(self: Mirror, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -40,7 +40,7 @@ def awaited(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Mi
 
 
 def paged(method: Callable[Concatenate[Any, P], Iterator[T]]) -> Callable[Concatenate[Mirror, P], AsyncIterator[T]]:
-    """A list for `async for`. `method` must do its I/O only while it is iterated."""
+    """Wraps a paginated `method` for `async for`. `method` must do I/O only while it is iterated."""
 
     @functools.wraps(method)
     def call(self: Mirror, /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[T]:

@@ -14,13 +14,14 @@ from .workers import Job, Workers
 
 
 class AsyncWatch(AsyncIterator[WatchEvent]):
-    """As `Watch`, made by `AsyncClient.watch`. One task iterates; any may `close`, which ends the iteration.
+    """The asyncio form of `Watch`, created by `AsyncClient.watch`. Only one task may iterate. Any task may call `close`.
 
-    A cancelled wait loses no event: the next wait returns it. A watch that is dropped closes itself. It does not survive a fork.
+    A cancelled wait loses no event: the next wait returns it. The watch closes itself when it is garbage collected. It does not
+    survive a fork.
     """
 
     def __init__(self, watch: Watch, workers: Workers) -> None:
-        #: Of the last event that was returned; before the first, `from_revision`.
+        #: The revision of the last returned event, or `from_revision` before the first.
         self.revision: Optional[int] = watch.revision
         self._watch = watch
         self._workers = workers
@@ -30,7 +31,7 @@ class AsyncWatch(AsyncIterator[WatchEvent]):
 
     async def __anext__(self) -> WatchEvent:
         if self._is_awaited:
-            raise RuntimeError("another task is waiting for this watch: give each task a watch of its own")
+            raise RuntimeError("another task is waiting for this watch: give each task its own watch")
         self._is_awaited = True
         try:
             event = await self._next() if self._close.alive else None
@@ -51,7 +52,7 @@ class AsyncWatch(AsyncIterator[WatchEvent]):
         return job.outcome()
 
     async def close(self) -> None:
-        """Ends the watch and closes its connection. More than once is harmless."""
+        """Ends the watch and closes its connection. Idempotent."""
         self._close()
         if self._reading is not None:
             self._reading.cancellation.cancel()

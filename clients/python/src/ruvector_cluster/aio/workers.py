@@ -1,6 +1,6 @@
-"""Threads that run blocking calls for coroutines.
+"""A thread pool that runs blocking calls for coroutines.
 
-Not the loop's executor: long polls would starve its other users, and its threads delay the exit of the process.
+The event loop's default executor is unsuitable: long polls would starve its other users, and its threads delay process exit.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from ..forks import notice_fork, register
 
 T = TypeVar("T")
 
-#: A thread without work ends after so long, in seconds.
+#: An idle thread exits after this many seconds.
 _IDLE_S = 10.0
 
 
 class Job(Generic[T]):
-    """One blocking call. It keeps its outcome, however many waits for it are cancelled."""
+    """One blocking call. Its outcome is retained even if waits for it are cancelled."""
 
     _result: T
 
@@ -38,13 +38,13 @@ class Job(Generic[T]):
         try:
             self._result = self.cancellation.run(self._work)
         except Cancelled:
-            # A task that cancels its own job does not ask for the outcome.
+            # A task that cancels its own job never reads the outcome, so only a `close` makes this error visible.
             self._error = ClientClosed("the client is closed")
         except BaseException as error:
             self._error = error
 
     def finish(self) -> None:
-        """Wakes the tasks that wait."""
+        """Wakes the waiting tasks."""
         with self._lock:
             self._is_done = True
             waiters = list(self._waiters)
@@ -66,7 +66,7 @@ class Job(Generic[T]):
                 self._waiters.discard(waiter)
 
     def outcome(self) -> T:
-        """After `ended`: returns or raises as the call did."""
+        """Returns the call's result, or raises its exception. Call it only after `ended`."""
         if self._error is not None:
             raise self._error
         return self._result
@@ -78,7 +78,7 @@ def _wake(waiter: asyncio.Future[None]) -> None:
 
 
 class Workers:
-    """Up to `limit` threads, started on demand. Further jobs wait in order, one for each waiting task. Bound to no loop."""
+    """Up to `limit` threads, started on demand. Further jobs queue, one per waiting task. Not bound to an event loop."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -87,7 +87,7 @@ class Workers:
         register(self)
 
     def after_fork(self) -> None:
-        """The parent's threads and jobs are gone."""
+        """Discards the parent's threads and jobs."""
         self._changed = threading.Condition()
         self._queue: deque[Job[Any]] = deque()
         # Queued or running.
@@ -95,7 +95,7 @@ class Workers:
         self._threads = 0
 
     async def run(self, work: Callable[[], T]) -> T:
-        """Cancelling the task cancels `work`. Raises ClientClosed, and as `work`."""
+        """Runs `work` on a worker thread. Cancelling the task cancels `work`. Raises ClientClosed, and any error of `work`."""
         job = self.start(work)
         try:
             await job.ended()
@@ -105,7 +105,7 @@ class Workers:
         return job.outcome()
 
     def start(self, work: Callable[[], T]) -> Job[T]:
-        """Raises ClientClosed."""
+        """Queues `work`. Raises ClientClosed."""
         notice_fork()
         job = Job(work)
         with self._changed:
@@ -137,7 +137,7 @@ class Workers:
         return True
 
     def close(self) -> list[Job[Any]]:
-        """Cancels all jobs, and returns those that have yet to end."""
+        """Cancels all jobs, and returns those that have not finished yet."""
         notice_fork()
         with self._changed:
             self._is_closed = True
@@ -149,7 +149,7 @@ class Workers:
 
 
 async def run_to_end(work: Callable[[], None]) -> None:
-    """Runs a clean-up on a thread of its own. It goes on if the task is cancelled."""
+    """Runs cleanup on a dedicated thread. It continues even if the task is cancelled."""
     job = Job(work)
 
     def serve() -> None:

@@ -1,8 +1,9 @@
-"""What nodes answer, as frozen dataclasses.
+"""API responses, as frozen dataclasses.
 
-Names, units and meanings are the API's. Enumerations stay strings, since a newer control node may name more. Unknown fields are
-kept in `extra`. Soft fields are None where nobody has reported them, and in stale answers of a control node that does not lead.
-A new field goes last, behind `extra`, so that positional arguments keep their meaning.
+Names, units and meanings are those of the HTTP API. Enumerations are strings, since a newer control node may send more values. Unknown
+fields go into `extra`. Fields that are not replicated are None until a node reports them, and in stale reads from a follower.
+
+Add new fields last, after `extra`, so that positional arguments keep their meaning.
 """
 
 from .cluster import Cluster, Event, FieldChange, Health, HealthReason, Leader, Member, ResumeReport, ShardCounts

@@ -19,16 +19,16 @@ class Member:
     role: Open[MemberRole]
     client_url: str
     peer_url: str
-    #: Soft: the last log index known to be on it.
+    #: The highest log index known to be replicated to the node. Only the leader tracks it.
     matched: Optional[int]
-    #: Soft: milliseconds since the leader last heard of it.
+    #: Milliseconds since the leader's last contact with the node. Only the leader tracks it.
     last_contact_ms: Optional[int]
     extra: Extra = extra_field()
 
 
 @dataclass(frozen=True)
 class Leader:
-    """The control node that leads."""
+    """The Raft leader."""
 
     id: str
     url: str
@@ -39,9 +39,9 @@ class Cluster:
     """`GET /v1/cluster`."""
 
     cluster_id: str
-    #: Raised by a restore.
+    #: Increases with each restore from a backup.
     generation: int
-    #: Of the control node that answered.
+    #: The software version of the responding control node.
     version: str
     leader: Optional[Leader]
     term: int
@@ -50,7 +50,7 @@ class Cluster:
     num_shards: int
     replication_factor: int
     lease_ms: int
-    #: It was restored from a backup, and serves nothing until `resume_cluster`.
+    #: True after a restore from a backup. The cluster then serves nothing until `resume_cluster`.
     suspended: bool = False
     extra: Extra = extra_field()
 
@@ -61,17 +61,17 @@ class HealthReason:
 
     code: str
     detail: str
-    #: A command that helps.
+    #: A shell command that addresses the problem.
     remedy: Optional[str] = None
-    #: The cluster's status by this reason alone. None from an older control node.
+    #: The cluster status that this problem causes. None from an older control node.
     status: Optional[HealthStatus] = None
-    #: The nodes that it is about.
+    #: The affected nodes.
     nodes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
 class ShardCounts:
-    """Shards by status; each counts once, under the worst that holds."""
+    """Number of shards by status. Each shard is counted once, under its worst status."""
 
     total: int
     active: int
@@ -90,7 +90,7 @@ class Health:
     healthy_nodes: int
     total_nodes: int
     shards: ShardCounts
-    #: The control node that leads.
+    #: The id of the Raft leader.
     leader: Optional[str]
     #: How many more control nodes may fail before writes stop.
     failures_tolerated: int
@@ -108,7 +108,7 @@ class FieldChange:
 
 @dataclass(frozen=True)
 class Event:
-    """Something that happened; `kind` is stable, such as `node_down`. Ordered by `revision`, then `seq`."""
+    """An entry in the event log. `kind` is a stable code, such as `node_down`. Ordered by `revision`, then `seq`."""
 
     revision: int
     seq: int
@@ -118,7 +118,7 @@ class Event:
     shard: Optional[int]
     migration: Optional[int]
     detail: str
-    #: Who asked, as free text: `coordinator`, `node:<id>`, `token:<name>` and others.
+    #: Who caused the event, as free text: `coordinator`, `node:<id>`, `token:<name>` and others.
     actor: str
     extra: Extra = extra_field()
     changes: tuple[FieldChange, ...] = ()
@@ -128,18 +128,18 @@ class Event:
 
 @dataclass(frozen=True)
 class ResumeReport:
-    """`POST /v1/cluster/resume`: what came of it, or with `dry_run` would."""
+    """The result of `POST /v1/cluster/resume`, or with `dry_run` the expected result."""
 
     suspended: bool
     generation: int
     revision: int
-    #: Data nodes that told what they hold.
+    #: Data nodes that have reported their copies since the restore.
     heard: tuple[str, ...]
-    #: Those that did not.
+    #: Data nodes that have not reported.
     missing: tuple[str, ...]
     #: How many shards get a primary.
     led: int
-    #: Shards that nobody holds in full: the first 100, and how many there are.
+    #: The first 100 shards without a complete copy, and the total number of such shards.
     unheld: tuple[int, ...]
     unheld_total: int
     extra: Extra = extra_field()

@@ -1,6 +1,6 @@
-"""The API's enumerations, as the values that this version knows.
+"""The API's enumerations, with the values that this version knows.
 
-At run time they are plain strings, and a newer control node may send others: give each branch over one a default.
+At run time they are plain strings, and a newer control node may send other values. Always handle a default case.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Why a shard is where it is. Codes are stable; details are for people."""
+"""Explanations of shard placement. The `code` fields are stable, and the `detail` fields are human-readable."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .plans import Move
 
 @dataclass(frozen=True)
 class Reason:
-    """Why something is so."""
+    """A reason, as a code and as text."""
 
     code: str
     detail: str
@@ -20,7 +20,7 @@ class Reason:
 
 @dataclass(frozen=True)
 class Origin:
-    """How a copy came to its node."""
+    """How a copy was placed on its node."""
 
     migration: Optional[int]
     detail: str
@@ -28,7 +28,7 @@ class Origin:
 
 @open_dataclass
 class CopyExplained:
-    """Why a copy is there, and whether it stays. `role`: primary, replica, learner or retiring."""
+    """Why a copy is on its node, and whether it will stay. `role`: primary, replica, learner or retiring."""
 
     node: str
     role: Open[CopyRole]
@@ -41,7 +41,7 @@ class CopyExplained:
 
 @dataclass(frozen=True)
 class NodeExplained:
-    """Why a node may or may not take a copy."""
+    """Whether a node is eligible for a copy of the shard, and why."""
 
     node: str
     may_take: bool
@@ -72,14 +72,14 @@ class Explanation:
     shard: int
     epoch: int
     revision: int
-    #: Whether what data nodes told of sizes went into it.
+    #: Whether the explanation accounts for the sizes that data nodes report. False for a stale read from a follower.
     from_leader: bool
     summary: str
     copies: tuple[CopyExplained, ...]
     nodes: tuple[NodeExplained, ...]
     pending: Optional[PendingMigration]
-    #: What the coordinator's own plan does with this shard now.
+    #: The moves that the coordinator currently plans for this shard, in order.
     next: tuple[Move, ...]
-    #: Why it does not move (further).
+    #: Everything that prevents a further move from being planned or started.
     waits: tuple[Reason, ...]
     extra: Extra = extra_field()

@@ -29,7 +29,7 @@ class Drain:
     bytes_left: int = 0
     #: Milliseconds until the node is empty.
     eta_ms: Optional[int] = None
-    #: It makes no progress.
+    #: Whether the drain has stopped making progress.
     stalled: bool = False
     blocked: tuple[BlockedCopy, ...] = ()
     extra: Extra = extra_field()
@@ -46,23 +46,23 @@ class Node:
     zone: Optional[str]
     rack: Optional[str]
     labels: Mapping[str, str] = field(hash=False)
-    #: Share of copies relative to other nodes; at most three decimal places.
+    #: The node's placement weight, relative to other nodes. It has at most three decimal places.
     capacity: float
     capacity_bytes: Optional[int]
     status: Open[NodeStatus]
     intent: Open[NodeIntent]
     incarnation: int
-    #: Shards of which it holds a copy, or is to hold one.
+    #: The shards that are assigned to the node, including copies that are still being filled.
     shards: tuple[int, ...]
-    #: How many of them it leads.
+    #: Number of shards whose primary is on this node.
     primaries: int
-    #: Soft: bytes of all its copies.
+    #: Total size of the node's copies. Not replicated.
     size_bytes: Optional[int]
-    #: Soft: when the leader last heard of it.
+    #: When the leader last received a heartbeat from the node. Not replicated.
     last_heartbeat: Optional[datetime]
     revision: int
     extra: Extra = extra_field()
-    #: Soft: of the disk that holds its data.
+    #: Size and free space of the node's file system. Not replicated.
     disk_total_bytes: Optional[int] = None
     disk_free_bytes: Optional[int] = None
     #: When its maintenance ends.

@@ -1,4 +1,4 @@
-"""Plans of the rebalancer, its policy, hot spots."""
+"""Rebalance plans, the rebalance policy, and hot spots."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ class Move:
 
 @dataclass(frozen=True)
 class Balance:
-    """How even the copies lie."""
+    """How evenly the copies are distributed over the nodes."""
 
-    #: The fullest node over the mean.
+    #: Ratio of the fullest node to the mean.
     imbalance: float
     max_copies: int
     min_copies: int
@@ -35,7 +35,7 @@ class Balance:
 
 @dataclass(frozen=True)
 class Infeasible:
-    """What a plan can't place, and why."""
+    """A shard that the planner can't place, with the reason."""
 
     shard: int
     code: str
@@ -44,14 +44,14 @@ class Infeasible:
 
 @dataclass(frozen=True)
 class Plan:
-    """Moves in the order of their execution."""
+    """A rebalance plan. The moves are in execution order."""
 
     #: The revision that it was computed from.
     base_revision: int
     moves: tuple[Move, ...]
     before: Balance
     after: Balance
-    #: No plan can do with fewer.
+    #: A lower bound on the number of moves that any plan needs.
     lower_bound_moves: int
     infeasible: tuple[Infeasible, ...]
     extra: Extra = extra_field()
@@ -59,16 +59,16 @@ class Plan:
 
 @open_dataclass
 class Policy:
-    """How the cluster balances. `dataclasses.replace(policy, max_migrations=4)` makes another one to put.
+    """The rebalance policy. To change it, pass `dataclasses.replace(policy, max_migrations=4)` to `put_policy`.
 
-    Durations are in milliseconds; ratios have at most three decimal places. `strategy`: balanced, ketama or jump.
+    Durations are in milliseconds, and ratios have at most three decimal places. `strategy`: balanced, ketama or jump.
     """
 
     enabled: bool
     max_migrations: int
     max_in_per_node: int
     max_out_per_node: int
-    #: Copying speed of the cluster; 0: unlimited.
+    #: Cluster-wide limit on the copy rate. 0 means unlimited.
     max_bytes_per_s: int
     start_imbalance: float
     stop_imbalance: float
@@ -79,21 +79,21 @@ class Policy:
     hot_factor: float
     disk_watermark: float
     strategy: Open[Strategy]
-    #: Of the policy, for `if_revision`; not part of what is put.
+    #: The policy's revision, for `if_revision`. `put_policy` does not send it.
     revision: Optional[int] = local(None)
-    #: Fields of a newer control node; they are put as they were read.
+    #: Fields from a newer control node. `put_policy` sends them back unchanged.
     extra: Extra = extra_field()
 
 
 @dataclass(frozen=True)
 class HotShard:
-    """A shard that carries more than its share."""
+    """A shard with more than its share of the load."""
 
     id: int
     primary: Optional[str]
-    #: Reads and writes a second at its primary.
+    #: Reads plus writes per second at the primary.
     load: float
-    #: Over the mean of all shards.
+    #: Ratio of the load to the mean of all shards.
     factor: float
     advice: str
     extra: Extra = extra_field()
@@ -101,12 +101,12 @@ class HotShard:
 
 @dataclass(frozen=True)
 class HotNode:
-    """A node that carries more than its share."""
+    """A node with more than its share of the load."""
 
     id: str
-    #: Reads of its primaries and writes of all its copies, a second.
+    #: Reads per second of the node's primaries, plus writes per second of all its copies.
     load: float
-    #: Over the mean of all nodes, by capacity.
+    #: Ratio of the load to the mean of all nodes, weighted by capacity.
     factor: float
     advice: str
     extra: Extra = extra_field()
@@ -114,7 +114,7 @@ class HotNode:
 
 @dataclass(frozen=True)
 class Hotspots:
-    """The hottest first."""
+    """Hot shards and nodes, hottest first."""
 
     shards: tuple[HotShard, ...]
     nodes: tuple[HotNode, ...]

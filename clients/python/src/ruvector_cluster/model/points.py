@@ -1,4 +1,4 @@
-"""Vectors, as `vector-node` stores and finds them."""
+"""The points and search results of `vector-node`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Point:
 
     #: 1 to 512 bytes of UTF-8.
     id: str
-    #: Stored as 32-bit floats. A tuple in answers.
+    #: Stored as 32-bit floats. Responses have a tuple.
     vector: Sequence[float] = field(hash=False)
     #: Any JSON object.
     metadata: Optional[Mapping[str, Any]] = field(default=None, hash=False)

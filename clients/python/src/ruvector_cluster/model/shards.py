@@ -12,7 +12,7 @@ from .enums import MigrationKind, MigrationPhase, NodeStatus, Open, ShardStatus,
 
 @dataclass(frozen=True)
 class AwaitedReport:
-    """A message that a data node owes. `report`: done, in_sync_set, retired or heartbeat."""
+    """A message that a data node must send before progress is possible. `report`: done, in_sync_set, retired or heartbeat."""
 
     node: str
     report: str
@@ -30,13 +30,13 @@ class Shard:
     replicas: tuple[str, ...]
     #: Copies that are being filled.
     learners: tuple[str, ...]
-    #: Whoever has every acknowledged write, the primary included.
+    #: The nodes whose copies have every acknowledged write, including the primary.
     in_sync: tuple[str, ...]
     in_sync_version: int
     status: Open[ShardStatus]
-    #: Soft: bytes of the primary's copy.
+    #: Size of the primary's copy. Not replicated.
     size_bytes: Optional[int]
-    #: Soft: vectors of the primary's copy.
+    #: Number of vectors in the primary's copy. Not replicated.
     vectors: Optional[int]
     revision: int
     extra: Extra = extra_field()
@@ -54,14 +54,14 @@ class NodeAddr:
 
 @dataclass(frozen=True)
 class Route:
-    """Where a key belongs. A data request carries `epoch`; data nodes refuse lower ones than they know."""
+    """The shard and the nodes for a key. Send `epoch` with each data request; data nodes reject a stale epoch."""
 
     key: str
     shard: int
     epoch: int
     primary: Optional[NodeAddr]
     replicas: tuple[NodeAddr, ...]
-    #: Of the map that this was read from: ordered by generation, then revision.
+    #: The version of the map that the route came from. Versions are ordered by generation, then revision.
     generation: int
     revision: int
 
@@ -79,7 +79,7 @@ class MapNode:
 
 @dataclass(frozen=True)
 class MapShard:
-    """A shard in the map; its id is its place."""
+    """A shard in the map. Its id is its index in `ShardMap.shards`."""
 
     epoch: int
     primary: Optional[str]
@@ -116,18 +116,18 @@ class Migration:
     epoch: int
     phase: Open[MigrationPhase]
     reason: str
-    #: Soft, in bytes.
+    #: Bytes copied so far, and total bytes to copy. Not replicated.
     bytes_done: Optional[int]
     bytes_total: Optional[int]
-    #: Soft: milliseconds until copying ends.
+    #: Estimated milliseconds until copying ends. Not replicated.
     eta_ms: Optional[int]
-    #: Why it was aborted, or put back last.
+    #: Why the migration was aborted, or was last reset to an earlier phase.
     error: Optional[str]
     created_at: datetime
     updated_at: datetime
     revision: int
     extra: Extra = extra_field()
-    #: The reports that end its phase. Empty in watches.
+    #: The reports that will complete the current phase. Empty in watches.
     waiting_for: tuple[AwaitedReport, ...] = field(default=(), compare=False)
 
     @property
