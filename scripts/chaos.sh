@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# Real control nodes under faults: SIGKILL, SIGSTOP, links that drop, delay and cut, a full disk, changes of the membership; what their
-# clients saw is judged (docs/internals/reliability.md, "Chaos"). Exits 1 on a violation, and keeps the files then. Linux only.
-#   scripts/chaos.sh --minutes M             faults for M minutes (or --seconds S); a summary at the end
-#   scripts/chaos.sh --only KIND,..          only these kinds: scripts/chaos.sh -- --help lists them
-#   scripts/chaos.sh --reopen N [--nodes 1]  one node's directory killed and opened again N times under writes
-#   scripts/chaos.sh --release ..            release builds: for runs of more than some minutes, whose state grows
-#   scripts/chaos.sh --built DIR ..          the binaries that are in DIR, nothing is built
-#   scripts/chaos.sh --vector-nodes ..       data nodes are processes, too, with vectors; they are killed and paused as well
-#   scripts/chaos.sh --beside REVISION ..    a mixed cluster: every second node is of that git revision's build (or of the binaries
-#                                            in a folder of that name)
-#   scripts/chaos.sh --mutant NAME ..        with one rule of the code left out (crates/mutants/): a violation is what should come
-# Everything else (--secure, --seed S, --clients N, -- FLAG.. for each control node) goes to the program as it is.
+# Runs real control nodes under faults (SIGKILL, SIGSTOP, lossy, slow and cut links, a full disk, membership changes), and checks the
+# clients' history (docs/internals/reliability.md, "Chaos"). On a violation, it keeps the files and exits with 1. Linux only.
+#   scripts/chaos.sh --minutes M             injects faults for M minutes (or --seconds S), then prints a summary
+#   scripts/chaos.sh --only KIND,..          injects only these kinds of fault; scripts/chaos.sh -- --help lists them
+#   scripts/chaos.sh --reopen N [--nodes 1]  kills one node and reopens its data directory N times under writes
+#   scripts/chaos.sh --release ..            uses release builds; for runs longer than a few minutes, whose state grows large
+#   scripts/chaos.sh --built DIR ..          uses the binaries in DIR instead of building
+#   scripts/chaos.sh --vector-nodes ..       also runs vector-node processes with data, and kills and pauses them too
+#   scripts/chaos.sh --beside REVISION ..    mixed versions: every second node runs that git revision's build (or the binaries
+#                                            in a directory of that name)
+#   scripts/chaos.sh --mutant NAME ..        disables one safety rule (crates/mutants/); the run should find a violation
+# Other arguments (--secure, --seed S, --clients N, -- FLAG.. for each control node) are passed to the chaos program.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
@@ -34,10 +34,10 @@ if [ -z "$built" ]; then
     need_toolchain
     target="${CARGO_TARGET_DIR:-target}"
     built="$target/$folder"
-    # Binaries with a rule left out never stand where others are looked for.
+    # Build mutants in a separate directory, so that they can't be mistaken for normal binaries.
     if [ ${#features[@]} -gt 0 ]; then target="$target/mutants"; fi
     CARGO_INCREMENTAL=0 cargo build --quiet --locked --target-dir "$target" "${profile[@]}" "${features[@]}" \
-        "${packages[@]}" -p ruvector-cluster-chaos || fail "it does not build"
+        "${packages[@]}" -p ruvector-cluster-chaos || fail "the build failed"
 fi
 
 begin_work chaos
@@ -46,7 +46,7 @@ if [ -d "$revision" ]; then
     beside=(--beside "$revision/ruvector-cluster")
 elif [ -n "$revision" ]; then
     need_toolchain
-    # What it depends on stays built for the next time.
+    # A persistent target directory caches the dependencies for the next run.
     other="$PWD/target/beside"
     mkdir "$work/source"
     git archive "$revision" | tar -x -C "$work/source" || fail "there is no revision $revision"
@@ -56,7 +56,7 @@ elif [ -n "$revision" ]; then
 fi
 ended=0
 run_program "$built/chaos" ${beside[@]+"${beside[@]}"} ${data[@]+"${data[@]}"} --bin-dir "$built" --work-dir "$work" "$@" || ended=$?
-# Only where the program was killed before it could.
+# The program unmounts its disks itself, unless it was killed first.
 for disk in "$work"/*/small-disk; do
     if mountpoint -q "$disk" 2>/dev/null; then umount -l "$disk"; fi
 done

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Makes the Debian package in target/debian, and prints its path last.
+# Builds the Debian package in target/debian, and prints its path on the last line.
 #   scripts/deb.sh                                   builds release binaries first
-#   scripts/deb.sh BIN_DIR [CARGO_DEB_OPTION...]     packs the binaries of BIN_DIR
+#   scripts/deb.sh BIN_DIR [CARGO_DEB_OPTION...]     packages the binaries in BIN_DIR
 # Installs cargo-deb below target/.
 set -euo pipefail
 bin=${1:+$(realpath -m -- "$1")}
@@ -26,12 +26,12 @@ if [ "$("$cargo_deb" --version 2>/dev/null)" != "cargo-deb $version" ]; then
         --root "$target/deploy" "cargo-deb@$version"
 fi
 
-# cargo-deb takes built files from a target directory only, so it gets one of its own.
+# cargo-deb takes built files from a target directory only, so stage them in a temporary one.
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 mkdir -p "$stage/release" "$target/debian"
 for program in ruvector-cluster vector-node; do
-    # The symbols stay, for backtraces and profiles.
+    # Keep the symbols, for backtraces and profiles.
     strip --strip-debug -o "$stage/release/$program" "$bin/$program"
 done
 for shell in bash zsh fish; do "$bin/ruvector-cluster" completion "$shell" >"$stage/release/completion.$shell"; done

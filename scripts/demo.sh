@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# A cluster end to end on real vectors: builds, starts 3 control nodes and 5 vector nodes on loopback, loads 1,797 digits, then
-# joins, kills, migrates, drains and spreads a hot node's load under a client that never pauses. Exits with 1 if anything is
-# lost, wrong, or failed outside the one gap that a killed primary costs.
+# An end-to-end demo. It builds and starts 3 control nodes and 5 vector nodes on loopback, and loads 1,797 digit vectors. Under
+# continuous client load it then adds a node, kills a primary, migrates a shard, drains a node and rebalances a hot node.
+# Exits with 1 if data is lost or wrong, or if a request fails outside the failover of the killed primary.
 #   scripts/demo.sh --keep         leaves the cluster running and prints its URLs
-#   scripts/demo.sh --secure       with TLS, tokens and roles
-#   scripts/demo.sh --built DIR    the binaries that are in DIR, nothing is built
+#   scripts/demo.sh --secure       uses TLS, tokens and roles
+#   scripts/demo.sh --built DIR    uses the binaries in DIR instead of building
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
@@ -15,14 +15,14 @@ while [ $# -gt 0 ]; do
     case "$1" in
         --keep) asked_to_keep=--keep; shift ;;
         --secure) secure=--secure; shift ;;
-        --built) bin=${2:?"--built takes a folder"}; shift 2 ;;
+        --built) bin=${2:?"--built needs a directory"}; shift 2 ;;
         *) sed -n '2,/^set /{/^# /s/^# //p}' "$0"; [ "$1" = --help ] && exit 0; exit 2 ;;
     esac
 done
 
 if [ -z "$bin" ]; then
     need_toolchain
-    say "building in release (minutes the first time)"
+    say "building release binaries (the first build takes several minutes)"
     cargo build --release --locked -p ruvector-cluster -p vector-node -p ruvector-cluster-demo
     bin="${CARGO_TARGET_DIR:-target}/release"
 fi

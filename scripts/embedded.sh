@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The library in three processes that form one cluster (examples/embedded.rs), built to be seen soon and not to be fast.
-# Three addresses may be given: scripts/embedded.sh 127.0.0.1:7001 127.0.0.1:7002 127.0.0.1:7003
+# Runs examples/embedded.rs: three processes that embed the library and form one cluster. The build is unoptimized, to be quick.
+# To override the addresses: scripts/embedded.sh 127.0.0.1:7001 127.0.0.1:7002 127.0.0.1:7003
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""What one vector-node takes: memory and disk for vectors of some dimensions, the time of a restart, and what is left once all are deleted.
-Wants `cargo build --release -p ruvector-cluster -p vector-node`; then: scripts/footprint.py DIMENSIONS VECTORS"""
+"""Measures one vector-node: memory and disk per vector, restart time, and usage after all vectors are deleted.
+Run `cargo build --release -p ruvector-cluster -p vector-node` first. Usage: scripts/footprint.py DIMENSIONS VECTORS"""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ CONTROL, NODE = "127.0.0.1:27900", "127.0.0.1:27910"
 BATCH = 1_000
 
 
-def ask(path: str, body: str | None = None) -> Any:
+def send(path: str, body: str | None = None) -> Any:
     request = urllib.request.Request(f"http://{NODE}{path}", body.encode() if body else None, {"Content-Type": "application/json"})
-    with urllib.request.urlopen(request, timeout=60) as answer:
-        return json.load(answer)
+    with urllib.request.urlopen(request, timeout=60) as response:
+        return json.load(response)
 
 
-def held() -> int:
-    return sum(shard["vectors"] for shard in ask("/v1/stats")["shards"])
+def vector_count() -> int:
+    return sum(shard["vectors"] for shard in send("/v1/stats")["shards"])
 
 
 def until(condition: Callable[[], object]) -> float:
@@ -43,7 +43,7 @@ def until(condition: Callable[[], object]) -> float:
         except OSError:
             pass
         time.sleep(0.02)
-    sys.exit("the node does not serve")
+    sys.exit("the node did not become ready within 120 s")
 
 
 def start(work: str) -> subprocess.Popen[bytes]:
@@ -52,8 +52,8 @@ def start(work: str) -> subprocess.Popen[bytes]:
         return subprocess.Popen([*line, "--dimensions", str(DIMENSIONS)], stderr=log)
 
 
-def taken(node: subprocess.Popen[bytes], work: str) -> tuple[float, float]:
-    """Memory and disk in MiB, once what is put off was done."""
+def usage_mib(node: subprocess.Popen[bytes], work: str) -> tuple[float, float]:
+    """Returns memory and disk usage in MiB, after waiting for background work to finish."""
     time.sleep(20)
     status = Path(f"/proc/{node.pid}/status").read_text()
     disk = subprocess.check_output(["du", "-sk", f"{work}/d1"], text=True)
@@ -61,7 +61,7 @@ def taken(node: subprocess.Popen[bytes], work: str) -> tuple[float, float]:
 
 
 def search() -> Any:
-    return ask("/v1/search", json.dumps({"vector": [0.5] * DIMENSIONS, "k": 1}))
+    return send("/v1/search", json.dumps({"vector": [0.5] * DIMENSIONS, "k": 1}))
 
 
 with tempfile.TemporaryDirectory() as work:
@@ -70,11 +70,11 @@ with tempfile.TemporaryDirectory() as work:
     node = start(work)
     try:
         until(search)
-        empty = taken(node, work)
+        empty = usage_mib(node, work)
         for first in range(0, VECTORS, BATCH):
             points = [{"id": f"v{n}", "vector": [random.random() for _ in range(DIMENSIONS)]} for n in range(first, first + BATCH)]
-            ask("/v1/vectors", json.dumps({"points": points}))
-        full = taken(node, work)
+            send("/v1/vectors", json.dumps({"points": points}))
+        full = usage_mib(node, work)
         for what, memory in (("empty", empty), (f"{VECTORS:,} vectors", full)):
             print(f"{what}: {memory[0]:.0f} MiB of memory, {memory[1]:.0f} MiB of disk")
         each = [(b - a) * 1024 / VECTORS for a, b in zip(empty, full)]
@@ -83,10 +83,11 @@ with tempfile.TemporaryDirectory() as work:
             node.send_signal(how)
             node.wait()
             node = start(work)
-            print(f"started after {how.name}, it searches all after {until(lambda: search() and held() == VECTORS):.1f} s")
+            seconds = until(lambda: search() and vector_count() == VECTORS)
+            print(f"restart after {how.name}: all vectors are searchable after {seconds:.1f} s")
         for first in range(0, VECTORS, BATCH):
-            ask("/v1/delete", json.dumps({"ids": [f"v{n}" for n in range(first, first + BATCH)]}))
-        print("all deleted: {:.0f} MiB of memory, {:.0f} MiB of disk".format(*taken(node, work)))
+            send("/v1/delete", json.dumps({"ids": [f"v{n}" for n in range(first, first + BATCH)]}))
+        print("all deleted: {:.0f} MiB of memory, {:.0f} MiB of disk".format(*usage_mib(node, work)))
     finally:
         for process in (node, control):
             process.kill()

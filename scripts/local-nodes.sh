@@ -1,10 +1,10 @@
-# Sourced by scripts that run a cluster on this machine: a folder of their own, and no process that stays behind.
+# Sourced by scripts that run a cluster on this machine: provides a work directory, and cleans up all processes.
 
-# begin_work NAME: makes the folder $work. Whatever ends the script ends the program that `run_program` started, and the nodes whose ids
-# stand in $work/pids, unless $keep is set and it went well. Set $status to 0 once it did.
+# begin_work NAME: creates the directory $work. On any exit, the script stops the program that `run_program` started. It also
+# kills the nodes listed in $work/pids, unless $keep is set and the run succeeded. Set $status to 0 on success.
 begin_work() {
     work=$(mktemp -d "${TMPDIR:-/tmp}/ruvector-$1.XXXXXX")
-    # As the nodes' arguments name it: is_ours compares them.
+    # Use the canonical path, since is_ours looks for it in the nodes' arguments.
     work=$(cd "$work" && pwd -P)
     status=1 keep="" program=""
     trap end_work EXIT
@@ -16,11 +16,11 @@ interrupt() {
     exit 130
 }
 
-# run_program COMMAND ARGUMENT..: runs it in a process group of its own, and returns its exit code. A shell that waits for a program in
-# the foreground would not hear a signal before that ends.
+# run_program COMMAND ARGUMENT..: runs the command in its own process group, and returns its exit code. It runs in the background,
+# since a shell defers signal handlers until a foreground command exits.
 run_program() {
     local code=0 interrupted=""
-    # Defer signals until $program is set, or the program would stay behind.
+    # Defer signals until $program is set, or the program would be orphaned.
     trap interrupted=1 INT TERM HUP
     set -m
     "$@" &
@@ -29,13 +29,13 @@ run_program() {
     trap interrupt INT TERM HUP
     [ -z "$interrupted" ] || interrupt
     wait "$program" || code=$?
-    # What it has left behind goes with it.
+    # Kill any processes that it left behind.
     kill -KILL -- "-$program" 2>/dev/null || true
     program=""
     return "$code"
 }
 
-# The program ends its nodes first. Whoever does not end within 10 s is killed.
+# Sends SIGTERM, so that the program can stop its nodes, and SIGKILL after 10 s.
 end_program() {
     local left=100
     [ -n "$program" ] || return 0
@@ -47,7 +47,7 @@ end_program() {
     kill -KILL -- "-$program" 2>/dev/null || true
 }
 
-# Without a `return`: in a trap, that would return the exit code of before the trap.
+# Avoids a bare `return`, which in a trap returns the exit code from before the trap.
 is_ours() {
     if [ -r /proc/self/cmdline ]; then
         grep -qaF "$work" "/proc/$1/cmdline" 2>/dev/null
@@ -56,20 +56,20 @@ is_ours() {
     fi
 }
 
-# The program that started them ends them itself; this is for one that was killed before it could. A node that is paused can only
-# be killed.
+# Kills the nodes in case the program was killed before it could stop them. Uses SIGKILL, since a paused node handles no
+# other signal.
 end_nodes() {
     local pid
     [ -f "$work/pids" ] || return 0
     while read -r pid; do
         if [ -n "$pid" ] && is_ours "$pid"; then kill -KILL "$pid" || true; fi
-        # Of those that it started itself, the shell would print how each ended.
+        # Hide the shell's messages about its killed children.
     done <"$work/pids" 2>/dev/null
     { wait || true; } 2>/dev/null
 }
 
 end_work() {
-    # A second Ctrl-C does not stop the cleaning up.
+    # A second Ctrl-C must not interrupt the cleanup.
     trap '' INT TERM HUP
     end_program
     if [ -n "$keep" ] && [ "$status" = 0 ]; then return; fi

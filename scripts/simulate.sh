@@ -1,21 +1,21 @@
 #!/usr/bin/env bash
-# Simulates whole clusters under faults, from seeds (docs/internals/reliability.md).
-#   scripts/simulate.sh --seeds N       the regression seeds and N fresh ones
+# Runs deterministic, seeded simulations of whole clusters under faults (docs/internals/reliability.md).
+#   scripts/simulate.sh --seeds N       runs the regression seeds and N new ones
 #   scripts/simulate.sh --minutes M     the same, for M minutes
-#   scripts/simulate.sh --seed S        one seed, twice, with all that is wrong (--print: each event)
-#   scripts/simulate.sh --table         migrations: each phase with each fault, as Markdown (--only TEXT, --every N: some of it)
-#   scripts/simulate.sh --model [...]   the protocol explored by the model checker (docs/internals/reliability.md)
-#   scripts/simulate.sh --mutants       the simulation and the model checker against each deliberate breakage: a table
-#   scripts/simulate.sh --built DIR ..  with the binaries in DIR; otherwise it builds optimized ones
+#   scripts/simulate.sh --seed S        runs one seed twice, and lists all violations (--print: also each event)
+#   scripts/simulate.sh --table         tests each migration phase with each fault, as a Markdown table (subset: --only TEXT, --every N)
+#   scripts/simulate.sh --model [...]   explores the protocol with the model checker (docs/internals/reliability.md)
+#   scripts/simulate.sh --mutants       runs the simulation and the model checker against each mutant, and prints a table
+#   scripts/simulate.sh --built DIR ..  uses the binaries in DIR instead of building optimized ones
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 need_toolchain
 
 built=""
-if [ "${1:-}" = --built ]; then built=${2:?"--built takes a folder"}; shift 2; fi
+if [ "${1:-}" = --built ]; then built=${2:?"--built needs a directory"}; shift 2; fi
 
-# Optimized, with every assertion. Both at once: each alone would build what they share with other features, and so twice.
+# An optimized build with debug assertions. Separate builds would compile shared dependencies twice, with different features.
 build() {
     local target="${CARGO_TARGET_DIR:-target}/simulation"
     built=$target/debug
@@ -31,13 +31,13 @@ if [ "${1:-}" != --mutants ]; then
 fi
 shift
 build --features ruvector-cluster-simulation/mutants,ruvector-cluster-model/mutants
-told="$(mktemp)"
-trap 'rm -f "$told"' EXIT
+results="$(mktemp)"
+trap 'rm -f "$results"' EXIT
 say "== simulation"
-"$built/ruvector-cluster-simulation" --mutant all "$@" | tee "$told" || true
+"$built/ruvector-cluster-simulation" --mutant all "$@" | tee "$results" || true
 say "== model checker (mutants of the protocol)"
 while read -r mutant scenario states; do
-    "$built/ruvector-cluster-model" --mutant "$mutant" --scenario "$scenario" --states "$states" | tee -a "$told" || true
+    "$built/ruvector-cluster-model" --mutant "$mutant" --scenario "$scenario" --states "$states" | tee -a "$results" || true
 done <<'MUTANTS'
 in-sync-without-version replication 100000
 in-sync-without-incarnation in-sync 100000
@@ -58,12 +58,12 @@ lease-forgotten-by-new-leader leases 100000
 lease-not-waited-for verdicts 100000
 checkpoint-ignored set-back 100000
 MUTANTS
-grep -q " survived the simulation$" "$told" || fail "the simulation did not get through all mutants"
-# Noticed by a test of raft/ alone: docs/internals/reliability.md says why.
+grep -q " survived the simulation$" "$results" || fail "the simulation did not finish all mutants"
+# Only a test in raft/ detects this mutant: docs/internals/reliability.md says why.
 unfenced="unfenced-proposals"
 survivors="$(awk '$2 == "killed" { killed[$1] } $2 == "SURVIVED" { survived[$1] }
-    END { for (mutant in survived) if (!(mutant in killed)) print mutant }' "$told" | sort)"
+    END { for (mutant in survived) if (!(mutant in killed)) print mutant }' "$results" | sort)"
 for mutant in $survivors; do
-    [ "$mutant" = "$unfenced" ] || fail "survived both tools: $survivors"
+    [ "$mutant" = "$unfenced" ] || fail "mutants that survived both tools: $survivors"
 done
-say "killed by one tool at least: all but ${survivors:-none}"
+say "mutants that survived both tools: ${survivors:-none}"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Shows by strace that a write is on the disks of a majority before it is acknowledged: one registration, at a leader and one
-# follower (the third control node is killed first, so that these two are the majority). Exits with 1 when it is not so.
-# scripts/strace.sh [BINARY]: a built ruvector-cluster; a debug build is made when there is none given.
+# Uses strace to check that a write is durable on a majority before it is acknowledged. It traces one registration at the leader and
+# one follower. The third control node is killed first, so that these two are the majority. Exits with 1 if the check fails.
+# scripts/strace.sh [BINARY]: BINARY is a built ruvector-cluster. Without it, the script makes a debug build.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
@@ -43,13 +43,13 @@ for _ in $(seq 150); do
     if [ -n "$lead" ] && put "before" "$(port "$lead")"; then break; fi
     sleep 0.2
 done
-[ -n "${lead:-}" ] || { tail -n 5 "$work"/*.log >&2; fail "no control node leads"; }
+[ -n "${lead:-}" ] || { tail -n 5 "$work"/*.log >&2; fail "no leader was elected"; }
 follow=$((lead % 3 + 1))
 killed=$((follow % 3 + 1))
 kill -9 "${pids[killed]}"
 wait "${pids[killed]}" 2>/dev/null || true
 
-# One file a thread, so that no call is split; times of entry in seconds since 1970, and how long each call took.
+# One file per thread, so that no call is split. Each call has its start in seconds since the Unix epoch, and its duration.
 tracers=()
 for n in "$lead" "$follow"; do
     strace -f -ff -ttt -T -y -s 400 -e trace=pwrite64,fdatasync,write,writev,sendto,sendmsg -o "$work/trace-n$n" \
@@ -61,14 +61,14 @@ for n in "$lead" "$follow"; do
         grep -q attached "$work/strace-n$n.log" && break
         sleep 0.1
     done
-    grep -q attached "$work/strace-n$n.log" || { cat "$work/strace-n$n.log" >&2; fail "strace may not attach here"; }
+    grep -q attached "$work/strace-n$n.log" || { cat "$work/strace-n$n.log" >&2; fail "strace is not permitted to attach"; }
 done
-put "traced" "$(port "$lead")" || fail "the write was refused"
+put "traced" "$(port "$lead")" || fail "the write failed"
 sleep 0.5
 kill -INT "${tracers[@]}" 2>/dev/null || true
 wait "${tracers[@]}" 2>/dev/null || true
 
-# logged N: entry and end of the pwrite64 with our record, and of the fdatasync after it in the same thread.
+# logged N: prints the start and end of the pwrite64 with our record, and of the fdatasync after it in the same thread.
 logged() {
     awk -v node="n$1" '
         function took(line) { match(line, /<[0-9.]+>$/); return substr(line, RSTART + 1, RLENGTH - 2) }
@@ -77,20 +77,20 @@ logged() {
     ' OFMT=%.6f CONVFMT=%.6f "$work/trace-n$1".*
 }
 answered=$(awk '/HTTP\/1.1 200/ { if (!first || $1 < first) first = $1 } END { print first }' "$work/trace-n$lead".*)
-[ -n "$answered" ] || fail "the answer was not seen"
+[ -n "$answered" ] || fail "the trace has no response"
 {
     logged "$lead"
     logged "$follow"
     echo "$answered $answered n$lead answers HTTP/1.1_200"
 } | sort -n >"$work/events"
-say "n$lead leads, n$follow follows, n$killed is dead. Milliseconds from the first call:"
+say "Leader: n$lead. Follower: n$follow. Killed: n$killed. Milliseconds since the first system call:"
 awk 'NR == 1 { zero = $1 } { printf "  %8.3f to %8.3f  %s  %s %s\n", ($1 - zero) * 1000, ($2 - zero) * 1000, $3, $4, $5 }' "$work/events"
-say "The calls:"
+say "System calls:"
 grep -h -A1 'pwrite64(.*wal-.*store-of-traced' "$work"/trace-n*.* | grep -E 'pwrite64|fdatasync' |
     sed -E "s#$work/##g; s/\"(.{0,40}).*\"\.*, ([0-9]+, [0-9]+\))/\"\1\"..., \2/"
 awk -v answered="$answered" '/HTTP\/1.1 200/ && $1 == answered' "$work/trace-n$lead".* | sed -E 's/(HTTP\/1.1 200 OK).*"/\1"/' | cut -c1-160
 awk -v answered="$answered" '
     $4 == "fdatasync" { synced[$3] = 1; if ($2 > answered) late = 1 }
     END { for (node in synced) n++; exit !(n == 2 && !late) }
-' "$work/events" || fail "the answer came before both disks had the write"
-say "fine: both fdatasync returned before the answer was written"
+' "$work/events" || fail "the response was sent before both nodes had synced the write"
+say "passed: both fdatasync calls returned before the response was written"

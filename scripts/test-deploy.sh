@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Tests deploy/ with the binaries of BIN_DIR, in the real Prometheus, nginx, dpkg and systemd-analyze.
+# Tests deploy/ with the binaries in BIN_DIR, against the real Prometheus, nginx, dpkg and systemd-analyze.
 #   scripts/test-deploy.sh BIN_DIR [UNITTEST_OPTION...]     such as: scripts/test-deploy.sh target/debug -k nginx
-# A test that needs root says so and is skipped. The package is installed in a temporary folder only.
+# Without root, tests that need it are skipped with a note. The package is only installed into a temporary directory.
 set -euo pipefail
 bin=${1:+$(realpath -m -- "$1")}
 cd "$(dirname "$0")/.."
@@ -20,7 +20,7 @@ for need in systemd-analyze:systemd ip:iproute2 openssl:openssl zsh:zsh fish:fis
 done
 [ ${#missing[@]} = 0 ] || apt_install "${missing[@]}"
 
-# unpack PACKAGE: below target/, since installing a server's package would enable and start its service.
+# unpack PACKAGE: extracts it below target/, since installing a server's package would enable and start its service.
 unpack() (
     command -v apt-get >/dev/null || fail "please install: $1"
     say "unpacking $1 in $tools"
@@ -39,4 +39,4 @@ done
 
 RUVECTOR_CLUSTER_BIN=$bin PYTHONDONTWRITEBYTECODE=1 \
     "$tools/venv/bin/python" -m unittest discover -v -s tests/deploy "${@:2}" || fail "the tests failed"
-say "== deploy: fine after $SECONDS s"
+say "== deploy: passed in $SECONDS s"

@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# Holds /openapi.json against a running cluster: the document is valid, a client generated from it reads the map, and schemathesis
-# finds nothing. Usage: scripts/test-openapi.sh BIN_DIR [OPTION OF SCHEMATHESIS]...
+# Checks /openapi.json against a running cluster: the document is valid, a client generated from it reads the map, and schemathesis
+# finds no failure. Usage: scripts/test-openapi.sh BIN_DIR [SCHEMATHESIS_OPTION]...
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
-[ $# -ge 1 ] || fail "usage: scripts/test-openapi.sh BIN_DIR [OPTION OF SCHEMATHESIS]..."
+[ $# -ge 1 ] || fail "usage: scripts/test-openapi.sh BIN_DIR [SCHEMATHESIS_OPTION]..."
 need_python
 
 tools="${CARGO_TARGET_DIR:-target}/openapi"
 [ -x "$tools/bin/python" ] || python3 -m venv "$tools"
-# Exact versions: another one draws other requests.
+# The versions are pinned, since other versions generate different requests.
 "$tools/bin/python" -m pip install --quiet --disable-pip-version-check \
     schemathesis==4.32.5 hypothesis==6.177.3 openapi-spec-validator==0.9.0 openapi-python-client==0.29.1
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# The Python client's tests: against the package as pip installs it, in a virtual environment of its own, and real clusters of
-# the built binaries. They are taken from target/debug, or from the folder that RUVECTOR_CLUSTER_BIN names, and built if they
-# are missing. More arguments are given to unittest: scripts/test-python.sh -v -k Hashing
+# Tests the Python client, installed with pip into a fresh virtual environment, against real clusters. The binaries come from the
+# directory in RUVECTOR_CLUSTER_BIN, or else from target/debug, where they are built if they are missing.
+# Arguments are passed to unittest: scripts/test-python.sh -v -k Hashing
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
@@ -19,14 +19,14 @@ export RUVECTOR_CLUSTER_BIN
 work=$(mktemp -d "${TMPDIR:-/tmp}/ruvector-python.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM HUP
-# Nothing is left beside the sources: neither what Python compiles nor what setuptools builds.
+# Keep bytecode and setuptools' build files out of the source tree.
 export PYTHONPYCACHEPREFIX="$work/pycache"
 cp -r clients/python "$work/source"
 say "== install: clients/python, in a virtual environment"
 python3 -m venv "$work/venv"
 python="$work/venv/bin/python"
 "$python" -m pip install --quiet --disable-pip-version-check "$work/source[test]"
-"$python" - "$work/venv" <<'END' || fail "the package is not installed whole"
+"$python" - "$work/venv" <<'END' || fail "the installed package is incomplete"
 import pathlib, sys
 import ruvector_cluster
 folder = pathlib.Path(ruvector_cluster.__file__).parent
@@ -36,4 +36,4 @@ END
 say "== tests, with the binaries of $RUVECTOR_CLUSTER_BIN"
 "$python" -X dev -W error::ResourceWarning -m unittest discover -s clients/python/tests -t clients/python/tests "$@" ||
     fail "the tests failed"
-say "== python: fine after $SECONDS s"
+say "== python: passed in $SECONDS s"

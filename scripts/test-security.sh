@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/operating/security.md as they stand, on three machines: network namespaces on a bridge that nothing else reaches.
+# Runs the commands of docs/operating/security.md verbatim, on three network namespaces with an isolated bridge.
 # Needs Linux, and root or user namespaces.
-#   scripts/test-security.sh DIR    with the binaries in DIR
+#   scripts/test-security.sh DIR    uses the binaries in DIR
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
@@ -13,7 +13,7 @@ if [ "${1-}" != --inside ]; then
     for need in ip:iproute2 jq:jq curl:curl; do command -v "${need%:*}" >/dev/null || apt_install "${need#*:}"; done
     as_root=()
     if [ "$(id -u)" != 0 ]; then as_root=(--map-root-user); fi
-    # Processes, files and links all end with the namespaces.
+    # All processes, files and links disappear with the namespaces.
     exec timeout --foreground --signal KILL 300 unshare "${as_root[@]}" --net --mount --pid --mount-proc --kill-child \
         scripts/test-security.sh --inside "$(realpath "$1")"
 fi
@@ -35,9 +35,9 @@ for i in 1 2 3; do
     ip -n "m$i" link set lo up
 done
 
-# block LANGUAGE N: the Nth block of code in that language.
+# block LANGUAGE N: prints the page's Nth code block in that language.
 block() { awk -v fence="\`\`\`$1" -v n="$2" '/^```/ { on = $0 == fence && ++seen == n; next } on' "$page"; }
-# expect PATTERN: the last line of the input has it.
+# expect PATTERN: checks that the last line of the input matches.
 expect() {
     local output
     output=$(cat)

@@ -3,7 +3,7 @@
 #
 #   scripts/test-ui.sh BIN_DIR [NAME...]    NAME runs tests/ui/NAME.test.js alone
 #
-#   UI_FROM_DISK=1   takes the page from src/ui instead of the binary, so that a change needs no build
+#   UI_FROM_DISK=1   serves the page from src/ui instead of the binary, so that a change needs no build
 #   UI_SHOTS=DIR     writes screenshots there: dark and light, wide and narrow
 #   UI_FULL_SIZE=1   runs `large` with 1,000 nodes and 100,000 shards; use optimized binaries
 #   CHROMIUM=FILE    the browser, if it is not `chromium` on PATH
@@ -53,4 +53,4 @@ files=()
 for name in "$@"; do files+=("tests/ui/$name.test.js"); done
 if [ $# = 0 ]; then files=(tests/ui/*.test.js); fi
 node --test --test-concurrency=1 --test-reporter=spec "${files[@]}" || fail "the tests failed"
-say "== dashboard: fine after $SECONDS s"
+say "== dashboard: passed in $SECONDS s"

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Upgrades from each release: its stored data opens, and a rolling upgrade under load fails and stalls no request.
+# Tests upgrades from each release: its stored data must open, and no request may fail or stall during a rolling upgrade.
 #   scripts/test-upgrade.sh RELEASES [TEST...]
-# RELEASES has a folder for each release, with ruvector-cluster.xz, vector-node.xz and stored.tar.xz (CONTRIBUTING.md, "Release").
-# The test bounds the time of requests, so run nothing beside it.
+# RELEASES has a directory for each release, with ruvector-cluster.xz, vector-node.xz and stored.tar.xz (CONTRIBUTING.md, "Release").
+# The test limits request latency, so run it on an idle machine.
 set -euo pipefail
 releases=${1:+$(realpath -m -- "$1")}
 cd "$(dirname "$0")/.."

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Everything that has to hold before a change lands. Prints the time of each step.
-#   TEST_SEED=N     the seed of property tests, simulation and chaos; by default it follows from the commit, so that a failure repeats
+# Runs all checks that a change must pass. Prints the time of each step.
+#   TEST_SEED=N     the seed of property tests, simulation and chaos; derived from the commit by default, so failures reproduce
 #   RELEASES=DIR    also tests upgrades from the releases in DIR (scripts/test-upgrade.sh)
-# The build keeps all cores busy. After it, three lanes run side by side: two run clusters and mostly wait, and one only computes, at the
+# The build keeps all cores busy. After it, three lanes run in parallel: two run clusters and mostly wait, and one is CPU-bound, at the
 # lowest priority.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -23,10 +23,10 @@ step() {
     shift
     say "== $name: $*"
     "$@" || fail "$name failed (TEST_SEED=$seed)"
-    say "== $name: fine after $((SECONDS - started)) s"
+    say "== $name: passed in $((SECONDS - started)) s"
 }
 
-# A step that no other depends on. If it fails, the run goes on, so that one run shows all failures.
+# Runs an independent step. If it fails, the run continues, so that one run shows all failures.
 check() {
     (step "$@") || say "$1" >>"$logs/failed"
 }
@@ -55,7 +55,7 @@ tool_steps() {
 
 say "seed $seed"
 step format cargo fmt --all --check
-# The programs in verify/released are part of it: a break of a released API fails here.
+# The programs in verify/released are built too, so a break of a released API fails here.
 step build cargo test --workspace --locked --no-run
 step programs cargo build --workspace --locked --bins --test golden
 
@@ -63,7 +63,7 @@ logs=$(mktemp -d)
 declare -A lanes
 trap 'kill -- "${lanes[@]/#/-}" 2>/dev/null || true; find "$logs" -type f -exec tail -n 20 {} +; rm -r "$logs"' EXIT
 trap 'exit 130' INT TERM HUP
-# Each lane has a process group of its own, so that it can be ended as a whole.
+# Each lane has its own process group, so that it can be killed as a whole.
 set -m
 for lane in tool_steps computing_steps; do
     $lane >"$logs/$lane" 2>&1 </dev/null &
@@ -71,7 +71,7 @@ for lane in tool_steps computing_steps; do
 done
 set +m
 check tests cargo test --workspace --locked --no-fail-fast
-# In this lane, since it takes the same ports as the test of the manual.
+# The demo runs in this lane, since it uses the same ports as the test of the manual.
 check demo scripts/demo.sh --built "$built"
 for lane in tool_steps computing_steps; do
     ended=0
@@ -86,4 +86,4 @@ else
     say "== upgrades: not tested, since RELEASES is not set"
 fi
 [ ! -e "$logs/failed" ] || fail "these steps failed (TEST_SEED=$seed): $(paste -sd, "$logs/failed")"
-say "all fine after $SECONDS s"
+say "all checks passed in $SECONDS s"

@@ -1,9 +1,9 @@
-# Sourced by the other scripts: makes sure that cargo, a linker, the named rustup components and Python are there.
+# Sourced by the other scripts: ensures that cargo, a linker, the named rustup components and Python are installed.
 
 say() { printf '%s\n' "$*"; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
 
-# apt_install PACKAGE...: where this is a Debian and we may install; says what to do elsewhere.
+# apt_install PACKAGE...: installs the packages with apt-get, or asks the user to install them if there is no apt-get.
 apt_install() {
     local sudo=""
     if [ "$(id -u)" != 0 ]; then sudo="sudo -n"; fi
@@ -32,9 +32,9 @@ need_toolchain() {
     done
 }
 
-# need_python: Python 3.9 or newer that can make virtual environments.
+# need_python: Python 3.9 or newer that can create virtual environments.
 need_python() {
     local has="import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 9))"
     python3 -c "$has" 2>/dev/null || apt_install python3 python3-venv
-    python3 -c "$has" || fail "python3 is older than 3.9, or can't make virtual environments"
+    python3 -c "$has" || fail "python3 is older than 3.9, or cannot create virtual environments"
 }
