@@ -18,9 +18,9 @@
 mod heartbeat;
 mod install;
 mod lease;
-mod leave;
 mod memory;
 mod reports;
+mod shutdown;
 #[cfg(test)]
 mod tests;
 
@@ -290,7 +290,7 @@ impl Agent {
         self.host.pause().await;
         let entering = async {
             let registered = self.register().await?;
-            self.keep_cluster_id(registered.generation).await;
+            self.persist_cluster_id(registered.generation).await;
             Ok::<_, AgentError>(registered)
         };
         let Some(registered) = shutdown.run_until_cancelled(entering).await else {
@@ -378,7 +378,7 @@ impl Agent {
 
     /// Persists the cluster's id before the node acts on anything from the cluster. From then on the node accepts no other
     /// cluster.
-    async fn keep_cluster_id(&self, generation: u64) {
+    async fn persist_cluster_id(&self, generation: u64) {
         let Some(cluster_id) = self.control.learn_cluster_id().await else { return };
         let mut backoff = Backoff::new(100, 2_000);
         while let Err(error) = self.host.save_cluster_id(&cluster_id).await {

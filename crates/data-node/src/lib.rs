@@ -63,6 +63,6 @@ mod tests {
             "the HTTP server stopped: address already in use"
         );
         let unknown = NodeError::Control(ControlError::NoCoordinators);
-        assert_eq!(format!("{unknown:?}"), "no address of a control node is known");
+        assert_eq!(format!("{unknown:?}"), ControlError::NoCoordinators.to_string());
     }
 }

@@ -25,21 +25,21 @@ mod admission;
 mod compat;
 mod content;
 mod dir;
-mod directory;
-mod doors;
 mod gateway;
 mod host;
-mod kept;
+mod idle_timeout;
+mod journaled;
 mod limits;
 mod monitoring;
-mod moving;
+mod node_store;
 mod opening;
 mod peer_error;
 mod peers;
-mod reach;
+mod reachability;
 mod request_error;
 mod row;
 mod serve;
+mod shutdown;
 mod store;
 
 use std::collections::BTreeMap;
@@ -68,17 +68,17 @@ pub use crate::security::SecurityConfig;
 #[expect(deprecated, reason = "the released path")]
 pub use compat::CopyError;
 pub use dir::{DataDir, DataDirError, Identity};
-use directory::NodeCopies;
-pub use directory::{keep_cluster_id, keep_generation};
-use doors::Doors;
 use gateway::Gateway;
 pub use gateway::{HOLD_MS, MAX_VALUE_BYTES};
-pub use kept::Kept;
+pub use journaled::Kept;
 pub use limits::{ReceivedBody, raise_open_files};
+use node_store::NodeCopies;
+pub use node_store::{keep_cluster_id, keep_generation};
 pub use opening::OpenError;
 use peers::Peers;
 pub use request_error::{BatchError, GatewayError, Misdirected, RequestError};
 pub use row::{Row, Stamp, StoreFault};
+use shutdown::ServerState;
 pub use store::{ShardStore, View};
 
 /// The path prefix of other data nodes' requests.
@@ -315,7 +315,7 @@ impl<S: ShardStore> DataNode<S> {
 pub struct NodeTask<S: ShardStore> {
     node: DataNode<S>,
     agent: Agent,
-    doors: Doors,
+    server_state: ServerState,
     /// The mutex is never locked. It only makes the future `Sync`.
     reach_checks: Mutex<BoxFuture<'static, ()>>,
     control: ControlClient,
@@ -327,7 +327,7 @@ impl<S: ShardStore> NodeTask<S> {
     /// Returns a token that is cancelled when your HTTP server must stop accepting connections. That is after the shutdown, once
     /// other nodes have taken over. If the server stops earlier, other nodes briefly get refused connections.
     pub fn closing(&self) -> CancellationToken {
-        self.doors.closing.clone()
+        self.server_state.closing.clone()
     }
 
     /// Registers the node and serves until `shutdown` or an error. `server` runs your HTTP server. It must stop accepting
@@ -346,7 +346,7 @@ impl<S: ShardStore> NodeTask<S> {
         shutdown: CancellationToken,
         server: impl IntoFuture<Output = io::Result<()>>,
     ) -> Result<(), NodeError> {
-        let Self { node, agent, doors, reach_checks, control, gossip, stop } = self;
+        let Self { node, agent, server_state, reach_checks, control, gossip, stop } = self;
         let reach_checks = reach_checks.into_inner().unwrap_or_else(PoisonError::into_inner);
         tokio::spawn(stop.clone().run_until_cancelled_owned(reach_checks));
         if let Some(security) = node.inner.security.clone() {
@@ -364,7 +364,7 @@ impl<S: ShardStore> NodeTask<S> {
         }
         // Stops the tasks even if this future is dropped early.
         let _stop_on_drop = stop.clone().drop_guard();
-        let ended = doors::serve(agent, doors, shutdown, server.into_future()).await;
+        let ended = shutdown::serve(agent, server_state, shutdown, server.into_future()).await;
         stop.cancel();
         node.inner.copies.close().await;
         ended

@@ -15,12 +15,13 @@
 //! 6. A copy that is being filled is not full until its content matches its log again. Only full copies count.
 //! 7. A copy is created only as a learner copy or while the shard is initialized (`founding`). It is deleted only when it is
 //!    retired at an epoch not below its own.
-//! 8. A copy that is known to be older than its shard's acknowledged writes neither leads nor serves (`set_back.rs`).
+//! 8. A copy that is known to be older than its shard's acknowledged writes neither leads nor serves (`rollback.rs`).
 //!
 //! Caveats: the clock must keep running while the machine is suspended. The shell (the caller that does the I/O) must execute
 //! store actions in order. A primary buffers the writes that its slowest copy lacks in memory, within [`Limits`].
 
 mod assigned;
+mod assignment;
 mod clients;
 mod compare;
 mod copy;
@@ -39,8 +40,7 @@ mod pace;
 mod payload;
 mod peer;
 mod reporting;
-mod seat;
-mod set_back;
+mod rollback;
 pub mod store;
 pub mod tail;
 pub mod wire;
@@ -52,12 +52,12 @@ use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::{NodeAddr, Report, Role};
 use serde::{Deserialize, Serialize};
 
+use assignment::CurrentAssignment;
 use copy::CopyState;
 use event::{Effect, Event, Reply};
 use lead::Lead;
 pub use limits::Limits;
 use pace::Pace;
-use seat::Seat;
 use store::{StoreAction, StoreResult, StoreState};
 use wire::{Alignment, Answer, OwnRange, Request};
 
@@ -189,9 +189,9 @@ pub struct Replica {
     limits: Limits,
     /// The epoch in which the copy was lost. Up to this epoch, an assignment's `founding` flag and learner role may be stale.
     lost_upto: Epoch,
-    seat: Option<Seat>,
+    assignment: Option<CurrentAssignment>,
     copy: Option<CopyState>,
-    age: set_back::Age,
+    age: rollback::Age,
     health: failing::Health,
     granted_until_ms: u64,
     /// The lease expiry for this shard, frozen while the primary role is handed over.
@@ -219,9 +219,9 @@ impl Replica {
             shard,
             limits,
             lost_upto: Epoch(0),
-            seat: None,
+            assignment: None,
             copy: None,
-            age: set_back::Age::default(),
+            age: rollback::Age::default(),
             health: failing::Health::default(),
             granted_until_ms: 0,
             frozen_until_ms: None,
@@ -283,10 +283,10 @@ impl Replica {
     /// Returns the copy's status.
     pub fn status(&self) -> Status {
         let full = self.copy.as_ref().filter(|copy| copy.full);
-        let is_to_lead = self.seat.as_ref().is_some_and(|seat| seat.role == Role::Primary);
+        let is_to_lead = self.assignment.as_ref().is_some_and(|assignment| assignment.role == Role::Primary);
         let leads = self.lead.as_ref().is_some_and(|lead| lead.adopted);
         Status {
-            role: self.seat.as_ref().map(|seat| seat.role),
+            role: self.assignment.as_ref().map(|assignment| assignment.role),
             epoch: self.known_epoch(),
             position: full.map_or(Position::default(), |copy| copy.durable),
             held: self.copy.is_some() || self.is_unread(),
@@ -316,9 +316,9 @@ impl Replica {
         self.hand_over();
         self.answer_writes();
         let now_ms = self.out.now_ms;
-        if let (Some(lead), Some(seat)) = (&mut self.lead, &self.seat) {
+        if let (Some(lead), Some(assignment)) = (&mut self.lead, &self.assignment) {
             lead.try_open(&self.node);
-            lead.choose_joining(seat, now_ms, &self.limits);
+            lead.choose_joining(assignment, now_ms, &self.limits);
         }
         self.release_held();
         self.propose();
@@ -330,7 +330,10 @@ impl Replica {
 
     /// Completes a hand-over once no write is in flight, or none can be acknowledged any more.
     fn hand_over(&mut self) {
-        let handing = self.seat.as_ref().is_some_and(|seat| seat.hand_over_from(&self.node).is_some());
+        let handing = self
+            .assignment
+            .as_ref()
+            .is_some_and(|assignment| assignment.hand_over_from(&self.node).is_some());
         // The next primary's log decides the outcome of writes that the store can't complete now.
         let over = !self.has_lease(self.out.now_ms) || self.store_is_failing();
         if let Some(lead) = self.lead.as_mut().filter(|lead| handing && (over || lead.pending.is_empty())) {

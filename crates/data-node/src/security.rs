@@ -8,8 +8,8 @@
 //!
 //! Caveat: a node that can't reach a control node keeps using its cached roster.
 
-mod former;
-mod keeper;
+mod refresh;
+mod revocations;
 mod stored;
 
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ use ruvector_cluster_security::{
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use keeper::{Keeper, Round};
+use refresh::{Refresher, Round};
 use stored::Stored;
 
 /// How long a request with an unknown token or key waits for a newer roster.
@@ -63,11 +63,11 @@ impl SecurityConfig {
 pub struct NodeSecurity {
     credentials: Credentials,
     control: ControlClient,
-    keeper: tokio::sync::Mutex<Keeper>,
+    refresher: tokio::sync::Mutex<Refresher>,
     /// Signals that a newer roster is needed.
     wanted: Arc<Notify>,
     /// When the last successful roster fetch started.
-    asked_at: watch::Sender<Instant>,
+    fetched_at: watch::Sender<Instant>,
     waiting: Semaphore,
 }
 
@@ -98,15 +98,16 @@ impl NodeSecurity {
             ControlOptions::new(if coordinators.is_empty() { &stored.urls } else { coordinators }.to_vec());
         let http = Http::new(options.attempt_timeout_ms).map_err(SecurityError::new)?.secured(&credentials);
         let wanted = Arc::new(Notify::new());
-        let noticing = Noticing { http, version: Mutex::default(), wanted: wanted.clone() };
-        let control = ControlClient::over(options, Arc::new(noticing)).map_err(SecurityError::new)?;
-        let keeper = Keeper::new(node.clone(), config, stored, credentials.clone(), control.clone()).into();
+        let transport = WatchingTransport { http, version: Mutex::default(), wanted: wanted.clone() };
+        let control = ControlClient::over(options, Arc::new(transport)).map_err(SecurityError::new)?;
+        let refresher =
+            Refresher::new(node.clone(), config, stored, credentials.clone(), control.clone()).into();
         Ok(Some(Self {
             credentials,
             control,
-            keeper,
+            refresher,
             wanted,
-            asked_at: watch::Sender::new(Instant::now()),
+            fetched_at: watch::Sender::new(Instant::now()),
             waiting: Semaphore::new(MAX_WAITING),
         }))
     }
@@ -131,9 +132,9 @@ impl NodeSecurity {
     /// Returns once the node has a certificate and a roster. On the node's first start, logs each failure and retries
     /// indefinitely.
     pub async fn join(&self) {
-        let (mut keeper, mut backoff) = (self.keeper.lock().await, Backoff::new(100, 2_000));
+        let (mut refresher, mut backoff) = (self.refresher.lock().await, Backoff::new(100, 2_000));
         // Update once even if the node has both: security may have been enforced while it was offline.
-        while keeper.update().await == Round::Failed && !keeper.has_joined() {
+        while refresher.update().await == Round::Failed && !refresher.has_joined() {
             sleep(Duration::from_millis(backoff.next_ms())).await;
         }
     }
@@ -142,9 +143,9 @@ impl NodeSecurity {
     pub async fn run(&self) {
         loop {
             let begun = Instant::now();
-            let round = self.keeper.lock().await.update().await;
+            let round = self.refresher.lock().await.update().await;
             if round != Round::Failed {
-                self.asked_at.send_replace(begun);
+                self.fetched_at.send_replace(begun);
             }
             sleep(MIN_PAUSE).await;
             let pause = if round == Round::Unchanged && self.credentials.roster().enforced {
@@ -158,10 +159,10 @@ impl NodeSecurity {
 
     /// Triggers a roster fetch, and returns whether the roster is now at least as new as this call.
     async fn catch_up(&self) -> bool {
-        let Ok(_place) = self.waiting.try_acquire() else { return false };
-        let (now, mut asked_at) = (Instant::now(), self.asked_at.subscribe());
+        let Ok(_permit) = self.waiting.try_acquire() else { return false };
+        let (now, mut fetched_at) = (Instant::now(), self.fetched_at.subscribe());
         self.wanted.notify_one();
-        timeout(CATCH_UP, asked_at.wait_for(|at| *at >= now)).await.is_ok()
+        timeout(CATCH_UP, fetched_at.wait_for(|at| *at >= now)).await.is_ok()
     }
 
     /// Authorizes a request to this node, and returns the caller's identity. Returns `None` if the request needs no identity, or
@@ -177,10 +178,11 @@ impl NodeSecurity {
             Need::DataNode => "a call between data nodes",
             _ => "a request",
         };
-        let judge = || self.credentials.roster().judge(proof, need, None, now_ms());
-        let mut verdict = judge();
+        let authorize = || self.credentials.roster().judge(proof, need, None, now_ms());
+        let mut verdict = authorize();
         if verdict.as_ref().is_err_and(Denied::may_be_outdated) {
-            verdict = if self.catch_up().await { judge() } else { judge().map_err(Denied::undecided) };
+            verdict =
+                if self.catch_up().await { authorize() } else { authorize().map_err(Denied::undecided) };
         }
         match verdict {
             Ok(identity) => Ok(Some(identity)),
@@ -197,14 +199,14 @@ impl NodeSecurity {
 }
 
 /// The transport to the control nodes. It triggers a security update when their heartbeat responses call for one.
-struct Noticing {
+struct WatchingTransport {
     http: Http,
     version: Mutex<Option<HeaderValue>>,
     wanted: Arc<Notify>,
 }
 
 #[async_trait]
-impl Exchange for Noticing {
+impl Exchange for WatchingTransport {
     fn is_tls(&self) -> bool {
         true
     }

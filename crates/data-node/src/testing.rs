@@ -13,13 +13,13 @@
 //! migrations start immediately. Only [`Coordinator::migrate`] readmits a lost copy. Placement rules are not checked. Each change
 //! scans all rows, which is fine for a few hundred shards.
 
-mod answer;
+mod assignments;
 mod faults;
 mod leases;
 mod migrate;
-mod places;
 mod refusal;
 mod reports;
+mod routes;
 mod rows;
 #[cfg(test)]
 mod tests;

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::store::{DamagedRow, Found, Nearest, Vectors, nearest_of};
 use crate::value;
 use batch::{Batch, RawPoint};
-use body::{Answer, understand};
+use body::{Answer, parse_request};
 
 pub use problem::ApiError;
 
@@ -165,8 +165,8 @@ async fn answer_peer(State(app): State<App>, head: Parts, body: Bytes) -> Respon
 
 async fn write_points(State(app): State<App>, headers: HeaderMap, body: Bytes) -> Result<Response, ApiError> {
     let take = move |request| Batch::of_points(request, app.dimensions);
-    let (batch, ignored) = understand(&headers, body, take).await?;
-    let (written, epoch) = batch.write(&app.node, asked_epoch(&headers)?).await?;
+    let (batch, ignored) = parse_request(&headers, body, take).await?;
+    let (written, epoch) = batch.write(&app.node, requested_epoch(&headers)?).await?;
     Ok(with_epoch(epoch, Json(Answer { answer: WriteResponse { written }, ignored })))
 }
 
@@ -177,7 +177,7 @@ async fn read_point(
 ) -> Result<Response, ApiError> {
     let Path(id) = id?;
     check_id(&id)?;
-    let (epoch, value) = app.node.try_read(&Key::from(id.as_str()), asked_epoch(&headers)?).await?;
+    let (epoch, value) = app.node.try_read(&Key::from(id.as_str()), requested_epoch(&headers)?).await?;
     let value = value.ok_or_else(|| ApiError::not_found(&format!("vector {id}")).with_epoch(epoch))?;
     let (vector, metadata) = value::decode(&value).map_err(|cause| {
         let error = DamagedRow { id: id.clone(), cause: cause.to_string() };
@@ -193,7 +193,7 @@ async fn delete_point(
 ) -> Result<Response, ApiError> {
     let Path(id) = id?;
     check_id(&id)?;
-    let epoch = app.node.try_delete(vec![Key::from(id)], asked_epoch(&headers)?).await?;
+    let epoch = app.node.try_delete(vec![Key::from(id)], requested_epoch(&headers)?).await?;
     Ok(with_epoch(epoch, axum::http::StatusCode::NO_CONTENT))
 }
 
@@ -202,8 +202,8 @@ async fn delete_points(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let (batch, ignored) = understand(&headers, body, Batch::of_ids).await?;
-    let (deleted, epoch) = batch.write(&app.node, asked_epoch(&headers)?).await?;
+    let (batch, ignored) = parse_request(&headers, body, Batch::of_ids).await?;
+    let (deleted, epoch) = batch.write(&app.node, requested_epoch(&headers)?).await?;
     Ok(with_epoch(epoch, Json(Answer { answer: DeleteResponse { deleted }, ignored })))
 }
 
@@ -219,7 +219,7 @@ async fn search(
         }
         Ok(Nearest { vector: request.vector, k: request.k })
     };
-    let (query, ignored) = understand(&headers, body, take).await?;
+    let (query, ignored) = parse_request(&headers, body, take).await?;
     let k = query.k;
     let by_shard = app.node.try_search(query).await?;
     let shards_searched = u32::try_from(by_shard.len()).unwrap_or(u32::MAX);
@@ -262,7 +262,7 @@ fn check_vector(vector: &[f32], dimensions: usize) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn asked_epoch(headers: &HeaderMap) -> Result<Option<Epoch>, ApiError> {
+fn requested_epoch(headers: &HeaderMap) -> Result<Option<Epoch>, ApiError> {
     let Some(value) = headers.get(SHARD_EPOCH) else { return Ok(None) };
     let epoch = value.to_str().ok().and_then(|text| text.parse().ok()).map(Epoch);
     epoch.map(Some).ok_or_else(|| ApiError::invalid(format!("the {SHARD_EPOCH} header must be a number")))

@@ -28,7 +28,7 @@ fn main() -> ExitCode {
     rustix::thread::disable_transparent_huge_pages(true).ok();
     // If the log can't get a thread or a file, nothing else would work either, and there is nowhere to report it.
     let Ok(log) = Log::on_stderr() else { return ExitCode::FAILURE };
-    let code = match understand() {
+    let code = match parse_arguments() {
         Ok((options, filter)) => {
             log.install(filter, Format::Text);
             match run(options) {
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
     code
 }
 
-fn understand() -> Result<(CommandLine, EnvFilter), String> {
+fn parse_arguments() -> Result<(CommandLine, EnvFilter), String> {
     let args: Vec<OsString> = std::env::args_os().collect();
     if let Some(name) = not_utf8(&args, &["--data-dir"]) {
         return Err(format!("{name}: is not UTF-8"));

@@ -24,7 +24,7 @@ pub struct Options {
     #[arg(long, default_value = "127.0.0.1:7100", value_parser = listen_address)]
     pub listen: SocketAddr,
     /// The host:port that clients and other nodes connect to. Defaults to --listen; required if that is a wildcard (0.0.0.0).
-    #[arg(long, value_parser = for_others)]
+    #[arg(long, value_parser = advertised_address)]
     pub advertise: Option<String>,
     /// Comma-separated host:port addresses of control nodes. With gossip, the address of any one node of the cluster is enough.
     #[arg(long, value_delimiter = ',', required_unless_present = "access", value_parser = coordinator)]
@@ -90,7 +90,7 @@ impl Options {
     }
 }
 
-fn for_others(addr: &str) -> Result<String, String> {
+fn advertised_address(addr: &str) -> Result<String, String> {
     let addr = host_port(addr);
     check_host_port(addr).map(|()| addr.to_owned())
 }
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_documented_command_line_is_understood() {
+    fn documented_command_line_parses() {
         let line = "vector-node --node-id d1 --listen 127.0.0.1:7101 --coordinators 127.0.0.1:7001,127.0.0.1:7002 \
                     --data-dir DIR --dimensions 64 --zone z1 --rack r1 --capacity 1.5";
         let options = Options::try_parse_from(line.split_whitespace()).unwrap();

@@ -17,12 +17,12 @@ const MAX_INSTALL_FAILURES: u32 = 100;
 /// The installed assignments. The lock is held during an installation, which serializes installations.
 pub(super) struct Installer {
     incarnation: Incarnation,
-    in_force: Mutex<InForce>,
+    applied: Mutex<Applied>,
     revision: watch::Sender<Revision>,
 }
 
 #[derive(Default)]
-struct InForce {
+struct Applied {
     revision: Revision,
     assignments: Arc<BTreeMap<ShardId, Assignment>>,
     failures: u32,
@@ -43,7 +43,7 @@ pub(super) enum Installed {
 
 impl Installer {
     pub(super) fn new(incarnation: Incarnation) -> Self {
-        Self { incarnation, in_force: Mutex::default(), revision: watch::channel(Revision(0)).0 }
+        Self { incarnation, applied: Mutex::default(), revision: watch::channel(Revision(0)).0 }
     }
 
     /// Returns the installed revision.
@@ -58,7 +58,7 @@ impl Installer {
 
     /// Returns the installed assignments.
     pub(super) async fn assignments(&self) -> Arc<BTreeMap<ShardId, Assignment>> {
-        self.in_force.lock().await.assignments.clone()
+        self.applied.lock().await.assignments.clone()
     }
 }
 
@@ -132,40 +132,40 @@ impl Session<'_> {
     }
 
     async fn install(&self, answer: AssignmentsResponse) -> Result<Installed, AgentError> {
-        let mut in_force = self.installer.in_force.lock().await;
+        let mut applied = self.installer.applied.lock().await;
         if answer.incarnation > self.installer.incarnation {
             return Ok(Installed::Unknown);
         }
         let current = answer.incarnation == self.installer.incarnation
             && self.agent.generation_is_current(answer.generation).await;
-        if !current || answer.revision < in_force.revision {
+        if !current || answer.revision < applied.revision {
             return Ok(Installed::Older);
         }
-        let update = in_force.merge(answer);
+        let update = applied.merge(answer);
         let is_news =
-            !update.changed.is_empty() || !update.removed.is_empty() || in_force.revision == Revision(0);
+            !update.changed.is_empty() || !update.removed.is_empty() || applied.revision == Revision(0);
         if is_news {
             self.agent.memory.note_assignments(&self.agent.config.node, &update).await;
         }
         if is_news && let Err(error) = self.agent.host.install(&update).await {
-            in_force.failures += 1;
+            applied.failures += 1;
             tracing::error!(node = %self.agent.config.node, %error, "cannot install assignments");
-            return if in_force.failures < MAX_INSTALL_FAILURES {
+            return if applied.failures < MAX_INSTALL_FAILURES {
                 Ok(Installed::Failed)
             } else {
                 Err(error.into())
             };
         }
-        in_force.failures = 0;
+        applied.failures = 0;
         let leads = |all: &BTreeMap<ShardId, Assignment>, shard: &ShardId| {
             all.get(shard).is_some_and(|assignment| assignment.role == Role::Primary)
         };
         let leads_more = update
             .changed
             .iter()
-            .any(|shard| leads(&update.all, shard) && !leads(&in_force.assignments, shard));
-        in_force.revision = update.revision;
-        in_force.assignments = update.all;
+            .any(|shard| leads(&update.all, shard) && !leads(&applied.assignments, shard));
+        applied.revision = update.revision;
+        applied.assignments = update.all;
         self.agent.lease.installed(update.revision);
         self.installer.revision.send_replace(update.revision);
         if leads_more {
@@ -175,7 +175,7 @@ impl Session<'_> {
     }
 }
 
-impl InForce {
+impl Applied {
     /// Merges `answer` into the installed assignments. A delta from an older revision works too, since it has the latest state of
     /// each shard that it lists.
     fn merge(&self, answer: AssignmentsResponse) -> AssignmentUpdate {

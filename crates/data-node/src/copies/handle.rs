@@ -9,7 +9,7 @@ use super::Parts;
 use super::health::Health;
 use super::store::CopyStore;
 use super::task::{CopyTask, Input, Published};
-use super::worker::{self, Tended};
+use super::worker::{self, MonitoredStore};
 use crate::replica::event::{Operation, Refusal, Reply, ReportOutcome};
 use crate::replica::{Limits, Replica, ReportId};
 
@@ -54,11 +54,12 @@ impl<S: CopyStore> CopyHandle<S> {
         if is_unread {
             health.set_stuck(failing);
         }
-        let tended = Tended { store: store.clone(), health: health.clone() };
-        let storing = worker::run(tended.clone(), is_unread, to_store, completions.clone(), changes.clone());
+        let monitored = MonitoredStore { store: store.clone(), health: health.clone() };
+        let storing =
+            worker::run(monitored.clone(), is_unread, to_store, completions.clone(), changes.clone());
         parts.spawn.spawn(&format!("shard {shard}'s store"), Box::pin(storing));
-        let tending = worker::tend(tended, parts.clock.clone(), changed);
-        parts.spawn.spawn(&format!("shard {shard}'s maintenance"), Box::pin(tending));
+        let maintaining = worker::maintain(monitored, parts.clock.clone(), changed);
+        parts.spawn.spawn(&format!("shard {shard}'s maintenance"), Box::pin(maintaining));
         let task = CopyTask::new(parts.clone(), shard, replica, actions, completions.clone());
         let published = task.published();
         parts.spawn.spawn(&format!("shard {shard}"), Box::pin(task.run(queued, completed)));

@@ -85,12 +85,12 @@ pub fn group_of(actions: &[StoreAction]) -> usize {
         matches!(action, StoreAction::Append(_) | StoreAction::Adopt(_) | StoreAction::FillRange { .. })
     };
     let mut bytes = 0;
-    let has_room = |action: &&StoreAction| {
-        let has_room = bytes < MAX_GROUP_BYTES;
+    let fits = |action: &&StoreAction| {
+        let fits = bytes < MAX_GROUP_BYTES;
         bytes += writes_of(action).iter().map(Write::size_bytes).sum::<usize>();
-        has_room
+        fits
     };
-    let sharing = actions.iter().take(MAX_GROUP).take_while(shares).take_while(has_room).count();
+    let sharing = actions.iter().take(MAX_GROUP).take_while(shares).take_while(fits).count();
     sharing.max(actions.len().min(1))
 }
 

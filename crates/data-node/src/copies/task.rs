@@ -249,7 +249,7 @@ impl CopyTask {
     fn require(&mut self, checkpoint: Option<Position>, done: oneshot::Sender<()>) {
         match checkpoint {
             Some(checkpoint) => self.replica.require(checkpoint),
-            None => self.replica.mark_set_back(),
+            None => self.replica.mark_rolled_back(),
         }
         self.answer(done, ());
     }

@@ -178,7 +178,7 @@ async fn disconnected_clients_request_is_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn assignments_are_acknowledged_once_they_are_in_force() {
+async fn assignments_are_acknowledged_once_applied() {
     let mut node = alone().await;
     node.install(Some(assignment(1, 1, 7, false))).await.unwrap();
     let (shard, status) = node.copies.statuses().pop().unwrap();
@@ -254,7 +254,7 @@ impl Spawn for NothingIsStored {
 async fn requests_fail_if_store_task_has_exited() {
     let mut node = Node::start(1, &Net::default(), Arc::new(NothingIsStored)).await;
     let installed = node.install(Some(assignment(1, 1, 1, true))).await;
-    assert!(installed.unwrap_err().0.contains("ended"));
+    assert!(installed.unwrap_err().0.contains("exited"));
     assert_eq!(node.write("k", None).await, Outcome::Unavailable);
 }
 

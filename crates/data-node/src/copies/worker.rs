@@ -21,12 +21,12 @@ const MAX_TAKEN: usize = 256;
 const IDLE: Duration = Duration::from_millis(500);
 
 /// What the two tasks share.
-pub(super) struct Tended<S> {
+pub(super) struct MonitoredStore<S> {
     pub(super) store: Arc<S>,
     pub(super) health: Arc<Health>,
 }
 
-impl<S> Clone for Tended<S> {
+impl<S> Clone for MonitoredStore<S> {
     fn clone(&self) -> Self {
         Self { store: self.store.clone(), health: self.health.clone() }
     }
@@ -46,7 +46,7 @@ impl Waiting {
     }
 
     /// Removes the actions before the last deletion, which makes them obsolete. The deletion can then run first and free space.
-    fn take_moot(&mut self) -> Vec<OpId> {
+    fn take_obsolete(&mut self) -> Vec<OpId> {
         let last = self.actions.iter().rposition(|action| *action == StoreAction::Delete).unwrap_or(0);
         self.actions.drain(..last);
         self.ops.drain(..last).collect()
@@ -55,7 +55,7 @@ impl Waiting {
 
 /// Executes actions until the copy's task has exited. The replica bounds their number: its window, one fill, one hand-over.
 pub(super) async fn run<S: CopyStore>(
-    Tended { store, health }: Tended<S>,
+    MonitoredStore { store, health }: MonitoredStore<S>,
     is_unread: bool,
     mut actions: mpsc::UnboundedReceiver<(OpId, StoreAction)>,
     done: mpsc::UnboundedSender<Input>,
@@ -79,12 +79,12 @@ pub(super) async fn run<S: CopyStore>(
         waiting.actions = left;
         if results.is_empty() {
             health.set_stuck(store.failing());
-            let mut moot = waiting.take_moot();
+            let mut moot = waiting.take_obsolete();
             if moot.is_empty() {
                 if !wait_to_retry(&mut actions, &mut waiting, waits.next()).await {
                     return;
                 }
-                moot = waiting.take_moot();
+                moot = waiting.take_obsolete();
             }
             for op in moot {
                 if done.send(Input::Stored(op, StoreResult::Done)).is_err() {
@@ -118,9 +118,9 @@ async fn wait_to_retry(
             () = &mut until => return true,
             taken = actions.recv() => {
                 let Some(action) = taken else { return false };
-                let makes_room = action.1 == StoreAction::Delete;
+                let frees_space = action.1 == StoreAction::Delete;
                 waiting.add(action);
-                if makes_room {
+                if frees_space {
                     return true;
                 }
             }
@@ -153,8 +153,8 @@ async fn open<S: CopyStore>(store: &S, health: &Health, done: &mpsc::UnboundedSe
 
 /// Runs the store's maintenance concurrently with actions: after some were executed, and while the copy is idle. Maintenance runs
 /// at most half of the time, since actions need the disk and CPU too.
-pub(super) async fn tend<S: CopyStore>(
-    Tended { store, health }: Tended<S>,
+pub(super) async fn maintain<S: CopyStore>(
+    MonitoredStore { store, health }: MonitoredStore<S>,
     clock: Arc<dyn Clock>,
     mut changes: watch::Receiver<()>,
 ) {

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::{Duration, Instant};
 
 use super::shard::{Shard, Start};
-use super::work::{DutyResult, Kind, Work};
+use super::work::{Kind, TaskResult, Work};
 use super::{Duty, DutyError, Progress, ShardHandler, Standing, reports};
 use crate::agent::{LeaseWatch, Reporter};
 use crate::copies::Spawn;
@@ -71,8 +71,8 @@ pub struct HandlerHost {
     /// Locked while assignments are installed.
     pub(super) installing: tokio::sync::Mutex<()>,
     pub(super) state: Mutex<State>,
-    duties: Semaphore,
-    long_duties: Semaphore,
+    tasks: Semaphore,
+    long_tasks: Semaphore,
     /// The handler has listed copies, so an empty list from it means that it holds none.
     pub(super) lists_copies: AtomicBool,
     /// The highest generation that this process has seen, for handlers that don't store it.
@@ -119,8 +119,8 @@ impl HandlerHost {
             reporter,
             installing: tokio::sync::Mutex::default(),
             state: Mutex::default(),
-            duties: Semaphore::new(options.max_duties.max(1)),
-            long_duties: Semaphore::new(options.max_long_duties.max(1)),
+            tasks: Semaphore::new(options.max_duties.max(1)),
+            long_tasks: Semaphore::new(options.max_long_duties.max(1)),
             lists_copies: AtomicBool::new(false),
             generation: AtomicU64::new(0),
             ended: Notify::new(),
@@ -228,7 +228,7 @@ impl HandlerHost {
     fn run(&self, id: ShardId, incarnation: Incarnation, start: Start) {
         // The caller holds the host, so it is alive.
         let Some(host) = self.this.upgrade() else { return };
-        let Start { id: duty_id, kind, assignment, cancel, progress } = start;
+        let Start { id: task_id, kind, assignment, cancel, progress } = start;
         let what = format!("shard {id}: {kind:?}");
         let duty = Duty { assignment, incarnation, lease: self.lease.clone(), cancel };
         let future = async move {
@@ -238,7 +238,7 @@ impl HandlerHost {
             }
             let now = Instant::now();
             if let Some(shard) = host.state().shards.get_mut(&id) {
-                shard.finish(duty_id, result, now, &host.options);
+                shard.finish(task_id, result, now, &host.options);
             }
             host.ended.notify_waiters();
             host.reconcile(id);
@@ -247,7 +247,7 @@ impl HandlerHost {
     }
 
     /// Runs a task once it has its permits. Returns `None` if it was cancelled before that.
-    async fn carry_out(&self, kind: Kind, duty: &Duty, progress: &Progress) -> Option<DutyResult> {
+    async fn carry_out(&self, kind: Kind, duty: &Duty, progress: &Progress) -> Option<TaskResult> {
         let _permits = tokio::select! {
             biased;
             () = duty.cancel.cancelled() => return None,
@@ -261,11 +261,11 @@ impl HandlerHost {
     /// waits.
     async fn permits(&self, kind: Kind) -> (Option<SemaphorePermit<'_>>, Option<SemaphorePermit<'_>>) {
         // The semaphores are never closed.
-        let long = if kind.is_long() { self.long_duties.acquire().await.ok() } else { None };
-        (long, self.duties.acquire().await.ok())
+        let long = if kind.is_long() { self.long_tasks.acquire().await.ok() } else { None };
+        (long, self.tasks.acquire().await.ok())
     }
 
-    async fn call(&self, kind: Kind, duty: &Duty, progress: &Progress) -> DutyResult {
+    async fn call(&self, kind: Kind, duty: &Duty, progress: &Progress) -> TaskResult {
         let handler = &self.handler;
         match kind {
             Kind::Found => return handler.found(duty).await,

@@ -24,7 +24,11 @@ impl HandlerHost {
     ///
     /// If the handler has a temporary disk fault, the assignment is retried later ([`HandlerHost::retry_refused`]), and other
     /// shards don't wait for it. The shard is not served in the meantime.
-    async fn put_in_force(&self, assignment: Arc<Assignment>, mut backoff: Backoff) -> Result<(), HostError> {
+    async fn install_shard(
+        &self,
+        assignment: Arc<Assignment>,
+        mut backoff: Backoff,
+    ) -> Result<(), HostError> {
         let (id, now) = (assignment.shard, Instant::now());
         {
             let mut state = self.state();
@@ -67,7 +71,7 @@ impl HandlerHost {
         let _installing = self.installing.lock().await;
         for (assignment, backoff) in take_due() {
             let shard = assignment.shard;
-            match self.put_in_force(assignment.clone(), backoff.clone()).await {
+            match self.install_shard(assignment.clone(), backoff.clone()).await {
                 Ok(()) => self.lease.renew_soon(),
                 Err(error) => {
                     // This is not a temporary disk fault. Log it, and retry at the maximum interval.
@@ -82,7 +86,7 @@ impl HandlerHost {
         }
     }
 
-    async fn take_out_of_force(&self, id: ShardId) -> Result<(), HostError> {
+    async fn uninstall_shard(&self, id: ShardId) -> Result<(), HostError> {
         let now = Instant::now();
         if let Some(shard) = self.state().shards.get_mut(&id) {
             shard.suspend(None, now);
@@ -106,8 +110,8 @@ impl HandlerHost {
             state.shards.values().filter_map(|shard| shard.in_force.clone()).collect()
         };
         let has_copy = |assignment: &&Arc<Assignment>| {
-            let has_seat = matches!(assignment.role, Role::Primary | Role::Replica);
-            has_seat && !assignment.founding && assignment.in_sync.contains(&self.node)
+            let needs_copy = matches!(assignment.role, Role::Primary | Role::Replica);
+            needs_copy && !assignment.founding && assignment.in_sync.contains(&self.node)
         };
         // Called without the lock, since it is the handler's code.
         let is_there = |assignment: &&Arc<Assignment>| !self.handler.standing(assignment).lost;
@@ -166,10 +170,10 @@ impl ShardHost for HandlerHost {
         let changed = update.changed.iter().filter_map(|id| update.all.get(id)).cloned();
         let changed: Vec<Arc<Assignment>> = changed.map(Arc::new).collect();
         let at_once = self.options.max_installs.max(1);
-        let taken = futures::stream::iter(left.into_iter().map(|id| self.take_out_of_force(id)));
+        let taken = futures::stream::iter(left.into_iter().map(|id| self.uninstall_shard(id)));
         taken.buffer_unordered(at_once).try_collect::<()>().await?;
         let backoff = || Backoff::new(self.options.retry_ms, self.options.max_retry_ms);
-        let put = changed.into_iter().map(|assignment| self.put_in_force(assignment, backoff()));
+        let put = changed.into_iter().map(|assignment| self.install_shard(assignment, backoff()));
         let put = futures::stream::iter(put);
         put.buffer_unordered(at_once).try_collect::<()>().await
     }

@@ -87,9 +87,9 @@ impl Reports {
     ) -> Vec<(Topic, Report)> {
         let mut current = Vec::new();
         let report = || Report::new(assignment.shard, assignment.epoch);
-        let seated =
+        let needs_copy =
             matches!(assignment.role, Role::Primary | Role::Replica) || assignment.in_sync.contains(node);
-        if standing.lost && seated && assignment.role != Role::Retiring {
+        if standing.lost && needs_copy && assignment.role != Role::Retiring {
             current.push((Topic::Lost, Report { lost: true, ..report() }));
         }
         if finished.is_some_and(|finished| finished.work.kind == Kind::Delete && finished.result.is_ok()) {

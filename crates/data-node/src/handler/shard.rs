@@ -9,7 +9,7 @@ use tokio::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::reports::{Reports, Topic};
-use super::work::{DutyResult, Finished, Kind, Work};
+use super::work::{Finished, Kind, TaskResult, Work};
 use super::{DutyError, HandlerOptions, Progress, Standing};
 use crate::copies::Failing;
 
@@ -87,7 +87,7 @@ impl Shard {
     pub(super) fn finish(
         &mut self,
         id: u64,
-        result: Option<DutyResult>,
+        result: Option<TaskResult>,
         now: Instant,
         options: &HandlerOptions,
     ) {
@@ -147,10 +147,10 @@ impl Shard {
         self.reports.current(node, assignment, finished, progress, standing)
     }
 
-    /// Whether a task is still running `patience` after its cancellation. Returns true once per task, so that it is logged once.
-    pub(super) fn becomes_overdue(&mut self, now: Instant, patience: Duration) -> bool {
+    /// Whether a task is still running `timeout` after its cancellation. Returns true once per task, so that it is logged once.
+    pub(super) fn becomes_overdue(&mut self, now: Instant, timeout: Duration) -> bool {
         let is_late = |running: &&mut Running| {
-            !running.is_overdue && running.cancelled_at.is_some_and(|since| now >= since + patience)
+            !running.is_overdue && running.cancelled_at.is_some_and(|since| now >= since + timeout)
         };
         self.running.as_mut().filter(is_late).map(|running| running.is_overdue = true).is_some()
     }

@@ -51,7 +51,7 @@ async fn each_role_and_phase_maps_to_call_and_report() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn founding_retiring_and_admitting_have_reports_of_their_own() {
+async fn initializing_retiring_and_admitting_have_their_own_reports() {
     let mut rig = Rig::new();
     rig.install(&[Assignment { founding: true, ..assigned(Role::Replica) }]).await;
     rig.passes(100).await;
@@ -270,7 +270,7 @@ async fn new_session_restarts_tasks_and_unassigns_old_shards() {
     assert_eq!((rig.handler.count("session_ended"), rig.handler.count("copy 0 ends")), (1, 1));
     assert_eq!(rig.reports(), [], "nothing is said between sessions");
     rig.host.begin(Incarnation(12)).await;
-    rig.install_anew(&[other]).await;
+    rig.install_in_new_session(&[other]).await;
     let (incarnation, _, report) = rig.report().await;
     assert_eq!((incarnation, report.done), (Incarnation(12), true));
     assert_eq!((rig.handler.count("create 1"), rig.handler.count("unassigned 0")), (2, 1));
@@ -284,7 +284,7 @@ async fn no_task_starts_before_assignment_is_installed() {
     assert!(rig.try_install(from_ref(&copying)).await.is_err());
     rig.passes(5_000).await;
     assert_eq!(rig.handler.count("copy 0"), 0);
-    rig.install_anew(&[copying]).await;
+    rig.install_in_new_session(&[copying]).await;
     assert!(rig.report().await.2.done);
 }
 

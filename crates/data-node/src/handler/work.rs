@@ -92,10 +92,10 @@ impl Work {
 }
 
 /// The result of a task. Initialization (`Found`) returns the nodes that have a copy. Every other task returns an empty list.
-pub(super) type DutyResult = Result<Vec<NodeId>, DutyError>;
+pub(super) type TaskResult = Result<Vec<NodeId>, DutyError>;
 
 /// A task that ran to completion.
 pub(super) struct Finished {
     pub(super) work: Work,
-    pub(super) result: DutyResult,
+    pub(super) result: TaskResult,
 }

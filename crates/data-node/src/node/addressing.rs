@@ -48,14 +48,14 @@ struct Named {
 
 /// The part of a call's path that names its cluster and its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum Prefix {
     /// The path names both.
     Named(String),
     /// The path names neither: for older builds, and before this node knows its cluster.
     Plain,
 }
 
-impl fmt::Display for Way {
+impl fmt::Display for Prefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Named(prefix) => f.write_str(prefix),
@@ -69,7 +69,7 @@ impl Addressing {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn belong_to(&self, cluster_id: &str) {
+    pub(super) fn set_cluster(&self, cluster_id: &str) {
         let mut state = self.state();
         if state.cluster.as_deref() != Some(cluster_id) {
             *state = State { cluster: Some(cluster_id.into()), ..State::default() };
@@ -81,13 +81,13 @@ impl Addressing {
         self.state().cluster.clone()
     }
 
-    /// Returns the addressing to use for `node`.
-    pub(super) fn way_to(&self, node: &NodeId, addr: &str) -> Way {
+    /// Returns the path prefix to use for `node`.
+    pub(super) fn prefix_for(&self, node: &NodeId, addr: &str) -> Prefix {
         let state = self.state();
         let is_older = state.older.get(addr).is_some_and(|since| since.elapsed() < OLDER_FOR);
         match &state.cluster {
-            Some(cluster) if !is_older => Way::Named(format!("at/{cluster}/{node}/")),
-            Some(_) | None => Way::Plain,
+            Some(cluster) if !is_older => Prefix::Named(format!("at/{cluster}/{node}/")),
+            Some(_) | None => Prefix::Plain,
         }
     }
 
@@ -99,7 +99,7 @@ impl Addressing {
         addr: &str,
         look_up: impl Future<Output = Option<Node>>,
     ) -> bool {
-        if self.way_to(node, addr) == Way::Plain {
+        if self.prefix_for(node, addr) == Prefix::Plain {
             // A concurrent call has already determined this.
             return true;
         }
@@ -144,7 +144,7 @@ mod tests {
 
     fn of_cluster() -> (Addressing, NodeId) {
         let own = Addressing::default();
-        own.belong_to("c1");
+        own.set_cluster("c1");
         (own, NodeId::new("d1").unwrap())
     }
 
@@ -159,14 +159,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_older_node_gets_plain_calls_for_a_while() {
         let (own, d1) = of_cluster();
-        assert_eq!(Addressing::default().way_to(&d1, "a:1"), Way::Plain, "the own cluster is not known");
-        assert_eq!(own.way_to(&d1, "a:1").to_string(), "at/c1/d1/");
+        assert_eq!(
+            Addressing::default().prefix_for(&d1, "a:1"),
+            Prefix::Plain,
+            "the own cluster is not known"
+        );
+        assert_eq!(own.prefix_for(&d1, "a:1").to_string(), "at/c1/d1/");
         for _ in 0..2 {
             assert!(own.is_older(&d1, "a:1", pending()).await);
-            assert_eq!(own.way_to(&d1, "a:1"), Way::Plain);
+            assert_eq!(own.prefix_for(&d1, "a:1"), Prefix::Plain);
         }
         tokio::time::advance(OLDER_FOR).await;
-        assert_eq!(own.way_to(&d1, "a:1").to_string(), "at/c1/d1/", "it may have been upgraded");
+        assert_eq!(own.prefix_for(&d1, "a:1").to_string(), "at/c1/d1/", "it may have been upgraded");
     }
 
     #[tokio::test(start_paused = true)]
@@ -177,7 +181,7 @@ mod tests {
         assert!(!own.is_older(&d1, "a:1", pending()).await, "look-ups are rate-limited");
         tokio::time::advance(LOOK_UP_EVERY).await;
         assert!(own.is_older(&d1, "a:1", ready(row("a:1", "alive", 8))).await);
-        assert_eq!(own.way_to(&d1, "a:1"), Way::Plain);
+        assert_eq!(own.prefix_for(&d1, "a:1"), Prefix::Plain);
         tokio::time::advance(OLDER_FOR).await;
         assert!(!own.is_older(&d1, "a:1", ready(row("a:1", "down", 9))).await, "it has died since");
     }
@@ -189,7 +193,7 @@ mod tests {
         for row in [row("a:1", "alive", 3), row("a:1", "down", 9), row("b:1", "alive", 9), None] {
             tokio::time::advance(OLDER_FOR).await;
             assert!(!own.is_older(&d1, "a:1", ready(row)).await);
-            assert_ne!(own.way_to(&d1, "a:1"), Way::Plain);
+            assert_ne!(own.prefix_for(&d1, "a:1"), Prefix::Plain);
         }
     }
 }

@@ -50,16 +50,16 @@ impl<S: ShardStore> DataNode<S> {
         let proof = Peer::proof(&head.headers, &head.extensions);
         let revision =
             || self.inner.security.as_ref().map(|security| security.credentials().roster().revision);
-        let judged_by = revision();
+        let authorized_at = revision();
         if let Err(denied) = self.admit(&proof, need).await {
             limits::discard(body, 0).await;
             return Err(denied.into());
         }
         let Inner { gateway, host, .. } = &*self.inner;
         let length = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-        let body = limits::receive(&gateway.limits.rooms, head.uri.path(), length, body).await?;
+        let body = limits::receive(&gateway.limits.budgets, head.uri.path(), length, body).await?;
         // The token may have been revoked while the body arrived.
-        if revision() != judged_by {
+        if revision() != authorized_at {
             self.admit(&proof, need).await?;
         }
         self.check_addressee(&head.headers)?;
@@ -67,8 +67,8 @@ impl<S: ShardStore> DataNode<S> {
         Ok(body)
     }
 
-    /// Decodes a client's JSON body to plain UTF-8, as [`decode_json_body`](ruvector_cluster_protocol::decode_json_body) does, within the node's limits.
-    /// Keep the result until you have responded.
+    /// Decodes a client's JSON body to plain UTF-8, as [`decode_json_body`](ruvector_cluster_protocol::decode_json_body) does,
+    /// within the node's limits. Keep the result until you have responded.
     ///
     /// # Errors
     /// [`RequestError::Undecodable`] and [`RequestError::Overloaded`].
@@ -77,7 +77,7 @@ impl<S: ShardStore> DataNode<S> {
         headers: &HeaderMap,
         body: ReceivedBody,
     ) -> Result<ReceivedBody, RequestError> {
-        limits::decode_json(&self.inner.gateway.limits.rooms, headers, body).await
+        limits::decode_json(&self.inner.gateway.limits.budgets, headers, body).await
     }
 
     /// Handles another data node's `POST` under [`PEER_PATH`].
@@ -98,7 +98,7 @@ impl<S: ShardStore> DataNode<S> {
         let (gateway, answering) = (&self.inner.gateway, self.inner.answer(sender.as_ref(), path, body));
         match gateway.limits.answer(path) {
             Ok(None) => answering.await,
-            Ok(Some(_place)) => gateway.run_answer(answering).await,
+            Ok(Some(_permit)) => gateway.run_answer(answering).await,
             Err(refused) => refused.response(),
         }
     }

@@ -53,8 +53,8 @@ pub(super) struct Base {
     #[serde(default)]
     pub(super) fresh: Vec<Write>,
     /// Keys whose row in the database is to be deleted, if it has one.
-    #[serde(default)]
-    pub(super) doomed: Vec<Key>,
+    #[serde(default, rename = "doomed")]
+    pub(super) pending_deletes: Vec<Key>,
 }
 
 /// Where a key's value is stored.
@@ -105,7 +105,7 @@ pub(super) struct Content {
     /// The keys in `fresh` whose current value the database has rejected.
     refused: BTreeSet<Key>,
     /// Deleted keys whose row is still in the database.
-    doomed: BTreeSet<Key>,
+    pending_deletes: BTreeSet<Key>,
     bytes: u64,
     vectors: u64,
 }
@@ -120,7 +120,7 @@ impl Content {
             let entry = Entry { position, held: Held::InDatabase, in_rows: true, bytes };
             content.insert(key, entry);
         }
-        for key in base.doomed {
+        for key in base.pending_deletes {
             content.remove(&key);
         }
         for (key, position) in base.tombstones {
@@ -143,7 +143,7 @@ impl Content {
             tail: self.state.tail.clone(),
             tombstones: dead.map(|(key, entry)| (key.clone(), entry.position)).collect(),
             fresh: self.fresh(usize::MAX).into_iter().map(write).collect(),
-            doomed: self.doomed(usize::MAX),
+            pending_deletes: self.pending_deletes(usize::MAX),
         }
     }
 
@@ -207,8 +207,8 @@ impl Content {
         match value {
             Some(value) => {
                 let bytes = (key.len() + value.len()) as u64;
-                let was_doomed = self.doomed.remove(&key);
-                let in_rows = was_doomed || self.entries.get(&key).is_some_and(|entry| entry.in_rows);
+                let was_deleted = self.pending_deletes.remove(&key);
+                let in_rows = was_deleted || self.entries.get(&key).is_some_and(|entry| entry.in_rows);
                 self.insert(key.clone(), Entry { position, held: Held::Fresh(value), in_rows, bytes });
                 self.refused.remove(&key);
                 self.fresh.insert(key);
@@ -237,7 +237,7 @@ impl Content {
             self.fresh.remove(key);
             self.refused.remove(key);
             if old.in_rows {
-                self.doomed.insert(key.clone());
+                self.pending_deletes.insert(key.clone());
             }
         }
     }
@@ -331,28 +331,28 @@ impl Content {
     }
 
     /// Returns the bytes of unflushed keys and values.
-    pub(super) fn lacking_bytes(&self) -> u64 {
+    pub(super) fn unflushed_bytes(&self) -> u64 {
         self.fresh.iter().filter_map(|key| self.entries.get(key)).map(|entry| entry.bytes).sum()
     }
 
     /// Returns up to `limit` keys whose row must still be deleted from the database.
-    pub(super) fn doomed(&self, limit: usize) -> Vec<Key> {
-        self.doomed.iter().take(limit).cloned().collect()
+    pub(super) fn pending_deletes(&self, limit: usize) -> Vec<Key> {
+        self.pending_deletes.iter().take(limit).cloned().collect()
     }
 
     /// Returns the number of deleted keys whose row is still in the database.
-    pub(super) fn doomed_count(&self) -> u64 {
-        self.doomed.len() as u64
+    pub(super) fn pending_delete_count(&self) -> u64 {
+        self.pending_deletes.len() as u64
     }
 
     /// Returns the deleted keys whose row is still in the database, excluding `others`.
-    pub(super) fn doomed_besides(&self, others: Vec<Key>) -> BTreeSet<Key> {
-        self.doomed.difference(&BTreeSet::from_iter(others)).cloned().collect()
+    pub(super) fn pending_deletes_except(&self, others: Vec<Key>) -> BTreeSet<Key> {
+        self.pending_deletes.difference(&BTreeSet::from_iter(others)).cloned().collect()
     }
 
     /// Replaces the pending deletes, for a new database that has rows for only these deleted keys.
-    pub(super) fn set_doomed(&mut self, doomed: BTreeSet<Key>) {
-        self.doomed = doomed;
+    pub(super) fn set_pending_deletes(&mut self, pending_deletes: BTreeSet<Key>) {
+        self.pending_deletes = pending_deletes;
     }
 
     /// Returns the keys whose value is in the database, with their stamps.
@@ -365,13 +365,13 @@ impl Content {
     /// them the database has applied. A key that changes in the meantime stays pending for the next flush.
     pub(super) fn begin_flush(&mut self, rows: usize, keys: usize) -> (Vec<Row>, Vec<Key>) {
         let fresh = self.rows_of(self.fresh.difference(&self.refused), rows);
-        let doomed = self.doomed(keys);
+        let pending_deletes = self.pending_deletes(keys);
         for row in &fresh {
             if let Some(entry) = self.entries.get_mut(&row.key) {
                 entry.in_rows = true;
             }
         }
-        (fresh, doomed)
+        (fresh, pending_deletes)
     }
 
     /// Completes a flush that wrote `rows` and deleted `keys`.
@@ -387,7 +387,7 @@ impl Content {
             }
         }
         for key in keys {
-            self.doomed.remove(key);
+            self.pending_deletes.remove(key);
         }
     }
 
@@ -402,13 +402,13 @@ impl Content {
     }
 
     /// Returns the number of unflushed rows, excluding rejected ones.
-    pub(super) fn lacking(&self) -> usize {
+    pub(super) fn unflushed_rows(&self) -> usize {
         self.fresh.len() - self.refused.len()
     }
 
     /// Returns the number of changes that can be flushed.
     pub(super) fn unflushed(&self) -> usize {
-        self.lacking() + self.doomed.len()
+        self.unflushed_rows() + self.pending_deletes.len()
     }
 
     /// Returns the bytes of keys and values.

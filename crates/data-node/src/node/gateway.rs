@@ -21,11 +21,11 @@ use crate::copies::Outcome;
 use crate::replica::{Key, Value};
 use tokio::time::{Instant, timeout_at};
 
-use super::directory::{self, NodeCopies};
-use super::doors::Doors;
 use super::limits::{self, Limits, StoreThreads};
+use super::node_store::{self, NodeCopies};
 use super::peers::{Peers, ReadCall};
 use super::request_error::{GatewayError, RequestError};
+use super::shutdown::ServerState;
 use super::store::ShardStore;
 
 /// The maximum size of a value with its key, in bytes. It must reach every copy within the 1 s after which a primary drops an
@@ -51,7 +51,7 @@ pub(super) struct Gateway<S: ShardStore> {
     copies: Arc<NodeCopies<S>>,
     peers: Peers,
     threads: StoreThreads,
-    doors: Doors,
+    server_state: ServerState,
     pub(super) limits: Limits,
 }
 
@@ -95,7 +95,7 @@ impl Target {
 /// The attempts of one request, and its deadline.
 #[derive(Clone)]
 struct Attempts {
-    doors: Doors,
+    server_state: ServerState,
     deadline: Instant,
     /// The revision of the map that the last attempt was routed by.
     seen: Option<Revision>,
@@ -108,9 +108,9 @@ struct Attempts {
 }
 
 impl Attempts {
-    fn new(doors: &Doors) -> Self {
+    fn new(server_state: &ServerState) -> Self {
         Self {
-            doors: doors.clone(),
+            server_state: server_state.clone(),
             deadline: Instant::now() + Duration::from_millis(HOLD_MS),
             seen: None,
             hint: None,
@@ -128,7 +128,7 @@ impl Attempts {
     }
 
     fn is_over(&self) -> bool {
-        Instant::now() >= self.deadline || (self.has_failed && self.doors.is_closing_for_good())
+        Instant::now() >= self.deadline || (self.has_failed && self.server_state.is_past_grace_period())
     }
 }
 
@@ -142,11 +142,11 @@ impl<S: ShardStore> Gateway<S> {
         router: Router,
         copies: Arc<NodeCopies<S>>,
         peers: Peers,
-        doors: Doors,
+        server_state: ServerState,
     ) -> io::Result<Self> {
         let cores = limits::cores();
         let (threads, limits) = (StoreThreads::start(cores)?, Limits::new(cores));
-        Ok(Self { node, router, copies, peers, threads, doors, limits })
+        Ok(Self { node, router, copies, peers, threads, server_state, limits })
     }
 
     /// Reads `key` at its shard's primary. Returns the epoch of the read, and the value.
@@ -158,15 +158,15 @@ impl<S: ShardStore> Gateway<S> {
         key: &Key,
         epoch: Option<Epoch>,
     ) -> Result<(Epoch, Option<Value>), RequestError> {
-        let _place = self.limits.reads.take()?;
-        let mut attempts = Attempts::new(&self.doors);
+        let _permit = self.limits.reads.take()?;
+        let mut attempts = Attempts::new(&self.server_state);
         let shard = ruvector_cluster_protocol::hashing::shard_of_key(key, self.num_shards(&attempts).await?);
         while !attempts.is_over() {
             let target = self.target(shard, &mut attempts, epoch)?;
             let outcome = match &target {
                 None => Outcome::Unavailable,
                 Some(target) if target.node == self.node => {
-                    let read = directory::read(&self.copies, shard, Some(target.epoch), key.clone());
+                    let read = node_store::read(&self.copies, shard, Some(target.epoch), key.clone());
                     timeout_at(attempts.deadline, self.threads.read(read))
                         .await
                         .unwrap_or(Outcome::Unavailable)
@@ -174,7 +174,7 @@ impl<S: ShardStore> Gateway<S> {
                 Some(target) => {
                     let call = ReadCall { epoch: Some(target.epoch), key: key.clone() };
                     let read = self.peers.read(&target.node, &target.addr, shard, &call, attempts.left_ms());
-                    let read = self.while_it_leads(shard, target, Abandon::OnceSuperseded, read).await;
+                    let read = self.while_primary(shard, target, Abandon::OnceSuperseded, read).await;
                     read.and_then(Result::ok).unwrap_or(Outcome::Unavailable)
                 }
             };
@@ -193,7 +193,7 @@ impl<S: ShardStore> Gateway<S> {
     }
 
     /// Waits for `call` to `target`. Returns `None` if the call is abandoned.
-    async fn while_it_leads<T>(
+    async fn while_primary<T>(
         &self,
         shard: ShardId,
         target: &Target,
@@ -289,12 +289,12 @@ mod tests {
     /// Requests for a shard without a primary must not delay a node's shutdown by their 10 s deadline.
     #[tokio::test(start_paused = true)]
     async fn closing_node_abandons_requests_without_primary() {
-        let doors = Doors::default();
-        let mut attempts = Attempts::new(&doors);
+        let server_state = ServerState::default();
+        let mut attempts = Attempts::new(&server_state);
         attempts.has_failed = true;
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert!(!attempts.is_over(), "a failover may take longer");
-        let closing = doors.close();
+        let closing = server_state.close();
         assert!(tokio::time::timeout(Duration::from_secs(2), closing).await.is_err(), "the server runs on");
         assert!(attempts.is_over());
         attempts.has_failed = false;

@@ -7,10 +7,10 @@ use ruvector_cluster_protocol::ids::Incarnation;
 use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, Report, ReportResult, Trouble};
 
 use super::dir::DataDir;
-use super::directory::NodeCopies;
-use super::doors::{self, Doors};
+use super::node_store::NodeCopies;
 use super::peers::Peers;
-use super::reach::Reached;
+use super::reachability::Reachability;
+use super::shutdown::{self, ServerState};
 use super::store::ShardStore;
 use crate::agent::{AssignmentUpdate, HostError, ShardHost};
 
@@ -19,8 +19,8 @@ pub(super) struct NodeHost<S: ShardStore> {
     pub(super) copies: Arc<NodeCopies<S>>,
     pub(super) dir: Arc<DataDir>,
     pub(super) peers: Peers,
-    pub(super) reached: Reached,
-    pub(super) doors: Doors,
+    pub(super) reachability: Reachability,
+    pub(super) server_state: ServerState,
 }
 
 #[async_trait]
@@ -39,16 +39,16 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
 
     async fn save_cluster_id(&self, cluster_id: &str) -> Result<(), HostError> {
         self.copies.save_cluster_id(cluster_id).await?;
-        self.peers.belong_to(cluster_id);
+        self.peers.set_cluster(cluster_id);
         Ok(())
     }
 
     /// If no other node can take over, this node serves requests for as long as its server runs.
     async fn finish(&self, is_followed: bool) {
         if is_followed {
-            doors::finish(self.copies.finish(is_followed)).await;
+            shutdown::finish(self.copies.finish(is_followed)).await;
         } else {
-            self.doors.close().await;
+            self.server_state.close().await;
         }
     }
 
@@ -86,7 +86,7 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
 
     fn trouble(&self) -> Trouble {
         let mut trouble = self.copies.trouble();
-        trouble.unreachable = self.reached.unreachable();
+        trouble.unreachable = self.reachability.unreachable();
         trouble
     }
 

@@ -4,7 +4,7 @@
 //! clients. A request over a limit is rejected before it has any effect. Replication messages have only a separate byte limit, so
 //! replication never waits for clients. Client reads and searches run on dedicated threads ([`threads`]).
 //!
-//! Invariant: a request that holds a permit (`Place`) never waits for a permit of the same kind at another node. A search holds
+//! Invariant: a request that holds a permit never waits for a permit of the same kind at another node. A search holds
 //! one of its node's search permits, and waits for store threads, locally and on other nodes. A request that holds a store thread
 //! waits only for the store.
 
@@ -20,15 +20,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::PEER_PATH;
 use super::request_error::RequestError;
+use bodies::Budgets;
 pub use bodies::ReceivedBody;
-use bodies::Rooms;
 pub(super) use bodies::{decode_json, discard, receive};
+pub(super) use open_files::check_spare_descriptors;
 pub use open_files::raise_open_files;
-pub(super) use open_files::room_for_a_copy;
 pub(super) use threads::StoreThreads;
 
 /// How long a request waits for a permit before it is rejected. Clients should retry after the same time.
-pub(super) const TURN_WAIT: Duration = Duration::from_secs(1);
+pub(super) const PERMIT_WAIT: Duration = Duration::from_secs(1);
 /// Running searches per core. While one waits for other nodes, another can run.
 const SEARCHES_PER_CORE: usize = 2;
 /// Running or queued searches per core.
@@ -41,16 +41,16 @@ const HELD_REQUESTS: usize = 4_096;
 const HELD_KEYS: u32 = 32_768;
 
 /// A permit for one kind of request, released on drop.
-pub(super) type Place = OwnedSemaphorePermit;
+pub(super) type Permit = OwnedSemaphorePermit;
 
 /// A bounded pool of permits for one kind of request.
 #[derive(Clone)]
-pub(super) struct Places {
+pub(super) struct Permits {
     free: Arc<Semaphore>,
     what: &'static str,
 }
 
-impl Places {
+impl Permits {
     fn new(count: usize, what: &'static str) -> Self {
         Self { free: Arc::new(Semaphore::new(count)), what }
     }
@@ -59,7 +59,7 @@ impl Places {
     ///
     /// # Errors
     /// [`RequestError::Overloaded`] if all are taken.
-    pub(super) fn take(&self) -> Result<Place, RequestError> {
+    pub(super) fn take(&self) -> Result<Permit, RequestError> {
         self.free.clone().try_acquire_owned().map_err(|_| RequestError::Overloaded(self.what))
     }
 
@@ -67,7 +67,7 @@ impl Places {
     ///
     /// # Errors
     /// [`RequestError::Overloaded`] if fewer are free.
-    pub(super) fn take_for(&self, keys: usize) -> Result<Place, RequestError> {
+    pub(super) fn take_for(&self, keys: usize) -> Result<Permit, RequestError> {
         let count = u32::try_from(keys).unwrap_or(HELD_KEYS).min(HELD_KEYS);
         self.free.clone().try_acquire_many_owned(count).map_err(|_| RequestError::Overloaded(self.what))
     }
@@ -75,38 +75,38 @@ impl Places {
     /// Waits for a permit, in FIFO order.
     ///
     /// # Errors
-    /// [`RequestError::Overloaded`] if none is free within [`TURN_WAIT`].
-    pub(super) async fn take_soon(&self) -> Result<Place, RequestError> {
-        let free = tokio::time::timeout(TURN_WAIT, self.free.clone().acquire_owned()).await;
+    /// [`RequestError::Overloaded`] if none is free within [`PERMIT_WAIT`].
+    pub(super) async fn take_waiting(&self) -> Result<Permit, RequestError> {
+        let free = tokio::time::timeout(PERMIT_WAIT, self.free.clone().acquire_owned()).await;
         free.ok().and_then(Result::ok).ok_or(RequestError::Overloaded(self.what))
     }
 }
 
 /// All limits of a node.
 pub(super) struct Limits {
-    pub(super) searches: Places,
+    pub(super) searches: Permits,
     /// Held while shards are being searched, but not while the search waits for a primary.
-    pub(super) search_turns: Places,
-    pub(super) reads: Places,
-    pub(super) writes: Places,
+    pub(super) running_searches: Permits,
+    pub(super) reads: Permits,
+    pub(super) writes: Permits,
     /// One permit for each key being written.
-    pub(super) keys: Places,
+    pub(super) keys: Permits,
     /// Requests that other nodes forward for their clients.
-    passed_on: Places,
-    pub(super) rooms: Rooms,
+    forwarded: Permits,
+    pub(super) budgets: Budgets,
 }
 
 impl Limits {
     /// Creates the limits for a machine with `cores` cores.
     pub(super) fn new(cores: usize) -> Self {
         Self {
-            searches: Places::new(HELD_SEARCHES_PER_CORE * cores, "searches"),
-            search_turns: Places::new(SEARCHES_PER_CORE * cores, "searches"),
-            reads: Places::new(HELD_REQUESTS, "reads"),
-            writes: Places::new(HELD_REQUESTS, "writes"),
-            keys: Places::new(HELD_KEYS as usize, "writes"),
-            passed_on: Places::new(HELD_REQUESTS, "forwarded requests"),
-            rooms: Rooms::default(),
+            searches: Permits::new(HELD_SEARCHES_PER_CORE * cores, "searches"),
+            running_searches: Permits::new(SEARCHES_PER_CORE * cores, "searches"),
+            reads: Permits::new(HELD_REQUESTS, "reads"),
+            writes: Permits::new(HELD_REQUESTS, "writes"),
+            keys: Permits::new(HELD_KEYS as usize, "writes"),
+            forwarded: Permits::new(HELD_REQUESTS, "forwarded requests"),
+            budgets: Budgets::default(),
         }
     }
 
@@ -114,8 +114,8 @@ impl Limits {
     ///
     /// # Errors
     /// [`RequestError::Overloaded`].
-    pub(super) fn answer(&self, path: &str) -> Result<Option<Place>, RequestError> {
-        if is_message(path) { Ok(None) } else { self.passed_on.take().map(Some) }
+    pub(super) fn answer(&self, path: &str) -> Result<Option<Permit>, RequestError> {
+        if is_message(path) { Ok(None) } else { self.forwarded.take().map(Some) }
     }
 }
 
@@ -131,7 +131,7 @@ pub(super) fn is_message(path: &str) -> bool {
 }
 
 /// Whether a request comes from another node.
-fn is_of_a_peer(path: &str) -> bool {
+fn is_from_peer(path: &str) -> bool {
     path.starts_with(PEER_PATH)
 }
 

@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::map::NodeView;
 use ruvector_cluster_protocol::metrics::{Scrape, response};
 use ruvector_cluster_protocol::wire::operator::DebugReport;
 
-use super::kept::JOURNAL_SYNCS;
+use super::journaled::JOURNAL_SYNCS;
 use super::store::ShardStore;
 use super::{DataNode, HeldCopy};
 use crate::agent::ShardHost;

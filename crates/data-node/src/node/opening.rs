@@ -11,12 +11,12 @@ use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_security::SecurityError;
 use tokio_util::sync::CancellationToken;
 
-use super::directory::Directory;
-use super::doors::Doors;
 use super::gateway::Gateway;
 use super::host::NodeHost;
+use super::node_store::Directory;
 use super::peers::Peers;
-use super::reach::{Reached, check_others};
+use super::reachability::{Reachability, check_others};
+use super::shutdown::ServerState;
 use super::{DataDir, DataNode, Inner, NodeConfig, NodeError, NodeTask, ShardStore, raise_open_files};
 use crate::agent::{Agent, AgentConfig, HostError, LeaseWatch, Outbox};
 use crate::copies::{Copies, Parts, TokioSpawn};
@@ -107,7 +107,7 @@ impl<S: ShardStore> DataNode<S> {
         let peers = peers.secured(security.as_deref().map(NodeSecurity::credentials));
         if let Some(cluster_id) = dir.cluster_id() {
             control.rebind(&cluster_id);
-            peers.belong_to(&cluster_id);
+            peers.set_cluster(&cluster_id);
         }
         let parts = Parts {
             node: config.node_id.clone(),
@@ -124,9 +124,10 @@ impl<S: ShardStore> DataNode<S> {
         peers.follow(control.clone(), router.cache().clone());
         // Use separate connections, so that replication messages never queue behind client requests.
         let for_clients = peers.with_own_connections().map_err(NodeError::Http)?;
-        let (node_id, reached, doors) = (config.node_id.clone(), Reached::default(), Doors::default());
+        let (node_id, reachability, server_state) =
+            (config.node_id.clone(), Reachability::default(), ServerState::default());
         let gateway =
-            Gateway::new(node_id.clone(), router.clone(), copies.clone(), for_clients, doors.clone());
+            Gateway::new(node_id.clone(), router.clone(), copies.clone(), for_clients, server_state.clone());
         let no_threads = |error| {
             NodeError::Copies(HostError(format!("cannot start the read and search threads: {error}")))
         };
@@ -135,8 +136,8 @@ impl<S: ShardStore> DataNode<S> {
             dir,
             copies: copies.clone(),
             peers: peers.clone(),
-            reached: reached.clone(),
-            doors: doors.clone(),
+            reachability: reachability.clone(),
+            server_state: server_state.clone(),
         });
         let (gossip, settings) = (config.gossip_config(&store_id), format!("{config:#?}"));
         let host = host_of(&format!("http://{}", config.addr)).unwrap_or_default();
@@ -145,7 +146,7 @@ impl<S: ShardStore> DataNode<S> {
             Agent::new(agent_config, control.clone(), for_agent.clone(), clock, lease.clone(), outbox)
                 .remembering_in(for_agent.dir.path());
         let reach_checks =
-            check_others(node_id.clone(), router.cache().clone(), peers.clone(), reached, lease.clone());
+            check_others(node_id.clone(), router.cache().clone(), peers.clone(), reachability, lease.clone());
         let inner = Inner {
             node_id,
             host,
@@ -160,6 +161,6 @@ impl<S: ShardStore> DataNode<S> {
             settings,
         };
         let (node, reach_checks) = (Self { inner: Arc::new(inner) }, Mutex::new(reach_checks.boxed()));
-        Ok((node.clone(), NodeTask { node, agent, doors, reach_checks, control, gossip, stop }))
+        Ok((node.clone(), NodeTask { node, agent, server_state, reach_checks, control, gossip, stop }))
     }
 }

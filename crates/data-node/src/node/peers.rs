@@ -15,8 +15,8 @@ use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, Revision, ShardId}
 use ruvector_cluster_protocol::map::MapCache;
 use ruvector_cluster_protocol::wire::{Node, NodeAddr};
 
-use super::addressing::{Addressing, Way};
-use super::moving::Moving;
+use super::addressing::{Addressing, Prefix};
+use super::idle_timeout::IdleTimeout;
 use super::peer_error::{Cause, PeerError};
 use crate::copies::{Messenger, Outcome};
 use crate::replica::Key;
@@ -192,8 +192,8 @@ impl Peers {
     }
 
     /// Sets the cluster that this node belongs to. From then on all calls name it.
-    pub(super) fn belong_to(&self, cluster_id: &str) {
-        self.addressing.belong_to(cluster_id);
+    pub(super) fn set_cluster(&self, cluster_id: &str) {
+        self.addressing.set_cluster(cluster_id);
     }
 
     /// Whether a call to `node` in `cluster_id` is addressed to this node, `own`.
@@ -265,7 +265,7 @@ impl Peers {
     ///
     /// # Errors
     /// [`PeerError`].
-    pub(super) async fn greet(&self, to: &NodeId, addr: &str, timeout_ms: u64) -> Result<(), PeerError> {
+    pub(super) async fn probe(&self, to: &NodeId, addr: &str, timeout_ms: u64) -> Result<(), PeerError> {
         match self.post::<Hello>(to, addr, "hello", &(), Timeouts::total(timeout_ms)).await {
             Ok(Hello { node, .. }) if node != *to => Err(PeerError::NotReached(Cause::Misdirected)),
             Ok(Hello { layout: Some(theirs), .. }) if *theirs != *self.layout => {
@@ -289,20 +289,20 @@ impl Peers {
         let body = serde_json::to_vec(body).map_err(|error| PeerError::NotReached(error.into()))?;
         let body = bytes::Bytes::from(body);
         let response = async {
-            let (mut way, revision) = (self.addressing.way_to(to, addr), self.map_revision());
-            let mut answer = self.send(&way, addr, path, &body, timeouts).await?;
-            if way != Way::Plain && answer.status() == StatusCode::NOT_FOUND {
+            let (mut prefix, revision) = (self.addressing.prefix_for(to, addr), self.map_revision());
+            let mut answer = self.send(&prefix, addr, path, &body, timeouts).await?;
+            if prefix != Prefix::Plain && answer.status() == StatusCode::NOT_FOUND {
                 // The call had no effect: it went to an older build, or to another server at that address.
                 if !self.addressing.is_older(to, addr, Box::pin(self.look_up(to))).await {
                     return Err(PeerError::NotReached(Cause::Misdirected));
                 }
-                way = Way::Plain;
-                answer = self.send(&way, addr, path, &body, timeouts).await?;
+                prefix = Prefix::Plain;
+                answer = self.send(&prefix, addr, path, &body, timeouts).await?;
             }
             match answer.status() {
                 StatusCode::MISDIRECTED_REQUEST => Err(PeerError::NotReached(Cause::Misdirected)),
                 status if status.is_success() => {
-                    if way != Way::Plain {
+                    if prefix != Prefix::Plain {
                         self.addressing.answered_named(to, revision);
                     }
                     Ok(answer)
@@ -313,8 +313,8 @@ impl Peers {
         let failed = |error: Cause| PeerError::NoAnswer(error);
         let answered = async {
             let answer = response.await?;
-            let moving = Moving::new(timeouts.idle_ms);
-            moving.read(answer).await.map_err(failed)
+            let idle_timeout = IdleTimeout::new(timeouts.idle_ms);
+            idle_timeout.read(answer).await.map_err(failed)
         };
         let total = tokio::time::timeout(Duration::from_millis(timeouts.total_ms), answered).await;
         let body = total.map_err(|_| failed(Cause::Idle))??;
@@ -324,20 +324,20 @@ impl Peers {
     /// Sends a call once. Returns when the response headers have arrived.
     async fn send(
         &self,
-        way: &Way,
+        prefix: &Prefix,
         addr: &str,
         path: &str,
         body: &bytes::Bytes,
         timeouts: Timeouts,
     ) -> Result<reqwest::Response, PeerError> {
-        let moving = Moving::new(timeouts.idle_ms);
+        let idle_timeout = IdleTimeout::new(timeouts.idle_ms);
         let request = self
             .http
-            .post(format!("http://{addr}/peer/v1/{way}{path}"))
+            .post(format!("http://{addr}/peer/v1/{prefix}{path}"))
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::CONTENT_LENGTH, body.len())
-            .body(moving.body(body.clone()));
-        match moving.wait_for(send(self.tls.as_ref(), request)).await {
+            .body(idle_timeout.body(body.clone()));
+        match idle_timeout.wait_for(send(self.tls.as_ref(), request)).await {
             Some(Ok(answer)) => Ok(answer),
             Some(Err(error)) if !error.may_be_delivered() => Err(PeerError::NotReached(error.into())),
             Some(Err(error)) => Err(PeerError::NoAnswer(error.into())),

@@ -7,7 +7,7 @@ use ruvector_cluster_security::Identity;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::directory;
+use super::node_store;
 use super::peers::{Hello, LayoutHash, Message, ReadCall, SearchCall, WriteCall};
 use super::store::ShardStore;
 use super::{Inner, PEER_PATH};
@@ -66,7 +66,7 @@ impl<S: ShardStore> Inner<S> {
                     }
                     "reads" => {
                         let ReadCall { epoch, key } = read(body)?;
-                        to_json(&directory::read(&self.copies, shard, epoch, key).await)
+                        to_json(&node_store::read(&self.copies, shard, epoch, key).await)
                     }
                     _ => Err(unknown()),
                 }

@@ -1,7 +1,7 @@
 //! The database of one shard, as a trait that the author of a data node implements.
 //!
 //! A database stores values by key, each with the stamp of its write, and searches them. It needs no knowledge of epochs, logs or
-//! other nodes, and no atomicity across keys. The journal in front of it ([`kept`](super::kept)) persists every write before it
+//! other nodes, and no atomicity across keys. The journal in front of it ([`Kept`](super::Kept)) persists every write before it
 //! is acknowledged, and replays the writes that the database lost in a crash.
 
 use std::collections::BTreeSet;
@@ -81,11 +81,11 @@ pub struct View<'a, S> {
 
 impl<'a, S: ShardStore> View<'a, S> {
     pub(super) fn new(store: &'a S, content: &'a RwLock<Content>) -> Self {
-        let (fresh, doomed) = {
+        let (fresh, pending_deletes) = {
             let content = read(content);
-            (content.fresh(usize::MAX), content.doomed(usize::MAX))
+            (content.fresh(usize::MAX), content.pending_deletes(usize::MAX))
         };
-        let outdated = doomed.into_iter().chain(fresh.iter().map(|row| row.key.clone())).collect();
+        let outdated = pending_deletes.into_iter().chain(fresh.iter().map(|row| row.key.clone())).collect();
         Self { store, content, outdated, fresh }
     }
 

@@ -3,9 +3,9 @@
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position};
 use ruvector_cluster_protocol::wire::{Assignment, Phase, Role};
 
+use super::assignment::CurrentAssignment;
 use super::lead::Lead;
 use super::peer::{Learned, PeerState};
-use super::seat::Seat;
 use super::store::StoreAction;
 use super::tail::TailEntry;
 use super::wire::{Alignment, Answer};
@@ -13,24 +13,25 @@ use super::{CallId, Key, OpId, Replica, Then};
 
 impl Replica {
     pub(super) fn on_assigned(&mut self, assignment: Assignment) {
-        let seat = Seat::new(assignment);
-        if self.seat.as_ref().is_some_and(|held| held.epoch > seat.epoch) {
+        let assignment = CurrentAssignment::new(assignment);
+        if self.assignment.as_ref().is_some_and(|held| held.epoch > assignment.epoch) {
             return;
         }
-        let same_epoch = self.seat.as_ref().is_some_and(|held| held.epoch == seat.epoch);
-        let (epoch, role, founding) = (seat.epoch, seat.role, seat.founding);
-        let in_sync = seat.in_sync.contains(&self.node);
-        let prepares = seat.migration_to(&self.node, &[Phase::Preparing]).is_some();
-        self.frozen_until_ms = match (seat.hand_over_from(&self.node), self.frozen_until_ms) {
+        let same_epoch = self.assignment.as_ref().is_some_and(|held| held.epoch == assignment.epoch);
+        let (epoch, role, founding) = (assignment.epoch, assignment.role, assignment.founding);
+        let in_sync = assignment.in_sync.contains(&self.node);
+        let prepares = assignment.migration_to(&self.node, &[Phase::Preparing]).is_some();
+        self.frozen_until_ms = match (assignment.hand_over_from(&self.node), self.frozen_until_ms) {
             (Some(_), Some(frozen)) if same_epoch => Some(frozen),
             (Some(_), _) => Some(self.granted_until_ms),
             (None, _) => None,
         };
-        if role == Role::Primary && self.seat.as_ref().is_some_and(|held| !held.in_sync.contains(&self.node))
+        if role == Role::Primary
+            && self.assignment.as_ref().is_some_and(|held| !held.in_sync.contains(&self.node))
         {
             self.on_promoted_from_outside();
         }
-        self.seat = Some(seat);
+        self.assignment = Some(assignment);
         if founding || !in_sync {
             self.forget_checkpoint();
         }
@@ -60,9 +61,9 @@ impl Replica {
                 self.begin_to_lead(before);
             }
         }
-        if let (Some(lead), Some(seat)) = (&mut self.lead, &self.seat) {
-            lead.in_sync.learn(seat);
-            lead.follow(seat, &self.node, self.out.now_ms);
+        if let (Some(lead), Some(assignment)) = (&mut self.lead, &self.assignment) {
+            lead.in_sync.learn(assignment);
+            lead.follow(assignment, &self.node, self.out.now_ms);
         }
     }
 
@@ -79,16 +80,16 @@ impl Replica {
     pub(super) fn on_unassigned(&mut self) {
         self.step_down();
         self.fill = None;
-        self.seat = None;
+        self.assignment = None;
         self.forget_checkpoint();
         self.frozen_until_ms = None;
     }
 
     /// Starts reconciliation. The new epoch may not be durable yet. `before` is the previously adopted epoch.
     fn begin_to_lead(&mut self, before: Epoch) {
-        let (Some(seat), Some(copy)) = (&self.seat, &self.copy) else { return };
-        let mut lead = Lead::new(seat, before, copy.last(), &self.limits);
-        lead.follow(seat, &self.node, self.out.now_ms);
+        let (Some(assignment), Some(copy)) = (&self.assignment, &self.copy) else { return };
+        let mut lead = Lead::new(assignment, before, copy.last(), &self.limits);
+        lead.follow(assignment, &self.node, self.out.now_ms);
         self.lead = Some(lead);
         if !copy.full {
             // Only an operator who accepts data loss promotes a partly filled copy. Its content becomes the shard's content.
@@ -98,8 +99,9 @@ impl Replica {
 
     /// Continues once the adopted epoch is durable.
     pub(super) fn on_adopted(&mut self, epoch: Epoch, before: Epoch) {
-        let still = |seat: &&Seat| seat.epoch == epoch && seat.role == Role::Primary;
-        if self.seat.as_ref().filter(still).is_none()
+        let still =
+            |assignment: &&CurrentAssignment| assignment.epoch == epoch && assignment.role == Role::Primary;
+        if self.assignment.as_ref().filter(still).is_none()
             || self.copy.as_ref().is_none_or(|copy| copy.adopted != epoch)
             || self.is_set_back()
         {
@@ -136,7 +138,7 @@ impl Replica {
         if let Answer::Adopted { last, .. } = &answer
             && lead.shows_a_loss(&node, *last)
         {
-            return self.mark_set_back();
+            return self.mark_rolled_back();
         }
         self.yield_if_ahead(&node, &answer);
         let Some(lead) = &mut self.lead else { return };
@@ -166,11 +168,11 @@ impl Replica {
         keys.sort();
         keys.dedup();
         let then = Then::Align { node: node.clone(), expect, common, keys: keys.len() };
-        let home = copy.last();
+        let local = copy.last();
         let op = self.store(StoreAction::ReadKeys(keys), then);
         if let Some(peer) = self.lead.as_mut().and_then(|lead| lead.peers.get_mut(node)) {
             // Later writes are buffered for this peer.
-            peer.acked = home;
+            peer.acked = local;
             peer.state = PeerState::Reading(op);
         }
     }

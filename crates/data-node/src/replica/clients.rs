@@ -35,7 +35,7 @@ impl Replica {
             Some(epoch) if epoch < known => Refusal::StaleEpoch(known),
             // The write would not fit into a replication message.
             _ if is_too_large => Refusal::Unavailable,
-            _ if self.held.len() >= self.room_for(&operation) => Refusal::Unavailable,
+            _ if self.held.len() >= self.queue_limit(&operation) => Refusal::Unavailable,
             _ => {
                 let until_ms = self.out.now_ms.saturating_add(self.limits.hold_ms);
                 self.held.push_back(Held { ticket, epoch, operation, until_ms });
@@ -46,7 +46,7 @@ impl Replica {
     }
 
     /// Returns the queue limit for this operation. While the store is failing, writes leave half of the queue to reads.
-    fn room_for(&self, operation: &Operation) -> usize {
+    fn queue_limit(&self, operation: &Operation) -> usize {
         let is_stuck = self.store_is_failing() && *operation != Operation::Read;
         if is_stuck { self.limits.held / 2 } else { self.limits.held }
     }
@@ -59,7 +59,7 @@ impl Replica {
 
     /// The highest epoch that this copy knows of.
     pub(super) fn known_epoch(&self) -> Epoch {
-        let assigned = self.seat.as_ref().map_or(Epoch(0), |seat| seat.epoch);
+        let assigned = self.assignment.as_ref().map_or(Epoch(0), |assignment| assignment.epoch);
         self.copy.as_ref().map_or(assigned, |copy| copy.adopted.max(assigned))
     }
 
@@ -71,20 +71,24 @@ impl Replica {
     }
 
     fn stance(&self) -> Stance {
-        let Some(seat) = &self.seat else {
+        let Some(assignment) = &self.assignment else {
             let epoch = self.known_epoch();
             return Stance::Refuse(Refusal::NotPrimary { epoch, primary: None });
         };
-        if seat.role == Role::Primary {
-            let serves = self.has_authority() && !self.finishes && seat.hand_over_from(&self.node).is_none();
+        if assignment.role == Role::Primary {
+            let serves =
+                self.has_authority() && !self.finishes && assignment.hand_over_from(&self.node).is_none();
             return if serves { Stance::Serve } else { Stance::Wait };
         }
-        let awaited = seat.migration_to(&self.node, &[Phase::HandingOver]).is_some();
-        if awaited || self.known_epoch() > seat.epoch {
+        let awaited = assignment.migration_to(&self.node, &[Phase::HandingOver]).is_some();
+        if awaited || self.known_epoch() > assignment.epoch {
             // This node is about to become primary, or another node has a newer assignment that this node will receive soon.
             return Stance::Wait;
         }
-        Stance::Refuse(Refusal::NotPrimary { epoch: seat.epoch, primary: seat.primary().cloned() })
+        Stance::Refuse(Refusal::NotPrimary {
+            epoch: assignment.epoch,
+            primary: assignment.primary().cloned(),
+        })
     }
 
     /// Starts or refuses each queued request, or leaves it in the queue.

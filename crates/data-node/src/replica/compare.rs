@@ -117,7 +117,7 @@ impl Own {
         let mut keys: BTreeMap<&Key, Fate> =
             own.entries.iter().take_while(in_range).map(|entry| (&entry.key, Fate::Goes)).collect();
         let mut stay = 0;
-        for entry in kept(own, same)? {
+        for entry in retained(own, same)? {
             if keys.insert(&entry.key, Fate::Stays) != Some(Fate::Goes) {
                 return Err(Damaged);
             }
@@ -167,15 +167,15 @@ fn ends_before(this: Option<&Key>, that: Option<&Key>) -> bool {
 }
 
 /// Returns the entries that the runs refer to.
-fn kept<'a>(own: &'a OwnEntries, same: &[SameRun]) -> Result<Vec<&'a OwnEntry>, Damaged> {
-    let mut kept = Vec::new();
+fn retained<'a>(own: &'a OwnEntries, same: &[SameRun]) -> Result<Vec<&'a OwnEntry>, Damaged> {
+    let mut retained = Vec::new();
     for run in same {
         let first = usize::try_from(run.first).map_err(|_| Damaged)?;
         let count = usize::try_from(run.count).map_err(|_| Damaged)?;
         let end = first.checked_add(count).filter(|end| *end <= own.entries.len()).ok_or(Damaged)?;
-        kept.extend(&own.entries[first..end]);
+        retained.extend(&own.entries[first..end]);
     }
-    Ok(kept)
+    Ok(retained)
 }
 
 /// What happens to a key.
@@ -198,22 +198,22 @@ pub(super) fn answer(epoch: Epoch, have: Option<&OwnRange>, mut chunk: Chunk) ->
         }
         let Some(entries) = &have.entries else { return Answer::Differs { epoch } };
         let theirs: BTreeMap<Digest, u32> = entries.iter().copied().zip(0..).collect();
-        let places: Vec<Option<u32>> = digests.iter().map(|digest| theirs.get(digest).copied()).collect();
-        let mut is_missing = places.iter().map(Option::is_none);
+        let indexes: Vec<Option<u32>> = digests.iter().map(|digest| theirs.get(digest).copied()).collect();
+        let mut is_missing = indexes.iter().map(Option::is_none);
         chunk.writes.retain(|_| is_missing.next().unwrap_or(true));
-        same = runs(places.into_iter().flatten());
+        same = runs(indexes.into_iter().flatten());
     }
     let digest = Some(Digest::of_chunk(&chunk, &same));
     Answer::Chunk { epoch, chunk, same, digest }
 }
 
 /// Combines consecutive indices into runs.
-fn runs(places: impl Iterator<Item = u32>) -> Vec<SameRun> {
+fn runs(indexes: impl Iterator<Item = u32>) -> Vec<SameRun> {
     let mut runs: Vec<SameRun> = Vec::new();
-    for place in places {
+    for index in indexes {
         match runs.last_mut() {
-            Some(run) if run.first + run.count == place => run.count += 1,
-            _ => runs.push(SameRun { first: place, count: 1 }),
+            Some(run) if run.first + run.count == index => run.count += 1,
+            _ => runs.push(SameRun { first: index, count: 1 }),
         }
     }
     runs

@@ -12,9 +12,9 @@ use std::collections::VecDeque;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::wire::MigrationKind;
 
+use super::assignment::CurrentAssignment;
 use super::copy::CopyState;
 use super::event::Effect;
-use super::seat::Seat;
 use super::store::StoreState;
 use super::wire::{Answer, Request};
 use super::{Replica, Then, Ticket};
@@ -165,8 +165,8 @@ impl Replica {
 
     /// Whether this node may hand over a primary role that it never assumed, because its store can't adopt the epoch. This
     /// applies only to promotions: a move would also delete this copy, based on a report that no durable state backs.
-    pub(super) fn gives_up_unbegun(&self, seat: &Seat) -> bool {
-        let promotion = seat.hand_over_from(&self.node).filter(|m| m.kind == MigrationKind::Promote);
+    pub(super) fn gives_up_unbegun(&self, assignment: &CurrentAssignment) -> bool {
+        let promotion = assignment.hand_over_from(&self.node).filter(|m| m.kind == MigrationKind::Promote);
         let has_begun = self.lead.as_ref().is_some_and(|lead| lead.adopted);
         self.store_is_failing() && promotion.is_some() && !has_begun
     }

@@ -159,13 +159,13 @@ impl Replica {
     /// Returns the node to pull from. A learner copy uses its migration's source while the migration is copying. A replica that
     /// left the in-sync set uses its primary.
     fn fill_source(&self) -> Option<NodeAddr> {
-        let seat = self.seat.as_ref()?;
-        let source = match seat.role {
+        let assignment = self.assignment.as_ref()?;
+        let source = match assignment.role {
             Role::Learner => {
-                let copying = seat.migration_to(&self.node, &[Phase::Copying, Phase::Admitting])?;
-                copying.source.as_ref().or_else(|| seat.primary())
+                let copying = assignment.migration_to(&self.node, &[Phase::Copying, Phase::Admitting])?;
+                copying.source.as_ref().or_else(|| assignment.primary())
             }
-            Role::Replica => seat.primary(),
+            Role::Replica => assignment.primary(),
             Role::Primary | Role::Retiring => None,
         };
         source.filter(|source| source.node != self.node).cloned()

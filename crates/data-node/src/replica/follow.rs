@@ -96,8 +96,9 @@ impl Replica {
     }
 
     fn on_open(&mut self, epoch: Epoch, base: Position) -> Answer {
-        let seat = self.seat.as_ref().filter(|seat| seat.epoch == epoch);
-        if seat.is_none_or(|seat| seat.in_sync.contains(&self.node)) || self.lead.is_some() {
+        let assignment = self.assignment.as_ref().filter(|assignment| assignment.epoch == epoch);
+        if assignment.is_none_or(|assignment| assignment.in_sync.contains(&self.node)) || self.lead.is_some()
+        {
             // An in-sync copy is never emptied. The assignment must first show that this copy is out of sync.
             return Answer::NotYet { epoch };
         }

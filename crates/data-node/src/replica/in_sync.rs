@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::NodeId;
 
 use super::ReportId;
-use super::seat::Seat;
+use super::assignment::CurrentAssignment;
 
 /// A proposal whose outcome is not known yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -36,28 +36,28 @@ pub(super) struct InSync {
 }
 
 impl InSync {
-    pub(super) fn new(seat: &Seat) -> Self {
+    pub(super) fn new(assignment: &CurrentAssignment) -> Self {
         Self {
-            set: seat.in_sync.clone(),
-            version: seat.version,
-            awaited: seat.version,
+            set: assignment.in_sync.clone(),
+            version: assignment.version,
+            awaited: assignment.version,
             doubtful: BTreeSet::new(),
             proposal: None,
             joining: BTreeSet::new(),
-            founding: seat.founding,
+            founding: assignment.founding,
             not_before_ms: 0,
         }
     }
 
     /// Takes the committed set from an assignment of the same epoch, unless that is older than the known one.
-    pub(super) fn learn(&mut self, seat: &Seat) {
-        self.founding &= seat.founding;
-        if seat.version <= self.version {
+    pub(super) fn learn(&mut self, assignment: &CurrentAssignment) {
+        self.founding &= assignment.founding;
+        if assignment.version <= self.version {
             return;
         }
-        self.set.clone_from(&seat.in_sync);
-        self.version = seat.version;
-        self.awaited = seat.version;
+        self.set.clone_from(&assignment.in_sync);
+        self.version = assignment.version;
+        self.awaited = assignment.version;
         // Proposals for an older version can't be committed any more, so nothing is in doubt.
         self.doubtful.clear();
         self.proposal = None;

@@ -1,7 +1,5 @@
 //! The primary of one epoch. It reconciles the in-sync copies with its own, then orders writes and forwards them.
 //!
-//! In identifiers, `home` is the primary's local copy.
-//!
 //! Invariants:
 //! - The primary serves nothing until every required copy is equal (`opened`).
 //! - It stores a write locally only once the write is durable on every required copy.
@@ -16,18 +14,18 @@ use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Position};
 use ruvector_cluster_protocol::wire::{Phase, Role};
 
+use super::assignment::CurrentAssignment;
 use super::copy::CopyState;
 use super::in_sync::InSync;
 use super::pace::Pace;
 use super::peer::{Peer, PeerState};
-use super::seat::Seat;
-use super::set_back::Yielding;
+use super::rollback::Yielding;
 use super::tail::Tail;
 use super::wire::{Request, Write};
 use super::{Key, Limits, Ticket, Value};
 
 /// A write's timeout is extended by the bytes in flight, at this rate in bytes per millisecond.
-const PATIENT_BYTES_PER_MS: u64 = 1 << 10;
+const TIMEOUT_BYTES_PER_MS: u64 = 1 << 10;
 
 /// A write in flight.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -71,44 +69,49 @@ pub(super) struct Lead {
 }
 
 impl Lead {
-    pub(super) fn new(seat: &Seat, before: Epoch, home: Position, limits: &Limits) -> Self {
+    pub(super) fn new(
+        assignment: &CurrentAssignment,
+        before: Epoch,
+        local: Position,
+        limits: &Limits,
+    ) -> Self {
         Self {
-            epoch: seat.epoch,
+            epoch: assignment.epoch,
             adopted: false,
             opened: false,
             handed: false,
             yielding: Yielding::default(),
             before,
-            base: home,
-            assigned: home,
+            base: local,
+            assigned: local,
             buffer: VecDeque::new(),
             buffer_bytes: 0,
             pending: VecDeque::new(),
             pending_bytes: 0,
             peers: BTreeMap::new(),
             prepared: None,
-            in_sync: InSync::new(seat),
+            in_sync: InSync::new(assignment),
             pace: Pace::full(limits.batch_bytes as u64),
         }
     }
 
     /// Updates the peers: required copies, replicas that could join the in-sync set, and a migration's target.
-    pub(super) fn follow(&mut self, seat: &Seat, node: &NodeId, now_ms: u64) {
+    pub(super) fn follow(&mut self, assignment: &CurrentAssignment, node: &NodeId, now_ms: u64) {
         let phases = [Phase::Preparing, Phase::Copying, Phase::Admitting];
-        let preparing = seat.migration.as_ref().filter(|migration| migration.phase == Phase::Preparing);
+        let preparing = assignment.migration.as_ref().filter(|migration| migration.phase == Phase::Preparing);
         let preparing = preparing.map(|migration| migration.id);
         // The target then recreates its copy, so its earlier peer state is dropped.
-        let begins_anew = preparing.is_some() && preparing != self.prepared;
+        let restarts = preparing.is_some() && preparing != self.prepared;
         self.prepared = preparing;
         let mut peers = BTreeMap::new();
-        for (other, member) in seat.copies.iter().filter(|(other, _)| *other != node) {
+        for (other, member) in assignment.copies.iter().filter(|(other, _)| *other != node) {
             let required = self.in_sync.requires(other);
-            let target = seat.migration_to(other, &phases).is_some();
+            let target = assignment.migration_to(other, &phases).is_some();
             let replica = matches!(member.role, Role::Replica | Role::Primary);
             if !(required || (!member.down && (replica || target))) {
                 continue;
             }
-            let is_known = |peer: &Peer| peer.incarnation == member.incarnation && !(target && begins_anew);
+            let is_known = |peer: &Peer| peer.incarnation == member.incarnation && !(target && restarts);
             let known = self.peers.remove(other).filter(is_known);
             let fresh = || Peer::new(member.at.clone(), member.incarnation, now_ms, self.pace);
             let mut peer = known.unwrap_or_else(fresh);
@@ -165,7 +168,7 @@ impl Lead {
         self.buffer_bytes += size_bytes;
         self.pending_bytes += size_bytes;
         self.buffer.push_back(write);
-        let until_ms = until_ms.saturating_add(self.pending_bytes as u64 / PATIENT_BYTES_PER_MS);
+        let until_ms = until_ms.saturating_add(self.pending_bytes as u64 / TIMEOUT_BYTES_PER_MS);
         self.pending.push_back(Pending { position, size_bytes, ticket: Some(ticket), until_ms });
     }
 
@@ -220,9 +223,9 @@ impl Lead {
     fn batch_after(&self, position: Position, pace: Pace, limits: &Limits) -> Vec<Write> {
         let mut bytes = 0;
         let fits = |write: &&Write| {
-            let room = bytes < pace.bytes();
+            let fits = bytes < pace.bytes();
             bytes += write.size_bytes() as u64;
-            room
+            fits
         };
         let next = self.buffer.partition_point(|write| write.position.n <= position.n);
         self.buffer.range(next..).take(limits.batch).take_while(fits).cloned().collect()
@@ -234,11 +237,11 @@ impl Lead {
         self.buffer.range(next..).map(|write| write.size_bytes() as u64).sum()
     }
 
-    /// Returns the next request to `node`, if one is due. `home` is the local copy.
+    /// Returns the next request to `node`, if one is due. `local` is the local copy.
     pub(super) fn next_request(
         &mut self,
         node: &NodeId,
-        home: &CopyState,
+        local: &CopyState,
         now_ms: u64,
         limits: &Limits,
     ) -> Option<Request> {
@@ -266,7 +269,7 @@ impl Lead {
             }
             PeerState::Probe | PeerState::Opening(_) if peer.unfit && required => return None,
             PeerState::Probe | PeerState::Opening(_) => {
-                let marks = self.marks(&home.tail);
+                let marks = self.marks(&local.tail);
                 (Some(Request::Adopt { epoch: self.epoch, marks }), Some(PeerState::Probe))
             }
         };
@@ -280,9 +283,9 @@ impl Lead {
     }
 
     /// Returns the marks of this log, including the writes in flight.
-    fn marks(&self, home: &Tail) -> Vec<Position> {
-        let mut marks = home.marks();
-        if self.assigned != home.last() {
+    fn marks(&self, local: &Tail) -> Vec<Position> {
+        let mut marks = local.marks();
+        if self.assigned != local.last() {
             if marks.len() > 1 && marks.last().is_some_and(|mark| mark.epoch == self.epoch) {
                 marks.pop();
             }
@@ -306,15 +309,15 @@ impl Lead {
     }
 
     /// Whether all copies in `desired` exist and are equal, as required to initialize the shard.
-    pub(super) fn is_founded_by(&self, desired: &BTreeSet<NodeId>, node: &NodeId) -> bool {
+    pub(super) fn is_initialized_by(&self, desired: &BTreeSet<NodeId>, node: &NodeId) -> bool {
         desired.iter().all(|other| other == node || self.is_equal(other))
     }
 
     /// Chooses the copies that are about to join the in-sync set. Writes already wait for them.
-    pub(super) fn choose_joining(&mut self, seat: &Seat, now_ms: u64, limits: &Limits) {
-        let admits = |node: &NodeId| match seat.copies.get(node).map(|member| member.role) {
+    pub(super) fn choose_joining(&mut self, assignment: &CurrentAssignment, now_ms: u64, limits: &Limits) {
+        let admits = |node: &NodeId| match assignment.copies.get(node).map(|member| member.role) {
             Some(Role::Replica) => true,
-            Some(Role::Learner) => seat.migration_to(node, &[Phase::Admitting]).is_some(),
+            Some(Role::Learner) => assignment.migration_to(node, &[Phase::Admitting]).is_some(),
             Some(Role::Primary | Role::Retiring) | None => false,
         };
         let fits = |peer: &Peer| peer.is_settled() && peer.is_fit(now_ms, limits);

@@ -103,15 +103,15 @@ impl Peer {
 
     /// Whether it has left requests unanswered for too long.
     pub(super) fn is_silent(&self, now_ms: u64, limits: &Limits) -> bool {
-        self.silent_since_ms.is_some_and(|since| now_ms >= self.patience_ends_ms(since, limits))
+        self.silent_since_ms.is_some_and(|since| now_ms >= self.deadline_ms(since, limits))
     }
 
     /// Whether the request in flight has timed out.
     pub(super) fn is_late(&self, now_ms: u64, limits: &Limits) -> bool {
-        self.call.is_some_and(|(_, sent_ms)| now_ms >= self.patience_ends_ms(sent_ms, limits))
+        self.call.is_some_and(|(_, sent_ms)| now_ms >= self.deadline_ms(sent_ms, limits))
     }
 
-    fn patience_ends_ms(&self, since_ms: u64, limits: &Limits) -> u64 {
+    fn deadline_ms(&self, since_ms: u64, limits: &Limits) -> u64 {
         since_ms.saturating_add(limits.silence_ms).saturating_add(self.transfer_ms)
     }
 

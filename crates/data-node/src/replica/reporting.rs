@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId};
 use ruvector_cluster_protocol::wire::{InSyncMember, InSyncProposal, Phase, Report, Role, SET_BACK};
 
+use super::assignment::CurrentAssignment;
 use super::event::ReportOutcome;
 use super::fill::Fill;
 use super::peer::PeerState;
-use super::seat::Seat;
 use super::{Replica, ReportId};
 
 /// The kind of a report. At most one report of each kind is in flight.
@@ -68,11 +68,11 @@ impl Replica {
         }
         let later_ms = self.out.now_ms.saturating_add(self.limits.repeat_ms);
         let soon_ms = self.out.now_ms.saturating_add(self.limits.retry_ms);
-        let (Some(lead), Some(seat)) = (&mut self.lead, &self.seat) else { return };
+        let (Some(lead), Some(assignment)) = (&mut self.lead, &self.assignment) else { return };
         match outcome {
             ReportOutcome::Accepted => {
                 if lead.in_sync.accepted(report, later_ms) {
-                    lead.follow(seat, &self.node, self.out.now_ms);
+                    lead.follow(assignment, &self.node, self.out.now_ms);
                 }
             }
             ReportOutcome::Refused(code) => lead.in_sync.refused(report, code, later_ms),
@@ -82,26 +82,26 @@ impl Replica {
 
     fn wanted_reports(&self) -> BTreeMap<About, Report> {
         let mut wanted = BTreeMap::new();
-        let Some(seat) = &self.seat else { return wanted };
-        let report = || Report::new(self.shard, seat.epoch);
+        let Some(assignment) = &self.assignment else { return wanted };
+        let report = || Report::new(self.shard, assignment.epoch);
         let missing = self.copy.is_none() && self.ops.is_empty() && !self.is_unread();
-        let full_role = matches!(seat.role, Role::Primary | Role::Replica);
-        let seated = full_role || seat.in_sync.contains(&self.node);
-        if missing && seat.role == Role::Retiring {
-            wanted.insert((Kind::Retired, seat.epoch, None), Report { retired: true, ..report() });
-        } else if missing && seated {
-            wanted.insert((Kind::Lost, seat.epoch, None), Report { lost: true, ..report() });
-        } else if self.is_set_back() && seated {
+        let full_role = matches!(assignment.role, Role::Primary | Role::Replica);
+        let needs_copy = full_role || assignment.in_sync.contains(&self.node);
+        if missing && assignment.role == Role::Retiring {
+            wanted.insert((Kind::Retired, assignment.epoch, None), Report { retired: true, ..report() });
+        } else if missing && needs_copy {
+            wanted.insert((Kind::Lost, assignment.epoch, None), Report { lost: true, ..report() });
+        } else if self.is_set_back() && needs_copy {
             let error = Some(SET_BACK.to_owned());
-            wanted.insert((Kind::Lost, seat.epoch, None), Report { lost: true, error, ..report() });
+            wanted.insert((Kind::Lost, assignment.epoch, None), Report { lost: true, error, ..report() });
         }
         wanted.extend(self.yield_report().map(|report| ((Kind::Yield, report.epoch, None), report)));
-        if let Some(migration) = &seat.migration {
-            let about = |kind| (kind, seat.epoch, Some((migration.id, migration.phase)));
+        if let Some(migration) = &assignment.migration {
+            let about = |kind| (kind, assignment.epoch, Some((migration.id, migration.phase)));
             let (id, phase) = (Some(migration.id), Some(migration.phase));
-            let report = || Report { migration: id, phase, ..Report::new(self.shard, seat.epoch) };
-            let broken = self.broken_migration(seat);
-            if self.has_done_its_part(seat, migration.phase) {
+            let report = || Report { migration: id, phase, ..Report::new(self.shard, assignment.epoch) };
+            let broken = self.broken_migration(assignment);
+            if self.has_done_its_part(assignment, migration.phase) {
                 let copied = self.filled_bytes.filter(|_| migration.phase == Phase::Copying);
                 let (bytes_done, bytes_total) = (copied, copied);
                 wanted.insert(about(Kind::Done), Report { done: true, bytes_done, bytes_total, ..report() });
@@ -116,71 +116,75 @@ impl Replica {
     }
 
     /// Whether this node has durably completed its part of the migration phase.
-    fn has_done_its_part(&self, seat: &Seat, phase: Phase) -> bool {
-        let copy = self.copy.as_ref().filter(|copy| copy.adopted == seat.epoch && self.ops.is_empty());
-        let streamed = copy.filter(|copy| copy.follows(seat.epoch));
-        let is_target = seat.migration_to(&self.node, &[phase]).is_some();
+    fn has_done_its_part(&self, assignment: &CurrentAssignment, phase: Phase) -> bool {
+        let copy = self.copy.as_ref().filter(|copy| copy.adopted == assignment.epoch && self.ops.is_empty());
+        let streamed = copy.filter(|copy| copy.follows(assignment.epoch));
+        let is_target = assignment.migration_to(&self.node, &[phase]).is_some();
         match phase {
             // Without a stream the copy would begin to pull before the primary forwards writes to it.
             Phase::Preparing if is_target => streamed.is_some(),
-            Phase::Preparing => self.forwards_to_target(seat),
+            Phase::Preparing => self.forwards_to_target(assignment),
             Phase::Copying => is_target && streamed.is_some_and(|copy| copy.full),
             Phase::HandingOver => {
                 let has_handed = self.lead.as_ref().is_some_and(|lead| lead.handed && lead.adopted);
-                has_handed || self.gives_up_unbegun(seat)
+                has_handed || self.gives_up_unbegun(assignment)
             }
             Phase::Queued | Phase::Admitting | Phase::Done | Phase::Aborted => false,
         }
     }
 
-    fn forwards_to_target(&self, seat: &Seat) -> bool {
-        let target = seat.migration.as_ref().and_then(|migration| migration.target.as_ref());
+    fn forwards_to_target(&self, assignment: &CurrentAssignment) -> bool {
+        let target = assignment.migration.as_ref().and_then(|migration| migration.target.as_ref());
         let (Some(lead), Some(target)) = (&self.lead, target) else { return false };
-        let peer = lead.peers.get(&target.node).filter(|_| lead.epoch == seat.epoch);
+        let peer = lead.peers.get(&target.node).filter(|_| lead.epoch == assignment.epoch);
         peer.is_some_and(|peer| {
             peer.state == PeerState::Stream && !peer.is_silent(self.out.now_ms, &self.limits)
         })
     }
 
     /// Returns the error that forces a migration to start over after it has begun copying.
-    fn broken_migration(&self, seat: &Seat) -> Option<&'static str> {
+    fn broken_migration(&self, assignment: &CurrentAssignment) -> Option<&'static str> {
         let phases = [Phase::Copying, Phase::Admitting];
-        let copy = self.copy.as_ref().filter(|copy| copy.adopted == seat.epoch);
-        let in_sync = seat.in_sync.contains(&self.node);
-        if seat.migration_to(&self.node, &phases).is_some() && !in_sync {
+        let copy = self.copy.as_ref().filter(|copy| copy.adopted == assignment.epoch);
+        let in_sync = assignment.in_sync.contains(&self.node);
+        if assignment.migration_to(&self.node, &phases).is_some() && !in_sync {
             // A copy that has failed in the meantime is recreated when the migration starts over.
             let failed = self.copy.is_none() && self.ops.is_empty() && !self.is_unread();
-            let broken = failed || copy.is_some_and(|copy| !copy.follows(seat.epoch));
+            let broken = failed || copy.is_some_and(|copy| !copy.follows(assignment.epoch));
             let is_damaged = self.fill.as_ref().is_some_and(Fill::is_damaged);
             let why = if broken { Some("gap") } else { is_damaged.then_some("damaged_chunks") };
-            return why.filter(|_| seat.role == Role::Learner);
+            return why.filter(|_| assignment.role == Role::Learner);
         }
-        let lead = self.lead.as_ref().filter(|lead| lead.epoch == seat.epoch)?;
-        let (node, peer) = lead.peers.iter().find(|(node, _)| seat.migration_to(node, &phases).is_some())?;
+        let lead = self.lead.as_ref().filter(|lead| lead.epoch == assignment.epoch)?;
+        let (node, peer) =
+            lead.peers.iter().find(|(node, _)| assignment.migration_to(node, &phases).is_some())?;
         let silent = peer.is_silent(self.out.now_ms, &self.limits) && !lead.in_sync.set().contains(node);
         silent.then_some("no_answer")
     }
 
     /// Proposes the in-sync set that this primary wants, if it differs from the committed one.
     pub(super) fn propose(&mut self) {
-        let (Some(lead), Some(seat), Some(copy)) = (&mut self.lead, &self.seat, &self.copy) else { return };
+        let (Some(lead), Some(assignment), Some(copy)) = (&mut self.lead, &self.assignment, &self.copy)
+        else {
+            return;
+        };
         let now_ms = self.out.now_ms;
         let desired = lead.desired(&self.node, copy.last(), now_ms, &self.limits);
         let has_stopped = lead.handed || lead.yielding.to.is_some();
         if !lead.adopted || has_stopped || !lead.in_sync.wants(&desired, now_ms) {
             return;
         }
-        if lead.in_sync.founding && !lead.is_founded_by(&desired, &self.node) {
+        if lead.in_sync.founding && !lead.is_initialized_by(&desired, &self.node) {
             return;
         }
-        let incarnation = |node| seat.copies.get(node).map(|member| member.incarnation);
+        let incarnation = |node| assignment.copies.get(node).map(|member| member.incarnation);
         let member =
             |node| incarnation(node).map(|i| InSyncMember { node: Clone::clone(node), incarnation: i });
         let members: Vec<InSyncMember> = desired.iter().filter_map(member).collect();
         if members.len() != desired.len() {
             return;
         }
-        let mut body = Report::new(self.shard, seat.epoch);
+        let mut body = Report::new(self.shard, assignment.epoch);
         body.in_sync_set = Some(InSyncProposal { if_version: lead.in_sync.version(), members });
         let id = self.out.report(body);
         lead.in_sync.propose(desired, id);

@@ -7,8 +7,8 @@ mod large;
 mod learner;
 mod lost;
 mod migration;
+mod rollback;
 mod schedule;
-mod set_back;
 mod slow;
 mod world;
 
@@ -79,7 +79,7 @@ fn write_is_visible_only_once_durable_on_all_copies() {
         world.complete_store(&node("n2"));
     }
     assert_eq!(world.reply(ticket), None);
-    assert_eq!(world.nodes[&n1].store.get("k").unwrap(), None, "home is last");
+    assert_eq!(world.nodes[&n1].store.get("k").unwrap(), None, "the primary stores a write last");
     assert!(matches!(world.reply(read), Some(Reply::ReadAt { .. })), "reads go on meanwhile");
     assert!(!world.nodes[&n3].queue.is_empty());
     world.run(0);

@@ -42,7 +42,7 @@ impl Rows {
             wants_all: false,
             lease_until: self.lease_end(),
             is_granted: true,
-            heard_at: None,
+            last_heartbeat_at: None,
         };
         self.nodes.insert(node.clone(), row);
         if replaced {
@@ -58,7 +58,7 @@ impl Rows {
             let Ok(mut row) = self.row(id) else { continue };
             let migration = self.active(&row);
             if row.leads(node) {
-                self.take_primaryship_from(node);
+                self.revoke_primary_role(node);
                 match migration {
                     Some(migration) if migration.phase == Phase::HandingOver => {
                         self.end_hand_over(
@@ -118,7 +118,7 @@ impl Rows {
         }
         row.held.extend(request.copies().iter().map(|held| (held.id, *held)));
         row.installed = request.installed_revision;
-        row.heard_at = Some(now());
+        row.last_heartbeat_at = Some(now());
         let is_behind = request.installed_revision < row.assigned;
         if row.down && !is_behind && row.is_granted {
             row.down = false;

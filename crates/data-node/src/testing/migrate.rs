@@ -108,7 +108,7 @@ impl Rows {
 
     fn begin_hand_over(&mut self, row: &ShardRow, id: MigrationId) {
         if let Some(primary) = &row.primary {
-            self.take_primaryship_from(primary);
+            self.revoke_primary_role(primary);
         }
         if let Some(migration) = self.migration(id).cloned() {
             self.put_migration(MigrationRow { phase: Phase::HandingOver, error: None, ..migration });
@@ -140,7 +140,7 @@ impl Rows {
     /// Makes `to` primary with a higher epoch, and ends the shard's migration.
     pub(super) fn promote(&mut self, row: &mut ShardRow, to: &NodeId, why: &str) {
         if let Some(old) = row.primary.clone() {
-            self.take_primaryship_from(&old);
+            self.revoke_primary_role(&old);
         }
         let migration = self.active(row);
         row.name_primary(to);

@@ -45,7 +45,7 @@ pub(super) struct NodeRow {
     /// When the node's lease expires, as the coordinator counts it.
     pub(super) lease_until: Instant,
     pub(super) is_granted: bool,
-    pub(super) heard_at: Option<Time>,
+    pub(super) last_heartbeat_at: Option<Time>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -178,21 +178,21 @@ impl Rows {
     }
 
     pub(super) fn migration(&self, id: MigrationId) -> Option<&MigrationRow> {
-        let place = usize::try_from(id.0).ok()?.checked_sub(1)?;
-        self.migrations.get(place)
+        let index = usize::try_from(id.0).ok()?.checked_sub(1)?;
+        self.migrations.get(index)
     }
 
     pub(super) fn put_migration(&mut self, mut migration: MigrationRow) {
         migration.updated_at = now();
-        let place = usize::try_from(migration.id.0.saturating_sub(1)).unwrap_or(usize::MAX);
-        match self.migrations.get_mut(place) {
+        let index = usize::try_from(migration.id.0.saturating_sub(1)).unwrap_or(usize::MAX);
+        match self.migrations.get_mut(index) {
             Some(held) => *held = migration,
             None => self.migrations.push(migration),
         }
     }
 
     /// Makes further lease grants to `node` valid only once it has installed this revision.
-    pub(super) fn take_primaryship_from(&mut self, node: &NodeId) {
+    pub(super) fn revoke_primary_role(&mut self, node: &NodeId) {
         let revision = self.revision;
         if let Some(row) = self.nodes.get_mut(node) {
             row.assigned = revision;

@@ -123,8 +123,8 @@ impl Rows {
 
     pub(super) fn node_view(&self, id: &NodeId) -> Option<Node> {
         let (mut view, row) = (self.views.nodes.get(id)?.clone(), self.nodes.get(id)?);
-        view.size_bytes = row.heard_at.map(|_| row.held.values().map(|held| held.size_bytes).sum());
-        view.last_heartbeat = row.heard_at;
+        view.size_bytes = row.last_heartbeat_at.map(|_| row.held.values().map(|held| held.size_bytes).sum());
+        view.last_heartbeat = row.last_heartbeat_at;
         Some(view)
     }
 

@@ -10,8 +10,8 @@ use serde::Serialize;
 use tokio::sync::watch;
 
 use super::Coordinator;
-use super::answer::{Answer, Query, json};
 use super::refusal::Refusal;
+use super::routes::{Answer, Query, json};
 
 /// The interval between bookmarks on an idle watch.
 const BOOKMARK: Duration = Duration::from_millis(500);

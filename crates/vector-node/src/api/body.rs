@@ -59,7 +59,7 @@ pub(super) async fn receive(
 ///
 /// # Errors
 /// 400 naming the field that is wrong, and those of `take`.
-pub(super) async fn understand<T, U>(
+pub(super) async fn parse_request<T, U>(
     headers: &HeaderMap,
     body: Bytes,
     take: impl FnOnce(T) -> Result<U, ApiError> + Send + 'static,

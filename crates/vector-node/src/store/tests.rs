@@ -75,8 +75,8 @@ fn vectors_with_overflowing_distance_are_ranked_last_in_order() {
         for k in 1..=5 {
             let hits = search(&store, k);
             assert_eq!(ids(&hits), ["near", "c", "b", "a", "d"][..k], "flushed: {flushed}");
-            let told: Vec<Found> = serde_json::from_str(&serde_json::to_string(&hits).unwrap()).unwrap();
-            assert_eq!(told, hits);
+            let decoded: Vec<Found> = serde_json::from_str(&serde_json::to_string(&hits).unwrap()).unwrap();
+            assert_eq!(decoded, hits);
         }
         let all = store.try_search(&Nearest { vector: vec![f32::MAX, 0.0, 0.0], k: 5 }).unwrap();
         assert_eq!(ids(&all), ["a", "b", "c", "d", "near"], "flushed: {flushed}");
@@ -86,9 +86,9 @@ fn vectors_with_overflowing_distance_are_ranked_last_in_order() {
 
 #[test]
 fn null_score_from_older_node_becomes_max() {
-    let told: Vec<Found> =
+    let decoded: Vec<Found> =
         serde_json::from_str(r#"[{"id":"a","score":1.5},{"id":"b","score":null}]"#).unwrap();
-    assert_eq!((told[0].score, told[1].score), (1.5, f32::MAX));
+    assert_eq!((decoded[0].score, decoded[1].score), (1.5, f32::MAX));
 }
 
 #[test]

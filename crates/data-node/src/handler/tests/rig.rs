@@ -223,7 +223,7 @@ impl Rig {
     }
 
     /// Installs with every assignment marked as changed, as a new session or a retried install does.
-    pub(super) async fn install_anew(&mut self, all: &[Assignment]) {
+    pub(super) async fn install_in_new_session(&mut self, all: &[Assignment]) {
         self.installed.clear();
         self.install(all).await;
     }

@@ -12,15 +12,15 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target, unavailable};
 use crate::copies::Outcome;
-use crate::node::directory;
-use crate::node::limits::TURN_WAIT;
+use crate::node::limits::PERMIT_WAIT;
+use crate::node::node_store;
 use crate::node::peer_error::PeerError;
 use crate::node::peers::SearchCall;
 use crate::node::request_error::{GatewayError, RequestError};
 use crate::node::store::ShardStore;
 
 /// The shards of one primary.
-struct Led {
+struct PrimaryShards {
     addr: String,
     /// The shards, and the epochs that the search was routed by.
     shards: Vec<(ShardId, Option<Epoch>)>,
@@ -40,18 +40,19 @@ impl<S: ShardStore> Gateway<S> {
     /// [`RequestError::Overloaded`] if this node or another has too many searches; [`GatewayError::Unavailable`] if a shard could
     /// not be searched in time.
     pub(in crate::node) async fn search(&self, query: S::Query) -> Result<Vec<S::Found>, RequestError> {
-        let _place = self.limits.searches.take()?;
-        let mut attempts = Attempts::new(&self.doors);
+        let _permit = self.limits.searches.take()?;
+        let mut attempts = Attempts::new(&self.server_state);
         let count = self.num_shards(&attempts).await?;
         let mut pending: Vec<ShardId> = (0..count).map(ShardId).collect();
         let mut hints: BTreeMap<ShardId, Target> = BTreeMap::new();
         let mut found = Vec::new();
         let query = Arc::new(query);
         while !pending.is_empty() && !attempts.is_over() {
-            let Ok(turn) = timeout_at(attempts.deadline, self.limits.search_turns.take_soon()).await else {
+            let Ok(permit) = timeout_at(attempts.deadline, self.limits.running_searches.take_waiting()).await
+            else {
                 break;
             };
-            let turn = turn?;
+            let permit = permit?;
             attempts.hint = None;
             let (deadline, left_ms) = (attempts.deadline, attempts.left_ms());
             let calls =
@@ -60,10 +61,10 @@ impl<S: ShardStore> Gateway<S> {
                     async move { self.search_node(node, at, query, deadline, left_ms).await }
                 });
             let answers = join_all(calls).await;
-            drop(turn);
+            drop(permit);
             for answer in answers {
                 let NodeAnswer::Searched(outcomes) = answer else {
-                    if attempts.have_lasted(TURN_WAIT) {
+                    if attempts.have_lasted(PERMIT_WAIT) {
                         return Err(RequestError::Overloaded("searches"));
                     }
                     continue;
@@ -95,12 +96,14 @@ impl<S: ShardStore> Gateway<S> {
         shards: &[ShardId],
         hints: &mut BTreeMap<ShardId, Target>,
         attempts: &mut Attempts,
-    ) -> Result<BTreeMap<NodeId, Led>, GatewayError> {
-        let mut by_node: BTreeMap<NodeId, Led> = BTreeMap::new();
+    ) -> Result<BTreeMap<NodeId, PrimaryShards>, GatewayError> {
+        let mut by_node: BTreeMap<NodeId, PrimaryShards> = BTreeMap::new();
         for shard in shards {
             attempts.hint = hints.remove(shard);
             if let Some(target) = self.target(*shard, attempts, None)? {
-                let led = by_node.entry(target.node).or_insert(Led { addr: target.addr, shards: Vec::new() });
+                let led = by_node
+                    .entry(target.node)
+                    .or_insert(PrimaryShards { addr: target.addr, shards: Vec::new() });
                 led.shards.push((*shard, Some(target.epoch)));
             }
         }
@@ -124,7 +127,7 @@ impl<S: ShardStore> Gateway<S> {
         deadline: Instant,
     ) -> Vec<Outcome<S::Found>> {
         let each = shards.into_iter().map(|(shard, epoch)| {
-            let search = directory::search(&self.copies, &self.threads, shard, epoch, query.clone());
+            let search = node_store::search(&self.copies, &self.threads, shard, epoch, query.clone());
             async move { timeout_at(deadline, search).await.unwrap_or(Outcome::Unavailable) }
         });
         stream::iter(each).buffered(SHARDS_AT_A_TIME).collect().await
@@ -133,7 +136,7 @@ impl<S: ShardStore> Gateway<S> {
     async fn search_node(
         &self,
         node: NodeId,
-        Led { addr, shards }: Led,
+        PrimaryShards { addr, shards }: PrimaryShards,
         query: Arc<S::Query>,
         deadline: Instant,
         left_ms: u64,

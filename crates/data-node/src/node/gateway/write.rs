@@ -26,8 +26,8 @@ const WRITES_AT_A_TIME: usize = 256;
 /// The same limit in bytes of keys and values, exceeded by at most one write. It keeps a call to a primary far below the maximum
 /// body size.
 const WRITE_BYTES_AT_A_TIME: usize = 2 << 20;
-/// The grace period for a write in flight at the deadline, in milliseconds. A primary that can't start a write refuses it after 2
-/// s.
+/// The grace period for a write in flight at the deadline, in milliseconds. A primary that can't start a write refuses it
+/// after 2 s.
 const SETTLE_MS: u64 = 2_500;
 /// How many characters of a key an error shows.
 const SHOWN_CHARS: usize = 64;
@@ -43,13 +43,14 @@ impl<S: ShardStore> Gateway<S> {
         points: Vec<(Key, Option<Value>)>,
         epoch: Option<Epoch>,
     ) -> Result<Option<Epoch>, BatchError> {
-        let attempts = Attempts::new(&self.doors);
+        let attempts = Attempts::new(&self.server_state);
         let refused = |error: RequestError| {
             BatchError::new(error, points.iter().map(|(key, _)| key.clone()).collect(), Vec::new())
         };
-        let _place = self.limits.writes.take().map_err(refused)?;
+        let _permit = self.limits.writes.take().map_err(refused)?;
         let _keys = self.limits.keys.take_for(points.len()).map_err(refused)?;
-        let _room = bytes_of(&points).and_then(|bytes| self.limits.rooms.write(bytes)).map_err(refused)?;
+        let _reserved =
+            bytes_of(&points).and_then(|bytes| self.limits.budgets.write(bytes)).map_err(refused)?;
         if points.is_empty() {
             return Ok(None);
         }
@@ -150,7 +151,7 @@ impl<S: ShardStore> Gateway<S> {
         let layout = Some(self.peers.layout_hash());
         let call = WriteCall { layout, epoch: Some(target.epoch), writes: writes.to_vec() };
         let written = self.peers.write(&target.node, &target.addr, shard, &call, timeout_ms);
-        match self.while_it_leads(shard, target, Abandon::OnceDown, written).await {
+        match self.while_primary(shard, target, Abandon::OnceDown, written).await {
             Some(Ok(outcomes)) if outcomes.len() == writes.len() => outcomes,
             Some(Err(PeerError::NotReached(_))) => none_done(),
             Some(Err(PeerError::Status(status))) if is_refusal(status) => none_done(),
@@ -163,9 +164,9 @@ impl<S: ShardStore> Gateway<S> {
 fn count_at_a_time(writes: &[Write]) -> usize {
     let mut bytes = 0;
     let fits = |write: &&Write| {
-        let room = bytes < WRITE_BYTES_AT_A_TIME;
+        let fits = bytes < WRITE_BYTES_AT_A_TIME;
         bytes += write.size_bytes();
-        room
+        fits
     };
     writes.iter().take(WRITES_AT_A_TIME).take_while(fits).count()
 }

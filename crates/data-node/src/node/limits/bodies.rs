@@ -14,14 +14,14 @@ use http::HeaderMap;
 use ruvector_cluster_protocol::{BodyError, decode_json_body, is_plain_body};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{is_message, is_of_a_peer};
+use super::{is_from_peer, is_message};
 use crate::node::MAX_PEER_BODY_BYTES;
 use crate::node::request_error::RequestError;
 
 /// The budget for client bodies, and separately for values being written, in bytes.
 const CLIENTS_BYTES: usize = 128 << 20;
 /// The budget for requests that other nodes forward for their clients, in bytes.
-const PASSED_ON_BYTES: usize = 256 << 20;
+const FORWARDED_BYTES: usize = 256 << 20;
 /// The budget for replication messages, in bytes.
 const MESSAGES_BYTES: usize = 512 << 20;
 /// The part of each body that is exempt from the budget. Most requests are smaller, so large ones never cause their rejection.
@@ -33,31 +33,31 @@ const DRAINED_BYTES: u64 = 4 * MAX_PEER_BODY_BYTES as u64;
 
 /// The memory budget for one kind of body.
 #[derive(Clone)]
-struct Room {
+struct Budget {
     free: Arc<Semaphore>,
     bytes: usize,
     what: &'static str,
 }
 
-impl Room {
+impl Budget {
     fn new(bytes: usize, what: &'static str) -> Self {
         Self { free: Arc::new(Semaphore::new(bytes)), bytes, what }
     }
 
-    fn part(&self) -> Part<'_> {
-        Part { of: self, held: None }
+    fn reservation(&self) -> Reservation<'_> {
+        Reservation { of: self, held: None }
     }
 }
 
 /// One body's reservation in a budget. It grows with the body.
-struct Part<'a> {
-    of: &'a Room,
+struct Reservation<'a> {
+    of: &'a Budget,
     held: Option<OwnedSemaphorePermit>,
 }
 
-impl Part<'_> {
+impl Reservation<'_> {
     /// Extends the reservation to `bytes`. A body that exceeds the whole budget is accepted if it is the only one.
-    fn reach(&mut self, bytes: usize) -> Result<(), RequestError> {
+    fn grow_to(&mut self, bytes: usize) -> Result<(), RequestError> {
         let held = self.held.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
         let more = bytes.saturating_sub(FREE_BYTES).min(self.of.bytes).saturating_sub(held);
         if more == 0 {
@@ -75,29 +75,29 @@ impl Part<'_> {
 }
 
 /// A node's memory budgets.
-pub(in crate::node) struct Rooms {
-    clients: Room,
-    passed_on: Room,
-    messages: Room,
-    values: Room,
+pub(in crate::node) struct Budgets {
+    clients: Budget,
+    forwarded: Budget,
+    messages: Budget,
+    values: Budget,
 }
 
-impl Default for Rooms {
+impl Default for Budgets {
     fn default() -> Self {
         Self {
-            clients: Room::new(CLIENTS_BYTES, "large request bodies"),
-            passed_on: Room::new(PASSED_ON_BYTES, "large forwarded requests"),
-            messages: Room::new(MESSAGES_BYTES, "large replication messages"),
-            values: Room::new(CLIENTS_BYTES, "large writes"),
+            clients: Budget::new(CLIENTS_BYTES, "large request bodies"),
+            forwarded: Budget::new(FORWARDED_BYTES, "large forwarded requests"),
+            messages: Budget::new(MESSAGES_BYTES, "large replication messages"),
+            values: Budget::new(CLIENTS_BYTES, "large writes"),
         }
     }
 }
 
-impl Rooms {
-    fn of(&self, path: &str) -> &Room {
-        match (is_of_a_peer(path), is_message(path)) {
+impl Budgets {
+    fn of(&self, path: &str) -> &Budget {
+        match (is_from_peer(path), is_message(path)) {
             (false, _) => &self.clients,
-            (true, false) => &self.passed_on,
+            (true, false) => &self.forwarded,
             (true, true) => &self.messages,
         }
     }
@@ -107,9 +107,9 @@ impl Rooms {
     /// # Errors
     /// [`RequestError::Overloaded`].
     pub(in crate::node) fn write(&self, bytes: usize) -> Result<Option<OwnedSemaphorePermit>, RequestError> {
-        let mut part = self.values.part();
-        part.reach(bytes)?;
-        Ok(part.held)
+        let mut reservation = self.values.reservation();
+        reservation.grow_to(bytes)?;
+        Ok(reservation.held)
     }
 }
 
@@ -117,7 +117,7 @@ impl Rooms {
 #[derive(Debug)]
 pub struct ReceivedBody {
     bytes: Bytes,
-    room: Option<OwnedSemaphorePermit>,
+    budget: Option<OwnedSemaphorePermit>,
 }
 
 impl Deref for ReceivedBody {
@@ -133,26 +133,26 @@ impl Deref for ReceivedBody {
 /// # Errors
 /// [`RequestError`]. The body is drained even on error, up to a bound.
 pub(in crate::node) async fn receive<E>(
-    rooms: &Rooms,
+    budgets: &Budgets,
     path: &str,
     length: Option<u64>,
     body: impl Stream<Item = Result<Bytes, E>>,
 ) -> Result<ReceivedBody, RequestError> {
     let mut body = pin!(body);
-    let mut part = rooms.of(path).part();
+    let mut reservation = budgets.of(path).reservation();
     let receiving = async {
         let mut seen = 0;
-        let refused = match keep(&mut part, length, &mut body, &mut seen).await {
+        let refused = match buffer(&mut reservation, length, &mut body, &mut seen).await {
             Err(refused) if refused != RequestError::BrokenOff => refused,
-            kept => return kept,
+            buffered => return buffered,
         };
-        part.held = None;
+        reservation.held = None;
         discard(&mut body, seen).await;
         Err(refused)
     };
     let too_slow = |_| RequestError::TooSlow(BODY_WITHIN.as_secs());
     let bytes = tokio::time::timeout(BODY_WITHIN, receiving).await.map_err(too_slow)??;
-    Ok(ReceivedBody { bytes, room: part.held })
+    Ok(ReceivedBody { bytes, budget: reservation.held })
 }
 
 /// Decodes a client's JSON body. The decoded bytes also count against the budget for client bodies.
@@ -160,11 +160,11 @@ pub(in crate::node) async fn receive<E>(
 /// # Errors
 /// [`RequestError::Undecodable`] and [`RequestError::Overloaded`].
 pub(in crate::node) async fn decode_json(
-    rooms: &Rooms,
+    budgets: &Budgets,
     headers: &HeaderMap,
     body: ReceivedBody,
 ) -> Result<ReceivedBody, RequestError> {
-    let clients = rooms.clients.clone();
+    let clients = budgets.clients.clone();
     if is_plain_body(headers, &body) {
         return decode_within(&clients, headers, body);
     }
@@ -177,15 +177,19 @@ pub(in crate::node) async fn decode_json(
     }
 }
 
-fn decode_within(room: &Room, headers: &HeaderMap, body: ReceivedBody) -> Result<ReceivedBody, RequestError> {
-    let (mut total, mut part) = (body.len(), Part { of: room, held: body.room });
+fn decode_within(
+    budget: &Budget,
+    headers: &HeaderMap,
+    body: ReceivedBody,
+) -> Result<ReceivedBody, RequestError> {
+    let (mut total, mut reservation) = (body.len(), Reservation { of: budget, held: body.budget });
     let reserve = |bytes| {
         total += bytes;
-        part.reach(total).is_ok()
+        reservation.grow_to(total).is_ok()
     };
     match decode_json_body(headers, body.bytes, MAX_PEER_BODY_BYTES, reserve) {
-        Ok(bytes) => Ok(ReceivedBody { bytes, room: part.held }),
-        Err(BodyError::Overloaded) => Err(RequestError::Overloaded(room.what)),
+        Ok(bytes) => Ok(ReceivedBody { bytes, budget: reservation.held }),
+        Err(BodyError::Overloaded) => Err(RequestError::Overloaded(budget.what)),
         Err(error) => Err(RequestError::Undecodable(error)),
     }
 }
@@ -201,8 +205,8 @@ pub(in crate::node) async fn discard<E>(body: impl Stream<Item = Result<Bytes, E
 }
 
 /// Reads a body to its end, or until it exceeds a limit. `seen` counts the bytes that were read.
-async fn keep<E>(
-    part: &mut Part<'_>,
+async fn buffer<E>(
+    reservation: &mut Reservation<'_>,
     length: Option<u64>,
     body: &mut (impl Stream<Item = Result<Bytes, E>> + Unpin),
     seen: &mut u64,
@@ -215,13 +219,13 @@ async fn keep<E>(
     // Reserve the announced length up front. Otherwise concurrently growing bodies could exhaust the budget before any of them
     // completes.
     let announced = fitting(length.unwrap_or(0))?;
-    part.reach(announced)?;
-    let mut kept = BytesMut::with_capacity(announced);
+    reservation.grow_to(announced)?;
+    let mut buffered = BytesMut::with_capacity(announced);
     while let Some(piece) = body.next().await {
         let piece = piece.map_err(|_| RequestError::BrokenOff)?;
         *seen += piece.len() as u64;
-        part.reach(fitting(*seen)?)?;
-        kept.extend_from_slice(&piece);
+        reservation.grow_to(fitting(*seen)?)?;
+        buffered.extend_from_slice(&piece);
     }
-    Ok(kept.freeze())
+    Ok(buffered.freeze())
 }

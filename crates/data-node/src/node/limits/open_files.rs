@@ -36,7 +36,7 @@ pub fn raise_open_files() -> Option<u64> {
 ///
 /// # Errors
 /// The system's error if too few files can be opened. The copy must not be created then.
-pub(in crate::node) fn room_for_a_copy() -> io::Result<()> {
+pub(in crate::node) fn check_spare_descriptors() -> io::Result<()> {
     // One check at a time, since each opens files itself.
     static CHECKING: Mutex<()> = Mutex::new(());
     let _checking = CHECKING.lock().unwrap_or_else(PoisonError::into_inner);

@@ -24,23 +24,23 @@ fn pieces(count: usize, taken: &AtomicUsize) -> impl Stream<Item = io::Result<By
     })
 }
 
-async fn receive_mib(rooms: &Rooms, path: &str, mib: usize) -> Result<ReceivedBody, RequestError> {
-    receive(rooms, path, Some((mib * MIB) as u64), pieces(mib, &AtomicUsize::new(0))).await
+async fn receive_mib(budgets: &Budgets, path: &str, mib: usize) -> Result<ReceivedBody, RequestError> {
+    receive(budgets, path, Some((mib * MIB) as u64), pieces(mib, &AtomicUsize::new(0))).await
 }
 
 #[tokio::test]
 async fn oversized_body_is_drained_and_rejected() {
-    let (rooms, mib) = (Rooms::default(), MAX_PEER_BODY_BYTES / MIB + 1);
+    let (budgets, mib) = (Budgets::default(), MAX_PEER_BODY_BYTES / MIB + 1);
     for path in [CLIENTS, WRITES, MESSAGES] {
         for length in [None, Some((mib * MIB) as u64)] {
             let taken = AtomicUsize::new(0);
-            let refused = receive(&rooms, path, length, pieces(mib, &taken)).await.unwrap_err();
+            let refused = receive(&budgets, path, length, pieces(mib, &taken)).await.unwrap_err();
             assert_eq!(refused.status(), StatusCode::PAYLOAD_TOO_LARGE, "{path}");
             assert!(refused.to_string().contains(&MAX_PEER_BODY_BYTES.to_string()), "{refused}");
             assert_eq!(taken.load(Ordering::SeqCst), mib, "{path}: the client would see a broken connection");
             assert!(!refused.is_retryable());
         }
-        assert_eq!(receive_mib(&rooms, path, mib - 1).await.unwrap().len(), MAX_PEER_BODY_BYTES);
+        assert_eq!(receive_mib(&budgets, path, mib - 1).await.unwrap().len(), MAX_PEER_BODY_BYTES);
     }
 }
 
@@ -48,7 +48,7 @@ async fn oversized_body_is_drained_and_rejected() {
 #[test]
 fn key_limit_rejects_large_batches_but_not_small_writes() {
     let limits = Limits::new(1);
-    let mut held: Vec<Place> = Vec::new();
+    let mut held: Vec<Permit> = Vec::new();
     let refused = loop {
         match limits.keys.take_for(10_000) {
             Ok(place) => held.push(place),
@@ -63,9 +63,9 @@ fn key_limit_rejects_large_batches_but_not_small_writes() {
 
 #[tokio::test]
 async fn client_budget_exempts_small_bodies_and_peers() {
-    let (rooms, mut held) = (Rooms::default(), Vec::new());
+    let (budgets, mut held) = (Budgets::default(), Vec::new());
     let refused = loop {
-        match receive_mib(&rooms, CLIENTS, 16).await {
+        match receive_mib(&budgets, CLIENTS, 16).await {
             Ok(body) => held.push(body),
             Err(refused) => break refused,
         }
@@ -73,54 +73,56 @@ async fn client_budget_exempts_small_bodies_and_peers() {
     assert!((4..=16).contains(&held.len()), "{} bodies of 16 MiB", held.len());
     assert_eq!((refused.status(), refused.is_retryable()), (StatusCode::TOO_MANY_REQUESTS, true));
     let short = stream::iter([io::Result::Ok(Bytes::from_static(b"{}"))]);
-    assert_eq!(&***receive(&rooms, CLIENTS, None, short).await.as_ref().unwrap(), b"{}");
+    assert_eq!(&***receive(&budgets, CLIENTS, None, short).await.as_ref().unwrap(), b"{}");
     for path in [WRITES, MESSAGES] {
-        assert!(receive_mib(&rooms, path, 16).await.is_ok(), "{path} waits for clients");
+        assert!(receive_mib(&budgets, path, 16).await.is_ok(), "{path} waits for clients");
     }
     held.pop();
-    assert!(receive_mib(&rooms, CLIENTS, 16).await.is_ok(), "an answered request makes room");
+    assert!(receive_mib(&budgets, CLIENTS, 16).await.is_ok(), "an answered request makes room");
 }
 
 #[tokio::test]
 async fn body_over_budget_is_drained() {
-    let (rooms, taken) = (Rooms::default(), AtomicUsize::new(0));
-    let _held =
-        (receive_mib(&rooms, CLIENTS, 64).await.unwrap(), receive_mib(&rooms, CLIENTS, 63).await.unwrap());
-    let refused = receive(&rooms, CLIENTS, Some(8 * MIB as u64), pieces(8, &taken)).await.unwrap_err();
+    let (budgets, taken) = (Budgets::default(), AtomicUsize::new(0));
+    let _held = (
+        receive_mib(&budgets, CLIENTS, 64).await.unwrap(),
+        receive_mib(&budgets, CLIENTS, 63).await.unwrap(),
+    );
+    let refused = receive(&budgets, CLIENTS, Some(8 * MIB as u64), pieces(8, &taken)).await.unwrap_err();
     assert_eq!(refused.status(), StatusCode::TOO_MANY_REQUESTS);
     assert_eq!(taken.load(Ordering::SeqCst), 8);
 }
 
 #[tokio::test(start_paused = true)]
 async fn stalled_body_times_out_and_frees_budget() {
-    let rooms = Rooms::default();
+    let budgets = Budgets::default();
     let taken = AtomicUsize::new(0);
     let endless = || pieces(1, &taken).chain(stream::pending()).boxed_local();
     let both = (
-        receive(&rooms, CLIENTS, Some(64 * MIB as u64), endless()),
-        receive(&rooms, CLIENTS, Some(64 * MIB as u64), endless()),
+        receive(&budgets, CLIENTS, Some(64 * MIB as u64), endless()),
+        receive(&budgets, CLIENTS, Some(64 * MIB as u64), endless()),
     );
     let both = tokio::join!(both.0, both.1);
     assert_eq!(both.0.unwrap_err().status(), StatusCode::REQUEST_TIMEOUT);
     assert_eq!(both.1.unwrap_err().status(), StatusCode::REQUEST_TIMEOUT);
-    assert!(receive_mib(&rooms, CLIENTS, 64).await.is_ok());
+    assert!(receive_mib(&budgets, CLIENTS, 64).await.is_ok());
 }
 
 #[tokio::test]
 async fn truncated_body_is_an_error() {
     let taken = AtomicUsize::new(0);
     let broken = pieces(1, &taken).chain(stream::iter([Err(io::ErrorKind::BrokenPipe.into())]));
-    let refused = receive(&Rooms::default(), CLIENTS, None, broken.boxed_local()).await.unwrap_err();
+    let refused = receive(&Budgets::default(), CLIENTS, None, broken.boxed_local()).await.unwrap_err();
     assert_eq!(refused, RequestError::BrokenOff);
 }
 
 #[tokio::test(start_paused = true)]
 async fn wait_for_permit_is_bounded() {
-    let places = Places::new(1, "searches");
-    let held = places.take().unwrap();
-    assert_eq!(places.take().unwrap_err(), RequestError::Overloaded("searches"));
-    assert_eq!(places.take_soon().await.unwrap_err(), RequestError::Overloaded("searches"));
-    let (next, ()) = tokio::join!(places.take_soon(), async { drop(held) });
+    let permits = Permits::new(1, "searches");
+    let held = permits.take().unwrap();
+    assert_eq!(permits.take().unwrap_err(), RequestError::Overloaded("searches"));
+    assert_eq!(permits.take_waiting().await.unwrap_err(), RequestError::Overloaded("searches"));
+    let (next, ()) = tokio::join!(permits.take_waiting(), async { drop(held) });
     assert!(next.is_ok());
 }
 

@@ -58,7 +58,7 @@ pub(in crate::node) struct StoreThreads {
     own: Handle,
     searching: Arc<Pool>,
     /// One permit per thread. A search whose client has disconnected leaves the queue.
-    search_turns: Arc<Semaphore>,
+    running_searches: Arc<Semaphore>,
     reading: Pool,
 }
 
@@ -70,8 +70,8 @@ impl StoreThreads {
     pub(in crate::node) fn start(cores: usize) -> io::Result<Self> {
         Ok(Self {
             own: Handle::current(),
-            searching: Arc::new(Pool::start("searches", cores, lower_share)?),
-            search_turns: Arc::new(Semaphore::new(cores)),
+            searching: Arc::new(Pool::start("searches", cores, lower_priority)?),
+            running_searches: Arc::new(Semaphore::new(cores)),
             reading: Pool::start("reads", cores * READS_PER_CORE, || {})?,
         })
     }
@@ -83,11 +83,11 @@ impl StoreThreads {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let turn = self.search_turns.clone().acquire_owned().await.ok()?;
+        let permit = self.running_searches.clone().acquire_owned().await.ok()?;
         let pool = self.searching.clone();
         let searching = async move {
             let found = pool.run(search).await;
-            drop(turn);
+            drop(permit);
             found
         };
         self.own.spawn(searching).await.ok()
@@ -100,7 +100,7 @@ impl StoreThreads {
 }
 
 /// Lowers the priority of this thread. Only on Linux, since elsewhere the priority is the whole process's.
-fn lower_share() {
+fn lower_priority() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(SEARCH_NICENESS) {
         tracing::debug!(%error, "cannot lower the priority of the search threads");

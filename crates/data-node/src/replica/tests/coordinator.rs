@@ -157,12 +157,12 @@ impl Coordinator {
         if !self.down.contains(&self.primary) {
             return;
         }
-        let heir = self.in_sync.iter().find(|node| !self.down.contains(*node)).cloned();
-        let Some(heir) = heir else { return };
+        let successor = self.in_sync.iter().find(|node| !self.down.contains(*node)).cloned();
+        let Some(successor) = successor else { return };
         self.abort();
-        self.replicas.remove(&heir);
-        self.learners.remove(&heir);
-        self.replicas.insert(std::mem::replace(&mut self.primary, heir));
+        self.replicas.remove(&successor);
+        self.learners.remove(&successor);
+        self.replicas.insert(std::mem::replace(&mut self.primary, successor));
         self.raise_epoch();
     }
 

@@ -35,7 +35,7 @@ fn recovered_replica_is_readmitted_without_fill() {
         world.run(300);
     }
     assert!(!world.coordinator.in_sync.contains(&n3));
-    world.mend_store(&n3);
+    world.repair_store(&n3);
     world.run(1_500);
     assert!(world.coordinator.in_sync.contains(&n3));
     assert_eq!(world.contents().len(), 1);
@@ -103,7 +103,7 @@ fn failing_primary_serves_only_reads_and_hands_over() {
     world.run(2_000);
     assert!(matches!(world.reply(again), Some(Reply::Written { .. })));
     assert!(!world.coordinator.in_sync.contains(&n1));
-    world.mend_store(&n1);
+    world.repair_store(&n1);
     world.run(2_000);
     assert!(world.coordinator.in_sync.contains(&n1));
     assert_eq!(world.contents().len(), 1);
@@ -117,7 +117,7 @@ fn failing_primary_refuses_held_write_after_timeout() {
     let ticket = world.put(&n1, "k", "v");
     world.run(world.limits.hold_ms);
     assert_eq!(world.reply(ticket), Some(&Reply::Refused(Refusal::Unavailable)));
-    world.mend_store(&n1);
+    world.repair_store(&n1);
     let later = world.put(&n1, "l", "v");
     world.run(0);
     assert_eq!(world.reply(later).cloned(), written(1, 1));
@@ -137,7 +137,7 @@ fn primary_that_cannot_adopt_epoch_hands_over() {
     world.coordinator.migrate(MigrationKind::Promote, &n3, None);
     world.run(0);
     assert_eq!((world.serving(), world.now_ms), (vec![n3], begun_ms));
-    world.mend_store(&n2);
+    world.repair_store(&n2);
     world.run(3_000);
     assert_eq!(world.coordinator.in_sync.len(), 3);
     assert_eq!(world.contents().len(), 1);

@@ -52,7 +52,7 @@ fn act(world: &mut World, random: &mut Random, counter: &mut u64) {
         }
         97 if random.below(6) == 0 => {
             if world.stuck.contains(&name) {
-                world.mend_store(&name)
+                world.repair_store(&name)
             } else {
                 world.fail_store(&name)
             }
@@ -140,7 +140,7 @@ fn explore(seed: u64, steps: usize) -> (usize, usize, u64) {
     // Heal all faults. Then no acknowledged write may be lost, one primary must serve, and the copies must be equal.
     for name in world.names() {
         world.restart(&name);
-        world.mend_store(&name);
+        world.repair_store(&name);
     }
     world.run(30_000);
     assert_eq!(world.serving().len(), 1, "seed {seed}: {:?}", world.coordinator);

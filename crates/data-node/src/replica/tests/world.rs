@@ -127,7 +127,7 @@ impl World {
     }
 
     /// Makes the node's store work again.
-    pub(super) fn mend_store(&mut self, name: &NodeId) {
+    pub(super) fn repair_store(&mut self, name: &NodeId) {
         self.stuck.remove(name);
         let Some(replica) = &mut self.nodes.get_mut(name).unwrap().replica else { return };
         let effects = replica.store_works(self.now_ms);

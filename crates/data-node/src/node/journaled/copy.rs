@@ -1,7 +1,8 @@
 //! An open copy: the journal, the content in memory, and the database behind them.
 
+mod compaction;
+mod flush;
 mod probe;
-mod renewal;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,12 +19,12 @@ use crate::replica::tail::Tail;
 use crate::replica::wire::{Chunk, Write};
 use crate::replica::{Key, Value};
 
-use super::journal::{self, Journal, JournalError, Unappended};
+use super::journal::{self, AppendError, Journal, JournalError};
 use crate::node::content::{Base, Content, Record};
-use crate::node::limits::room_for_a_copy;
+use crate::node::limits::check_spare_descriptors;
 use crate::node::row::{Row, StoreFault};
 use crate::node::store::{ShardStore, View};
-use renewal::Former;
+use compaction::Retired;
 
 /// The prefix of database names.
 const DATABASE: &str = "database-";
@@ -41,11 +42,7 @@ const JOURNAL_BYTES: u64 = 8 << 20;
 /// The journal growth at which writes wait for a new journal, in bytes. It bounds the replay when the copy is opened.
 const MAX_JOURNAL_BYTES: u64 = 4 * JOURNAL_BYTES;
 /// The maximum unflushed bytes when a new journal starts, exceeded by one flush.
-const MAX_LACKING_BYTES: u64 = JOURNAL_BYTES;
-/// The maximum number of values that the database may reject. They stay in memory and in the journal.
-const MAX_REFUSED: usize = 10_000;
-/// The maximum number of rejected keys that one log line lists.
-const MAX_NAMED: usize = 5;
+const MAX_UNFLUSHED_BYTES: u64 = JOURNAL_BYTES;
 /// How long to wait for the readers of a database that is to be closed, in steps of [`READERS_WAIT`].
 const READERS_STEPS: u32 = 400;
 const READERS_WAIT: Duration = Duration::from_millis(5);
@@ -56,11 +53,11 @@ pub(super) struct Copy<S> {
     /// Locked before `content` if both are needed.
     database: RwLock<Opened<S>>,
     /// The database from before the last compaction, while it still has readers.
-    former: Mutex<Option<Former<S>>>,
+    retired: Mutex<Option<Retired<S>>>,
     /// Rows that were deleted from the database since it was opened.
-    rows_gone: AtomicU64,
+    rows_deleted: AtomicU64,
     /// No compaction starts before this time on the boot clock.
-    rests_until_ms: AtomicU64,
+    backoff_until_ms: AtomicU64,
     /// How many calls wait for exclusive use of the database.
     awaited_by: AtomicUsize,
     journal: Mutex<Journal>,
@@ -68,9 +65,9 @@ pub(super) struct Copy<S> {
     /// Write-locked while the database changes. Read-locked to read several rows consistently.
     database_changes: RwLock<()>,
     /// It is unknown how much of the journal's last frame is on disk. Nothing is appended until the journal is replaced.
-    is_journal_spent: AtomicBool,
+    needs_new_journal: AtomicBool,
     /// The database hit a system error. Databases don't recover from that by themselves, so it has to be reopened.
-    is_database_spent: AtomicBool,
+    needs_reopen: AtomicBool,
     /// The copy is lost, because the database rejects writes or was found damaged.
     is_lost: AtomicBool,
 }
@@ -102,7 +99,7 @@ impl<S: ShardStore> Copy<S> {
         sync_parent(dir)?;
         let database = random_name()?;
         let store = S::open(&dir.join(&database), options).map_err(unopened)?;
-        room_for_a_copy()?;
+        check_spare_descriptors()?;
         let empty = Base {
             database: database.clone(),
             adopted: Epoch(0),
@@ -110,7 +107,7 @@ impl<S: ShardStore> Copy<S> {
             tail: Tail::default(),
             tombstones: Vec::new(),
             fresh: Vec::new(),
-            doomed: Vec::new(),
+            pending_deletes: Vec::new(),
         };
         let content = Content::new(empty.clone(), []);
         let journal = Journal::replace(&dir.join("journal"), &[[Record::Base(empty)]])?;
@@ -121,15 +118,15 @@ impl<S: ShardStore> Copy<S> {
         Self {
             dir: dir.to_owned(),
             database: RwLock::new(Opened { name, store: Some(Arc::new(store)) }),
-            former: Mutex::default(),
-            rows_gone: AtomicU64::new(0),
-            rests_until_ms: AtomicU64::new(0),
+            retired: Mutex::default(),
+            rows_deleted: AtomicU64::new(0),
+            backoff_until_ms: AtomicU64::new(0),
             awaited_by: AtomicUsize::new(0),
             journal: Mutex::new(journal),
             content: RwLock::new(content),
             database_changes: RwLock::default(),
-            is_journal_spent: AtomicBool::new(false),
-            is_database_spent: AtomicBool::new(false),
+            needs_new_journal: AtomicBool::new(false),
+            needs_reopen: AtomicBool::new(false),
             is_lost: AtomicBool::new(false),
         }
     }
@@ -139,13 +136,13 @@ impl<S: ShardStore> Copy<S> {
     }
 
     /// Whether the journal must be replaced before the next append.
-    pub(super) fn is_journal_spent(&self) -> bool {
-        self.is_journal_spent.load(Ordering::SeqCst)
+    pub(super) fn needs_new_journal(&self) -> bool {
+        self.needs_new_journal.load(Ordering::SeqCst)
     }
 
     /// Whether the database has to be reopened.
-    pub(super) fn is_database_spent(&self) -> bool {
-        self.is_database_spent.load(Ordering::SeqCst)
+    pub(super) fn needs_reopen(&self) -> bool {
+        self.needs_reopen.load(Ordering::SeqCst)
     }
 
     /// Returns the database, if it is open.
@@ -158,7 +155,7 @@ impl<S: ShardStore> Copy<S> {
         if Failing::told_by(&error.to_string()).is_none() {
             return damaged(error);
         }
-        self.is_database_spent.store(true, Ordering::SeqCst);
+        self.needs_reopen.store(true, Ordering::SeqCst);
         io::Error::other(error).into()
     }
 
@@ -185,7 +182,7 @@ impl<S: ShardStore> Copy<S> {
         let path = self.dir.join(&unpoison(self.database.read()).name);
         let opened = S::open(&path, options).map_err(io::Error::other)?;
         unpoison(self.database.write()).store = Some(Arc::new(opened));
-        self.is_database_spent.store(false, Ordering::SeqCst);
+        self.needs_reopen.store(false, Ordering::SeqCst);
         self.probe_database()
     }
 
@@ -265,7 +262,7 @@ impl<S: ShardStore> Copy<S> {
         if !database.try_exists()? {
             return Err(OpenError::NoDatabase(database));
         }
-        renewal::remove_others(dir, &base.database)?;
+        compaction::remove_others(dir, &base.database)?;
         let store = S::open(&database, options).map_err(OpenError::Database)?;
         let name = base.database.clone();
         let mut content = Content::new(base, store.stamps().map_err(OpenError::Database)?);
@@ -276,7 +273,7 @@ impl<S: ShardStore> Copy<S> {
     }
 
     pub(super) fn log(&self, records: Vec<Record>) -> Result<(), StoreError> {
-        if self.is_journal_spent() {
+        if self.needs_new_journal() {
             // The file may have been unlinked since the caller checked. Anything appended to it would then be lost.
             return Err(io::Error::other(
                 "cannot append to the journal until it is replaced, because an earlier write to it failed",
@@ -285,10 +282,10 @@ impl<S: ShardStore> Copy<S> {
         }
         self.check_gapless(&records)?;
         let frame = journal::frame(&records)?;
-        unpoison(self.journal.lock()).append(&frame).map_err(|unappended| match unappended {
-            Unappended::Nothing(error) => error,
-            Unappended::InDoubt(error) => {
-                self.is_journal_spent.store(true, Ordering::SeqCst);
+        unpoison(self.journal.lock()).append(&frame).map_err(|failure| match failure {
+            AppendError::Nothing(error) => error,
+            AppendError::InDoubt(error) => {
+                self.needs_new_journal.store(true, Ordering::SeqCst);
                 error
             }
         })?;
@@ -349,89 +346,16 @@ impl<S: ShardStore> Copy<S> {
         unpoison(self.journal.lock()).grown() >= MAX_JOURNAL_BYTES
     }
 
-    /// Flushes a bounded number of changes. Returns whether there were any.
-    fn flush(&self) -> Result<bool, StoreError> {
-        if !self.leave_former() {
-            return Ok(false);
-        }
-        let (fresh, doomed) = unpoison(self.content.write()).begin_flush(FLUSH_ROWS, FLUSH_DELETES);
-        if fresh.is_empty() && doomed.is_empty() {
-            return Ok(false);
-        }
-        let _changing = unpoison(self.database_changes.write());
-        let store = self.database()?;
-        let (taken, refused) = match store.write(&fresh, &doomed).map_err(|error| self.database_failed(error))
-        {
-            Ok(()) => (fresh, Vec::new()),
-            Err(StoreError::Damaged(why)) => {
-                let apart = self.write_apart(&store, fresh, &doomed, &why);
-                // A retry would be rejected again.
-                let is_lost = matches!(apart, Err(StoreError::Damaged(_)));
-                self.is_lost.fetch_or(is_lost, Ordering::SeqCst);
-                apart?
-            }
-            Err(error) => return Err(error),
-        };
-        let mut content = unpoison(self.content.write());
-        content.end_flush(&taken, &doomed);
-        self.rows_gone.fetch_add(doomed.len() as u64, Ordering::SeqCst);
-        if content.refuse(&refused) > MAX_REFUSED {
-            self.is_lost.store(true, Ordering::SeqCst);
-            return Err(StoreError::Damaged(format!("the database rejected more than {MAX_REFUSED} values")));
-        }
-        Ok(true)
-    }
-
-    /// Writes rows one by one after the database rejected them as a batch. Returns the accepted and the rejected rows.
-    ///
-    /// This distinguishes individual bad values from a database that accepts nothing. Bad values must not make the copy count as
-    /// lost, since all other copies have them too.
-    fn write_apart(
-        &self,
-        store: &S,
-        fresh: Vec<Row>,
-        doomed: &[Key],
-        why: &str,
-    ) -> Result<(Vec<Row>, Vec<Row>), StoreError> {
-        let write = |put: &[Row], remove: &[Key]| {
-            store.write(put, remove).map_err(|error| self.database_failed(error))
-        };
-        write(&[], doomed)?;
-        let (mut taken, mut refused) = (Vec::new(), Vec::new());
-        for row in fresh {
-            match write(std::slice::from_ref(&row), &[]) {
-                Ok(()) => taken.push(row),
-                Err(StoreError::Damaged(_)) => refused.push(row),
-                Err(error) => return Err(error),
-            }
-        }
-        if taken.is_empty() {
-            // A working database accepts a row that it has already.
-            let content = unpoison(self.content.read());
-            let stored = content
-                .keys_in_database()
-                .next()
-                .map(|key| content.row(key, |key| store.get(key)))
-                .transpose();
-            if let Some(row) = stored.map_err(|error| self.database_failed(error))?.flatten() {
-                write(&[row], &[])?;
-            }
-        }
-        let keys: Vec<&str> = refused.iter().map(|row| &*row.key).take(MAX_NAMED).collect();
-        tracing::error!(dir = %self.dir.display(), why, values = refused.len(), ?keys, "the database rejected some values; they stay in the journal, but are missing from the database's index");
-        Ok((taken, refused))
-    }
-
     /// Flushes until few rows are pending. Deletes may stay pending, since each may need an fsync. Writers that outpace the flush
     /// have to wait when the journal is full.
     pub(super) fn flush_most(&self) -> Result<(), StoreError> {
-        while self.flush()? && self.lacks_much() {}
+        while self.flush()? && self.has_flush_backlog() {}
         Ok(())
     }
 
-    fn lacks_much(&self) -> bool {
+    fn has_flush_backlog(&self) -> bool {
         let content = unpoison(self.content.read());
-        content.lacking() >= FLUSH_AT || content.lacking_bytes() >= MAX_LACKING_BYTES
+        content.unflushed_rows() >= FLUSH_AT || content.unflushed_bytes() >= MAX_UNFLUSHED_BYTES
     }
 
     /// Starts a new journal with the unflushed changes. No flush or action may be in progress.
@@ -445,9 +369,9 @@ impl<S: ShardStore> Copy<S> {
         // A failure up to here leaves the old journal in place, which has the same content.
         let prepared = Journal::prepare(&self.dir.join("journal"), &records)?;
         // A failure from here on may leave the open journal unlinked, so that later appends would be lost.
-        let spent = |_: &io::Error| self.is_journal_spent.store(true, Ordering::SeqCst);
-        *journal = prepared.take_place().inspect_err(spent)?;
-        self.is_journal_spent.store(false, Ordering::SeqCst);
+        let invalidate = |_: &io::Error| self.needs_new_journal.store(true, Ordering::SeqCst);
+        *journal = prepared.install().inspect_err(invalidate)?;
+        self.needs_new_journal.store(false, Ordering::SeqCst);
         Ok(())
     }
 }
@@ -469,7 +393,7 @@ pub(super) enum OpenError {
 
 impl OpenError {
     /// Returns the temporary fault behind the error, or `None` if the copy is damaged.
-    pub(super) fn may_pass(&self) -> Option<Failing> {
+    pub(super) fn temporary_fault(&self) -> Option<Failing> {
         match self {
             Self::Journal(JournalError::Io(error)) | Self::Io(error) => Failing::told_by(&error.to_string()),
             Self::Database(error) => Failing::told_by(&error.to_string()),

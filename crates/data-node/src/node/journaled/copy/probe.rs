@@ -14,7 +14,7 @@ const PROBED_ROWS: usize = 16;
 
 impl<S: ShardStore> Copy<S> {
     /// Fails if the database has several rows and returns none of the probed ones. It then has to be reopened.
-    pub(in crate::node::kept) fn probe_database(&self) -> Result<(), StoreError> {
+    pub(in crate::node::journaled) fn probe_database(&self) -> Result<(), StoreError> {
         let store = self.database()?;
         let content = unpoison(self.content.read());
         let mut errors = Vec::new();
@@ -24,7 +24,7 @@ impl<S: ShardStore> Copy<S> {
             errors.push(error);
         }
         let [first, _, ..] = &errors[..] else { return Ok(()) };
-        self.is_database_spent.store(true, Ordering::SeqCst);
+        self.needs_reopen.store(true, Ordering::SeqCst);
         Err(io::Error::other(format!("the database failed to read every sampled row: {first}")).into())
     }
 }

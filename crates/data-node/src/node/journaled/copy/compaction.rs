@@ -17,22 +17,22 @@ use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use super::*;
 
 /// A process compacts one copy at a time, since compaction needs extra disk space and memory.
-static TURN: Mutex<()> = Mutex::new(());
+static COMPACTION: Mutex<()> = Mutex::new(());
 /// A copy waits this many steps of [`READERS_WAIT`] for its turn, and then does other maintenance.
-const TURN_STEPS: u32 = 4;
-/// A failed or aborted compaction is retried after this multiple of its duration, and no sooner than [`REST_MS`].
-const REST_TIMES: u64 = 10;
-const REST_MS: u64 = 5_000;
+const LOCK_ATTEMPTS: u32 = 4;
+/// A failed or aborted compaction is retried after this multiple of its duration, and no sooner than [`MIN_BACKOFF_MS`].
+const BACKOFF_FACTOR: u64 = 10;
+const MIN_BACKOFF_MS: u64 = 5_000;
 
 /// Fewer deleted rows than this are not worth a compaction.
-const MIN_GONE: u64 = 256;
+const MIN_DELETED: u64 = 256;
 /// A copy with more rows than this is compacted only while it is idle.
 const MAX_BESIDE_WRITES: u64 = 4_096;
 /// Bytes of values that are copied at a time, exceeded by at most one value.
 const PART_BYTES: usize = 8 << 20;
 
 /// A new database with the live rows of the old one.
-pub(in crate::node::kept) struct Renewed<S> {
+pub(in crate::node::journaled) struct Compacted<S> {
     name: String,
     store: S,
     /// Keys that were deleted before the compaction, and so were never in the new database.
@@ -40,7 +40,7 @@ pub(in crate::node::kept) struct Renewed<S> {
 }
 
 /// A guard that signals that a call is waiting for exclusive use of the database.
-pub(in crate::node::kept) struct Awaited<'a>(&'a AtomicUsize);
+pub(in crate::node::journaled) struct Awaited<'a>(&'a AtomicUsize);
 
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
@@ -49,33 +49,33 @@ impl Drop for Awaited<'_> {
 }
 
 /// The database that a compaction replaced.
-pub(super) struct Former<S> {
+pub(super) struct Retired<S> {
     path: PathBuf,
     store: Arc<S>,
 }
 
 impl<S: ShardStore> Copy<S> {
     /// Whether the copy should be compacted now.
-    pub(in crate::node::kept) fn is_mostly_gone(&self, idle: Idle) -> bool {
+    pub(in crate::node::journaled) fn needs_compaction(&self, idle: Idle) -> bool {
         let content = unpoison(self.content.read());
-        let gone = self.rows_gone.load(Ordering::SeqCst) + content.doomed_count();
+        let gone = self.rows_deleted.load(Ordering::SeqCst) + content.pending_delete_count();
         let may_now = idle == Idle::Yes || content.vectors() <= MAX_BESIDE_WRITES;
-        let is_worth_it = gone >= MIN_GONE && gone > content.vectors();
-        is_worth_it && may_now && SystemClock.boot_ms() >= self.rests_until_ms.load(Ordering::SeqCst)
+        let is_worth_it = gone >= MIN_DELETED && gone > content.vectors();
+        is_worth_it && may_now && SystemClock.boot_ms() >= self.backoff_until_ms.load(Ordering::SeqCst)
     }
 
     /// Backs off after a compaction that started at `begun_ms` failed or was aborted.
-    pub(in crate::node::kept) fn rest(&self, begun_ms: u64) {
+    pub(in crate::node::journaled) fn back_off(&self, begun_ms: u64) {
         let now_ms = SystemClock.boot_ms();
-        let rest_ms = now_ms.saturating_sub(begun_ms).saturating_mul(REST_TIMES).max(REST_MS);
-        self.rests_until_ms.store(now_ms.saturating_add(rest_ms), Ordering::SeqCst);
+        let backoff_ms = now_ms.saturating_sub(begun_ms).saturating_mul(BACKOFF_FACTOR).max(MIN_BACKOFF_MS);
+        self.backoff_until_ms.store(now_ms.saturating_add(backoff_ms), Ordering::SeqCst);
     }
 
     /// Acquires the process-wide compaction lock. Returns `None` if another copy holds it, or a call is waiting for this copy's
     /// database.
-    pub(in crate::node::kept) fn take_turn(&self) -> Option<MutexGuard<'static, ()>> {
-        for _ in 0..TURN_STEPS {
-            match TURN.try_lock() {
+    pub(in crate::node::journaled) fn lock_compaction(&self) -> Option<MutexGuard<'static, ()>> {
+        for _ in 0..LOCK_ATTEMPTS {
+            match COMPACTION.try_lock() {
                 Ok(turn) => return Some(turn),
                 Err(TryLockError::Poisoned(turn)) => return Some(turn.into_inner()),
                 Err(TryLockError::WouldBlock) if self.is_awaited() => return None,
@@ -86,7 +86,7 @@ impl<S: ShardStore> Copy<S> {
     }
 
     /// Signals that a call is waiting for the database, until the guard is dropped. This aborts a compaction in progress.
-    pub(in crate::node::kept) fn awaited(&self) -> Awaited<'_> {
+    pub(in crate::node::journaled) fn awaited(&self) -> Awaited<'_> {
         self.awaited_by.fetch_add(1, Ordering::SeqCst);
         Awaited(&self.awaited_by)
     }
@@ -97,24 +97,24 @@ impl<S: ShardStore> Copy<S> {
 
     /// Copies the live rows into a new database. Writes to the copy continue meanwhile, but flushes don't. Returns `None` if it
     /// aborted because writes would have to wait for it.
-    pub(in crate::node::kept) fn renew(
+    pub(in crate::node::journaled) fn compact(
         &self,
         options: &S::Options,
-    ) -> Result<Option<Renewed<S>>, StoreError> {
+    ) -> Result<Option<Compacted<S>>, StoreError> {
         let name = random_name()?;
         let path = self.dir.join(&name);
         let filled = self.fill_new(&path, options);
         if !matches!(filled, Ok(Some(_))) {
             remove_database(&path);
         }
-        Ok(filled?.map(|(store, gone)| Renewed { name, store, gone }))
+        Ok(filled?.map(|(store, gone)| Compacted { name, store, gone }))
     }
 
     fn fill_new(&self, path: &Path, options: &S::Options) -> Result<Option<(S, Vec<Key>)>, StoreError> {
         let old = self.database()?;
         let (stored, gone) = {
             let content = unpoison(self.content.read());
-            (content.stored(), content.doomed(usize::MAX))
+            (content.stored(), content.pending_deletes(usize::MAX))
         };
         let new = S::open(path, options).map_err(unopened)?;
         let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -139,13 +139,14 @@ impl<S: ShardStore> Copy<S> {
     }
 
     /// Starts a new journal that refers to the new database. No flush or action may be in progress.
-    pub(in crate::node::kept) fn move_into(&self, renewed: Renewed<S>) -> Result<(), StoreError> {
-        let Renewed { name, store, gone } = renewed;
-        let (records, doomed) = {
+    pub(in crate::node::journaled) fn move_into(&self, compacted: Compacted<S>) -> Result<(), StoreError> {
+        let Compacted { name, store, gone } = compacted;
+        let (records, pending_deletes) = {
             let content = unpoison(self.content.read());
-            let doomed = content.doomed_besides(gone);
-            let base = Base { doomed: doomed.iter().cloned().collect(), ..content.base(&name) };
-            (content.records(base), doomed)
+            let pending_deletes = content.pending_deletes_except(gone);
+            let base =
+                Base { pending_deletes: pending_deletes.iter().cloned().collect(), ..content.base(&name) };
+            (content.records(base), pending_deletes)
         };
         let prepared = match Journal::prepare(&self.dir.join("journal"), &records) {
             Ok(prepared) => prepared,
@@ -158,25 +159,25 @@ impl<S: ShardStore> Copy<S> {
         {
             let mut journal = unpoison(self.journal.lock());
             // If this fails, it is unknown which database would be in use after a crash, so both are kept.
-            let spent = |_: &io::Error| self.is_journal_spent.store(true, Ordering::SeqCst);
-            *journal = prepared.take_place().inspect_err(spent)?;
-            self.is_journal_spent.store(false, Ordering::SeqCst);
+            let invalidate = |_: &io::Error| self.needs_new_journal.store(true, Ordering::SeqCst);
+            *journal = prepared.install().inspect_err(invalidate)?;
+            self.needs_new_journal.store(false, Ordering::SeqCst);
         }
         // New readers get the new database together with its pending deletes.
         let mut open = unpoison(self.database.write());
-        unpoison(self.content.write()).set_doomed(doomed);
-        let former = std::mem::replace(&mut *open, Opened { name, store: Some(Arc::new(store)) });
+        unpoison(self.content.write()).set_pending_deletes(pending_deletes);
+        let retired = std::mem::replace(&mut *open, Opened { name, store: Some(Arc::new(store)) });
         drop(open);
-        let path = self.dir.join(former.name);
-        *unpoison(self.former.lock()) = former.store.map(|store| Former { path, store });
-        self.rows_gone.store(0, Ordering::SeqCst);
+        let path = self.dir.join(retired.name);
+        *unpoison(self.retired.lock()) = retired.store.map(|store| Retired { path, store });
+        self.rows_deleted.store(0, Ordering::SeqCst);
         Ok(())
     }
 
     /// Removes the database that the last compaction replaced. Returns false if a long search is still reading it.
-    pub(in crate::node::kept) fn leave_former(&self) -> bool {
-        let mut held = unpoison(self.former.lock());
-        let Some(Former { path, store }) = held.take() else { return true };
+    pub(in crate::node::journaled) fn remove_retired(&self) -> bool {
+        let mut held = unpoison(self.retired.lock());
+        let Some(Retired { path, store }) = held.take() else { return true };
         for _ in 0..READERS_STEPS {
             if Arc::strong_count(&store) == 1 {
                 drop(store);
@@ -185,7 +186,7 @@ impl<S: ShardStore> Copy<S> {
             }
             std::thread::sleep(READERS_WAIT);
         }
-        *held = Some(Former { path, store });
+        *held = Some(Retired { path, store });
         false
     }
 }

@@ -59,7 +59,7 @@ pub(super) struct Prepared {
 impl Prepared {
     /// Replaces the old journal, durably. If that fails, it is unknown which journal would be found after a crash, so nothing may
     /// be appended to either.
-    pub(super) fn take_place(self) -> io::Result<Journal> {
+    pub(super) fn install(self) -> io::Result<Journal> {
         std::fs::rename(&self.temporary, &self.path)?;
         self.dir.map_or(Ok(()), |dir| dir.sync_all())?;
         Ok(self.journal)
@@ -68,7 +68,7 @@ impl Prepared {
 
 /// Why a frame was not appended.
 #[derive(Debug)]
-pub(super) enum Unappended {
+pub(super) enum AppendError {
     /// The journal is unchanged, and the append may be retried.
     Nothing(io::Error),
     /// It is unknown how much of the frame is on disk. Nothing more may be appended to this journal.
@@ -106,7 +106,7 @@ pub(super) fn frame(record: &impl Serialize) -> io::Result<Vec<u8>> {
 impl Journal {
     /// Writes a new journal that begins with `records`, and replaces the one at `path`.
     pub(super) fn replace(path: &Path, records: &[impl Serialize]) -> io::Result<Self> {
-        Self::prepare(path, records)?.take_place()
+        Self::prepare(path, records)?.install()
     }
 
     /// Writes a new journal with one frame for each of `records`, next to the journal at `path`, which is left unchanged.
@@ -166,13 +166,13 @@ impl Journal {
     }
 
     /// Appends one frame and makes it durable.
-    pub(super) fn append(&mut self, frame: &[u8]) -> Result<(), Unappended> {
+    pub(super) fn append(&mut self, frame: &[u8]) -> Result<(), AppendError> {
         if let Err(error) = self.write(frame) {
             // Truncate the partial write. If that fails too, the next open treats it as a torn frame, but nothing may be appended
             // after it.
-            self.file.set_len(self.len).map_err(Unappended::InDoubt)?;
+            self.file.set_len(self.len).map_err(AppendError::InDoubt)?;
             self.reserved = self.len;
-            return Err(Unappended::Nothing(error));
+            return Err(AppendError::Nothing(error));
         }
         let (begun, synced) = (tokio::time::Instant::now(), self.file.sync_data());
         JOURNAL_SYNCS.observe(begun.elapsed().as_secs_f64());
@@ -181,7 +181,7 @@ impl Journal {
             if let Err(error) = self.file.set_len(self.len) {
                 tracing::error!(%error, "cannot truncate the journal after a failed fsync");
             }
-            return Err(Unappended::InDoubt(error));
+            return Err(AppendError::InDoubt(error));
         }
         self.len += frame.len() as u64;
         Ok(())

@@ -14,9 +14,9 @@ use crate::node::store::ShardStore;
 use crate::replica::store::{StoreAction, StoreError};
 
 /// A disk with less free space than this, in bytes, counts as full, so that other copies take over before a write gets stuck.
-const LOW_ROOM_BYTES: u64 = 1 << 20;
+const LOW_SPACE_BYTES: u64 = 1 << 20;
 /// After a disk was full, retries wait for this much free space, in bytes. Otherwise the copy would fail again immediately.
-const MIN_ROOM_BYTES: u64 = 4 << 20;
+const MIN_SPACE_BYTES: u64 = 4 << 20;
 
 /// Bytes on disk that a database may need for each byte of keys and values.
 const DISK_BYTES_PER_BYTE: u64 = 8;
@@ -33,7 +33,7 @@ pub(super) struct Faults {
 }
 
 /// Returns the temporary fault behind an error, or `None` if the copy is damaged.
-pub(super) fn may_pass(error: &StoreError) -> Option<Failing> {
+pub(super) fn temporary_fault(error: &StoreError) -> Option<Failing> {
     match error {
         StoreError::Full => Some(Failing::new(CopyFault::DiskFull, "no space left on device")),
         StoreError::Unreachable(error) => {
@@ -52,16 +52,16 @@ pub(super) fn may_pass(error: &StoreError) -> Option<Failing> {
 impl<S: ShardStore> Kept<S> {
     /// Removes the files of a deleted copy, if there are any. Returns whether that freed space.
     pub(super) fn frees_space(&self) -> bool {
-        let _tending = self.lock_tending();
-        self.has_remains.load(Ordering::SeqCst) && self.remove_remains().is_ok()
+        let _maintenance = self.lock_maintenance();
+        self.has_trash.load(Ordering::SeqCst) && self.remove_trash().is_ok()
     }
 
     /// Retries opening a copy that could not be opened before.
-    pub(super) fn open_again(&self) {
+    pub(super) fn retry_open(&self) {
         if !matches!(&*unpoison(self.slot.read()), Slot::Unopened(_)) {
             return;
         }
-        let (_tending, _changing) = (unpoison(self.tending.lock()), unpoison(self.actions.lock()));
+        let (_maintenance, _changing) = (unpoison(self.maintenance.lock()), unpoison(self.actions.lock()));
         if matches!(&*unpoison(self.slot.read()), Slot::Unopened(_)) {
             let slot = Slot::new(Copy::open(&self.dir, &self.options));
             *unpoison(self.slot.write()) = slot;
@@ -69,49 +69,49 @@ impl<S: ShardStore> Kept<S> {
     }
 
     /// Prepares for `action`: makes sure that the journal can be appended to, and isn't too long.
-    pub(super) fn mend_for(&self, action: &StoreAction) -> Result<(), StoreError> {
+    pub(super) fn prepare_journal(&self, action: &StoreAction) -> Result<(), StoreError> {
         let Some(copy) = self.copy().ok().filter(|_| is_logged(action)) else { return Ok(()) };
         let was_full = unpoison(self.faults.lock()).journal.as_ref().is_some_and(is_full);
         if was_full {
-            self.check_room()?;
+            self.check_space()?;
         }
         if copy.is_journal_full() {
             // A longer journal would take too long to replay on the next open.
-            let _tending = self.lock_tending();
+            let _maintenance = self.lock_maintenance();
             if copy.is_journal_full() {
-                let shortened = self.mend_database(&copy).and_then(|()| self.shorten_journal(&copy));
-                self.note_database(shortened.as_ref().err());
-                shortened.map_err(|error| io::Error::other(with_causes(&error)))?;
+                let rotated = self.recover_database(&copy).and_then(|()| self.rotate_journal(&copy));
+                self.note_database(rotated.as_ref().err());
+                rotated.map_err(|error| io::Error::other(with_causes(&error)))?;
             }
         }
-        if copy.is_journal_spent() {
-            let (_tending, _changing) = (self.lock_tending(), unpoison(self.actions.lock()));
+        if copy.needs_new_journal() {
+            let (_maintenance, _changing) = (self.lock_maintenance(), unpoison(self.actions.lock()));
             copy.rebase()?;
         }
         Ok(())
     }
 
     /// Reopens the database if it failed. Returns an error if the disk was full and still is.
-    pub(super) fn mend_database(&self, copy: &Copy<S>) -> Result<(), StoreError> {
-        if copy.is_database_spent() {
+    pub(super) fn recover_database(&self, copy: &Copy<S>) -> Result<(), StoreError> {
+        if copy.needs_reopen() {
             copy.reopen_database(&self.options)?;
         }
         let was_full = unpoison(self.faults.lock()).database.as_ref().is_some_and(is_full);
-        if was_full { self.check_room() } else { Ok(()) }
+        if was_full { self.check_space() } else { Ok(()) }
     }
 
-    fn check_room(&self) -> Result<(), StoreError> {
-        let is_full = self.room_bytes()? < MIN_ROOM_BYTES;
+    fn check_space(&self) -> Result<(), StoreError> {
+        let is_full = self.available_bytes()? < MIN_SPACE_BYTES;
         if is_full { Err(StoreError::Full) } else { Ok(()) }
     }
 
     /// Whether the disk has space for a second database of the copy, by a generous estimate.
-    pub(super) fn has_room_for(&self, copy: &Copy<S>) -> bool {
-        let wanted = copy.size().bytes.saturating_mul(DISK_BYTES_PER_BYTE).saturating_add(MIN_ROOM_BYTES);
-        self.room_bytes().is_ok_and(|room| room >= wanted)
+    pub(super) fn has_space_for(&self, copy: &Copy<S>) -> bool {
+        let wanted = copy.size().bytes.saturating_mul(DISK_BYTES_PER_BYTE).saturating_add(MIN_SPACE_BYTES);
+        self.available_bytes().is_ok_and(|free| free >= wanted)
     }
 
-    fn room_bytes(&self) -> io::Result<u64> {
+    fn available_bytes(&self) -> io::Result<u64> {
         self.dir.parent().map_or(Ok(u64::MAX), free_bytes)
     }
 
@@ -129,7 +129,7 @@ impl<S: ShardStore> Kept<S> {
 
     /// Records the result of database maintenance.
     pub(super) fn note_database(&self, error: Option<&StoreError>) {
-        let failing = error.and_then(may_pass).map(|failing| self.named(&failing));
+        let failing = error.and_then(temporary_fault).map(|failing| self.named(&failing));
         unpoison(self.faults.lock()).database = failing;
     }
 
@@ -152,8 +152,8 @@ impl<S: ShardStore> Kept<S> {
         }
         let mut faults = unpoison(self.faults.lock());
         let is_there = matches!(&*unpoison(self.slot.read()), Slot::Open(_));
-        let enough = if faults.is_low { MIN_ROOM_BYTES } else { LOW_ROOM_BYTES };
-        faults.is_low = is_there && self.room_bytes().is_ok_and(|room| room < enough);
+        let enough = if faults.is_low { MIN_SPACE_BYTES } else { LOW_SPACE_BYTES };
+        faults.is_low = is_there && self.available_bytes().is_ok_and(|free| free < enough);
         let low = || {
             faults.is_low.then(|| self.named(&Failing::new(CopyFault::DiskFull, "the disk is almost full")))
         };
@@ -162,10 +162,9 @@ impl<S: ShardStore> Kept<S> {
 
     /// Adds the copy's directory to a fault.
     fn named(&self, failing: &Failing) -> Failing {
-        let place = self.dir.display().to_string();
+        let dir = self.dir.display().to_string();
         let detail = failing.detail();
-        let detail =
-            if detail.starts_with(&place) { detail.to_owned() } else { format!("{place}: {detail}") };
+        let detail = if detail.starts_with(&dir) { detail.to_owned() } else { format!("{dir}: {detail}") };
         Failing::new(failing.cause(), detail)
     }
 }

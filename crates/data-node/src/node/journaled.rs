@@ -17,7 +17,7 @@
 
 mod copy;
 mod journal;
-mod mending;
+mod recovery;
 #[cfg(test)]
 mod tests;
 
@@ -41,7 +41,7 @@ use crate::replica::{Key, Value};
 
 use copy::{Copy, OpenError, remove_dir, unpoison};
 pub(super) use journal::JOURNAL_SYNCS;
-use mending::Faults;
+use recovery::Faults;
 
 /// The journaled store of one shard, which holds at most one copy.
 pub struct Kept<S: ShardStore> {
@@ -51,9 +51,9 @@ pub struct Kept<S: ShardStore> {
     /// Locked to change the copy.
     actions: Mutex<()>,
     /// Locked to change the database, and to create or delete the copy. Taken before `actions`.
-    tending: Mutex<()>,
+    maintenance: Mutex<()>,
     /// The files of a deleted copy still exist, in a renamed directory.
-    has_remains: AtomicBool,
+    has_trash: AtomicBool,
     faults: Mutex<Faults>,
     /// Rate-limits the log lines for failed reads and searches.
     pub(super) unreadable: Recurring,
@@ -72,7 +72,7 @@ impl<S: ShardStore> Slot<S> {
         match opened {
             Ok(Some(copy)) => Self::Open(Arc::new(copy)),
             Ok(None) => Self::Absent,
-            Err(error) => match error.may_pass() {
+            Err(error) => match error.temporary_fault() {
                 Some(failing) => Self::Unopened(failing),
                 None => Self::Damaged(error.to_string()),
             },
@@ -89,8 +89,8 @@ impl<S: ShardStore> Kept<S> {
             options,
             slot: RwLock::new(slot),
             actions: Mutex::default(),
-            tending: Mutex::default(),
-            has_remains: AtomicBool::new(false),
+            maintenance: Mutex::default(),
+            has_trash: AtomicBool::new(false),
             faults: Mutex::default(),
             unreadable: Recurring::default(),
         }
@@ -131,7 +131,7 @@ impl<S: ShardStore> Kept<S> {
         }
     }
 
-    fn carry_out_group(&self, group: &[StoreAction]) -> Result<Vec<StoreResult>, StoreError> {
+    fn execute_group(&self, group: &[StoreAction]) -> Result<Vec<StoreResult>, StoreError> {
         if let [alone] = group {
             return Ok(vec![self.carry_out(alone)?]);
         }
@@ -149,12 +149,12 @@ impl<S: ShardStore> Kept<S> {
     /// fsyncs.
     fn clear(&self) -> Result<(), StoreError> {
         *unpoison(self.slot.write()) = Slot::Absent;
-        self.remove_remains()?;
-        match std::fs::rename(&self.dir, self.remains()) {
+        self.remove_trash()?;
+        match std::fs::rename(&self.dir, self.trash_dir()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             renamed => renamed?,
         }
-        self.has_remains.store(true, Ordering::SeqCst);
+        self.has_trash.store(true, Ordering::SeqCst);
         Ok(sync_parent(&self.dir)?)
     }
 
@@ -162,15 +162,15 @@ impl<S: ShardStore> Kept<S> {
     fn maintain(&self, copy: &Copy<S>, idle: Idle) -> Result<bool, StoreError> {
         let mut waits = false;
         if copy.is_journal_long() {
-            self.shorten_journal(copy)?;
-        } else if copy.is_mostly_gone(idle) {
+            self.rotate_journal(copy)?;
+        } else if copy.needs_compaction(idle) {
             waits = !self.compact_database(copy)?;
         }
         Ok(copy.tend(idle)? || waits)
     }
 
     /// Flushes most of the journal's content to the database, and starts a new journal.
-    fn shorten_journal(&self, copy: &Copy<S>) -> Result<(), StoreError> {
+    fn rotate_journal(&self, copy: &Copy<S>) -> Result<(), StoreError> {
         copy.flush_most()?;
         let _changing = unpoison(self.actions.lock());
         copy.rebase()
@@ -179,15 +179,15 @@ impl<S: ShardStore> Kept<S> {
     /// Compacts the copy into a new database, since the old one retains the space of deleted rows. Returns false if it has to
     /// wait for another copy's compaction.
     fn compact_database(&self, copy: &Copy<S>) -> Result<bool, StoreError> {
-        let Some(_turn) = copy.take_turn() else { return Ok(false) };
+        let Some(_compacting) = copy.lock_compaction() else { return Ok(false) };
         let begun_ms = SystemClock.boot_ms();
         let mut moved = Ok(false);
-        if self.has_room_for(copy) {
+        if self.has_space_for(copy) {
             copy.flush_most()?;
-            moved = self.renew(copy);
+            moved = self.compact(copy);
         }
         if !matches!(moved, Ok(true)) {
-            copy.rest(begun_ms);
+            copy.back_off(begun_ms);
         }
         if let Err(error) = moved {
             let (dir, error) = (self.dir.display(), with_causes(&error));
@@ -197,40 +197,40 @@ impl<S: ShardStore> Kept<S> {
     }
 
     /// Moves the copy into a new database without the deleted rows. Returns whether it did.
-    fn renew(&self, copy: &Copy<S>) -> Result<bool, StoreError> {
-        if !copy.leave_former() {
+    fn compact(&self, copy: &Copy<S>) -> Result<bool, StoreError> {
+        if !copy.remove_retired() {
             return Ok(false);
         }
-        let Some(renewed) = copy.renew(&self.options)? else { return Ok(false) };
+        let Some(compacted) = copy.compact(&self.options)? else { return Ok(false) };
         {
             let _changing = unpoison(self.actions.lock());
-            copy.move_into(renewed)?;
+            copy.move_into(compacted)?;
         }
-        copy.leave_former();
+        copy.remove_retired();
         Ok(true)
     }
 
-    /// Locks `tending`, aborting any compaction in progress so that the wait is short.
-    fn lock_tending(&self) -> MutexGuard<'_, ()> {
+    /// Locks `maintenance`, aborting any compaction in progress so that the wait is short.
+    fn lock_maintenance(&self) -> MutexGuard<'_, ()> {
         let copy = self.copy().ok();
         let _awaited = copy.as_deref().map(Copy::awaited);
-        unpoison(self.tending.lock())
+        unpoison(self.maintenance.lock())
     }
 
-    fn remains(&self) -> PathBuf {
+    fn trash_dir(&self) -> PathBuf {
         self.dir.with_extension("gone")
     }
 
-    fn remove_remains(&self) -> io::Result<()> {
-        remove_dir(&self.remains())?;
-        self.has_remains.store(false, Ordering::SeqCst);
+    fn remove_trash(&self) -> io::Result<()> {
+        remove_dir(&self.trash_dir())?;
+        self.has_trash.store(false, Ordering::SeqCst);
         Ok(())
     }
 }
 
 impl<S: ShardStore> ReplicaStore for Kept<S> {
     fn state(&self) -> Result<Option<StoreState>, StoreError> {
-        self.open_again();
+        self.retry_open();
         match self.copy() {
             Ok(copy) => Ok(Some(copy.state())),
             Err(StoreError::Missing) => Ok(None),
@@ -243,10 +243,10 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
     }
 
     fn create(&self) -> Result<(), StoreError> {
-        let (_tending, _changing) = (self.lock_tending(), unpoison(self.actions.lock()));
+        let (_maintenance, _changing) = (self.lock_maintenance(), unpoison(self.actions.lock()));
         self.clear()?;
         // The files of the old copy would take the space that the new one needs.
-        self.remove_remains()?;
+        self.remove_trash()?;
         let copy = Copy::make(&self.dir, &self.options)?;
         *unpoison(self.slot.write()) = Slot::Open(Arc::new(copy));
         Ok(())
@@ -290,7 +290,7 @@ impl<S: ShardStore> ReplicaStore for Kept<S> {
     }
 
     fn delete(&self) -> Result<(), StoreError> {
-        let (_tending, _changing) = (self.lock_tending(), unpoison(self.actions.lock()));
+        let (_maintenance, _changing) = (self.lock_maintenance(), unpoison(self.actions.lock()));
         self.clear()
     }
 }
@@ -306,13 +306,13 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
         while results.len() < actions.len() {
             let rest = &actions[results.len()..];
             let group = &rest[..group_of(rest)];
-            let done = self.mend_for(&group[0]).and_then(|()| self.carry_out_group(group));
+            let done = self.prepare_journal(&group[0]).and_then(|()| self.execute_group(group));
             match done {
                 Ok(done) => {
                     self.note_action(&group[0], None);
                     results.extend(done);
                 }
-                Err(error) => match mending::may_pass(&error) {
+                Err(error) => match recovery::temporary_fault(&error) {
                     Some(_) if self.frees_space() => {}
                     Some(failing) => {
                         self.note_action(&group[0], Some(failing));
@@ -334,26 +334,26 @@ impl<S: ShardStore> BlockingStore for Kept<S> {
 
     /// Flushes changes to the database, and reopens the database if it failed.
     fn tend(&self, idle: Idle) -> Result<bool, StoreError> {
-        let _tending = unpoison(self.tending.lock());
+        let _maintenance = unpoison(self.maintenance.lock());
         // Maintain the database even if this removal fails.
-        let is_due = idle == Idle::Yes && self.has_remains.load(Ordering::SeqCst);
-        let removed = if is_due { self.remove_remains() } else { Ok(()) };
+        let is_due = idle == Idle::Yes && self.has_trash.load(Ordering::SeqCst);
+        let removed = if is_due { self.remove_trash() } else { Ok(()) };
         let is_behind = match self.copy() {
             Ok(copy) => {
-                let maintained = self.mend_database(&copy).and_then(|()| self.maintain(&copy, idle));
+                let maintained = self.recover_database(&copy).and_then(|()| self.maintain(&copy, idle));
                 self.note_database(maintained.as_ref().err());
                 maintained?
             }
             Err(_) => false,
         };
         removed?;
-        Ok(is_behind || self.has_remains.load(Ordering::SeqCst))
+        Ok(is_behind || self.has_trash.load(Ordering::SeqCst))
     }
 
     /// Flushes pending rows, so that the next open has little to replay. Deleting many rows can be slow, so the new journal lists
     /// the remaining deletes instead.
     fn close(&self) -> Result<(), StoreError> {
-        let (_tending, _changing) = (self.lock_tending(), unpoison(self.actions.lock()));
+        let (_maintenance, _changing) = (self.lock_maintenance(), unpoison(self.actions.lock()));
         let Ok(copy) = self.copy() else { return Ok(()) };
         copy.flush_most()?;
         copy.rebase()

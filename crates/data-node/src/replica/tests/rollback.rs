@@ -38,7 +38,7 @@ fn assert_all_have_both_writes(world: &World) {
     assert_eq!((world.coordinator.in_sync.len(), world.serving().len()), (3, 1));
 }
 
-fn reports_set_back(world: &World) -> bool {
+fn reports_rollback(world: &World) -> bool {
     let is_meant = |body: &Report| body.lost && body.error.as_deref() == Some(SET_BACK);
     world.messages.iter().any(|message| matches!(message, Message::Report { body, .. } if is_meant(body)))
 }
@@ -50,7 +50,7 @@ fn a_copy_below_its_checkpoint_does_not_lead_and_keeps_its_content() {
     world.restart(&n1);
     replica(&mut world, &n1).require(position(1, 2));
     world.install(&n1);
-    assert!(reports_set_back(&world), "{:?}", world.messages);
+    assert!(reports_rollback(&world), "{:?}", world.messages);
     assert!(replica(&mut world, &n1).status().begins, "no move may end on its heartbeat");
     world.run(10_000);
     assert_eq!((world.serving(), world.nodes[&n1].store.copy()), (vec![], before));
@@ -71,7 +71,7 @@ fn a_replica_below_its_checkpoint_is_filled_again() {
     world.names().iter().for_each(|name| world.restart(name));
     replica(&mut world, &n2).require(position(1, 2));
     world.install(&n2);
-    assert!(reports_set_back(&world), "{:?}", world.messages);
+    assert!(reports_rollback(&world), "{:?}", world.messages);
     world.run(10_000);
     assert_all_have_both_writes(&world);
 }
@@ -161,7 +161,7 @@ fn promoted_replica_yields_to_still_longer_log() {
     world.run(2_000);
     assert!(!world.coordinator.in_sync.contains(&n2));
     world.crash(&n1, 0);
-    world.mend_store(&n2);
+    world.repair_store(&n2);
     world.run(0);
     world.nodes.get_mut(&n1).unwrap().store = MemoryStore::from(snapshot);
     world.seen.clear();

@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use tokio::task::spawn_blocking;
 
 use super::dir::DataDir;
-use super::kept::Kept;
+use super::journaled::Kept;
 use super::limits::StoreThreads;
 use super::store::ShardStore;
 use crate::agent::HostError;
@@ -99,8 +99,8 @@ pub async fn keep_generation(dir: &Arc<DataDir>, generation: u64) -> Result<(), 
     let mut waits = Backoff::new(FIRST_WAIT_MS, MAX_WAIT_MS);
     let mut is_logged = false;
     loop {
-        let kept = dir.clone();
-        let saved = spawn_blocking(move || kept.save_generation(generation)).await.map_err(failed)?;
+        let cloned = dir.clone();
+        let saved = spawn_blocking(move || cloned.save_generation(generation)).await.map_err(failed)?;
         let Err(error) = saved else { return Ok(()) };
         if !std::mem::replace(&mut is_logged, true) {
             let beside = dir.shard(0);

@@ -27,7 +27,7 @@ impl Rows {
         matches!(Self::role(row, node), Some(Role::Primary | Role::Replica | Role::Learner))
     }
 
-    fn place(&self, node: &NodeId) -> Option<NodeAddr> {
+    fn address_of(&self, node: &NodeId) -> Option<NodeAddr> {
         Some(NodeAddr { node: node.clone(), addr: self.nodes.get(node)?.registration.addr.clone() })
     }
 
@@ -56,8 +56,8 @@ impl Rows {
                 id: migration.id,
                 phase: migration.phase,
                 kind: migration.kind,
-                source: source.and_then(|id| self.place(id)),
-                target: migration.to.as_ref().and_then(|id| self.place(id)),
+                source: source.and_then(|id| self.address_of(id)),
+                target: migration.to.as_ref().and_then(|id| self.address_of(id)),
             }),
         })
     }

@@ -46,7 +46,7 @@ pub(super) enum Round {
     Unchanged,
 }
 
-pub(super) struct Keeper {
+pub(super) struct Refresher {
     node: NodeId,
     config: SecurityConfig,
     stored: Stored,
@@ -69,7 +69,7 @@ pub(super) struct Keeper {
     renew_after_ms: u64,
 }
 
-impl Keeper {
+impl Refresher {
     pub(super) fn new(
         node: NodeId,
         config: SecurityConfig,
@@ -100,7 +100,7 @@ impl Keeper {
     pub(super) async fn update(&mut self) -> Round {
         let access = self.stored.access(self.config.access.as_deref());
         let own = self.config.own_certificate.iter().try_for_each(|own| self.credentials.load_own(own));
-        let updated = self.ask_leader(access.as_ref().ok().and_then(Option::as_ref)).await;
+        let updated = self.sync_with_leader(access.as_ref().ok().and_then(Option::as_ref)).await;
         self.is_in_contact = !matches!(&updated, Err(Failure::Control(error)) if error.status().is_none());
         // A full disk must not keep a revoked token valid, so changes take effect before they are saved.
         let has_changed = self.is_unsaved;
@@ -136,7 +136,7 @@ impl Keeper {
         }
     }
 
-    async fn ask_leader(&mut self, access: Option<&Access>) -> Result<(), Failure> {
+    async fn sync_with_leader(&mut self, access: Option<&Access>) -> Result<(), Failure> {
         self.follow_access_file(access)?;
         match self.fetch_roster().await {
             Ok(false) => return self.renew_if_due().await,
@@ -216,7 +216,8 @@ impl Keeper {
         report.clock_ms = Some(now_ms());
         let answer: RosterResponse = self.post("roster", &report, None).await?;
         if let Some(roster) = answer.roster.map(Arc::new) {
-            super::former::report(&self.control, &self.node, &self.credentials.roster(), &roster).await?;
+            super::revocations::report(&self.control, &self.node, &self.credentials.roster(), &roster)
+                .await?;
             self.credentials.set_roster(roster.clone());
             (self.stored.roster, self.is_unsaved) = (Some(roster), true);
         }

@@ -2,7 +2,7 @@
 //!
 //! Such a copy looks intact, and the in-sync set may still name it. Two rules keep it from discarding acknowledged writes:
 //!
-//! 1. A copy is *set back* (rolled back) if it is below its shard's checkpoint, which the node receives at registration. It
+//! 1. A copy is *rolled back* if it is below its shard's checkpoint, which the node receives at registration. It
 //!    reports itself as lost, and neither leads nor serves until an assignment shows that it has left the in-sync set. It keeps
 //!    its content for the operator.
 //! 2. Checkpoints lag behind writes. So a primary that has accepted no write since its process started never truncates a longer
@@ -63,7 +63,7 @@ impl Replica {
     }
 
     /// Marks the copy as rolled back, regardless of its position.
-    pub(crate) fn mark_set_back(&mut self) {
+    pub(crate) fn mark_rolled_back(&mut self) {
         self.require(UNREACHABLE);
     }
 
@@ -102,15 +102,15 @@ impl Replica {
 
     /// Starts yielding if the response of `node` shows a longer log, and this copy has had no write since the process started.
     pub(super) fn yield_if_ahead(&mut self, node: &NodeId, answer: &Answer) {
-        let (Some(lead), Some(seat)) = (&mut self.lead, &self.seat) else { return };
+        let (Some(lead), Some(assignment)) = (&mut self.lead, &self.assignment) else { return };
         let Answer::Adopted { epoch, last, full: true, .. } = answer else { return };
-        let Some(member) = seat.copies.get(node) else { return };
+        let Some(member) = assignment.copies.get(node) else { return };
         let is_ahead = *epoch == lead.epoch && *last > lead.assigned && last.epoch < lead.epoch;
         let is_unchanged = self.age.found_at == Some(lead.assigned);
         if !is_ahead || !is_unchanged || lead.in_sync.founding || lead.yielding.to.is_some() {
             return;
         }
-        let can_lead = member.role == Role::Replica || seat.in_sync.contains(node);
+        let can_lead = member.role == Role::Replica || assignment.in_sync.contains(node);
         let to = InSyncMember { node: node.clone(), incarnation: member.incarnation };
         if can_lead && !lead.yielding.altered.contains(node) && !self.age.yielded_to.contains(&to) {
             self.age.yielded_to.retain(|earlier| earlier.node != *node);

@@ -18,7 +18,7 @@ const FINISH_WAIT: Duration = Duration::from_millis(500);
 
 /// The shutdown state of the author's HTTP server. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Doors {
+pub(super) struct ServerState {
     /// Cancelled when the server has to stop accepting connections.
     pub(super) closing: CancellationToken,
     /// Cancelled when the server has ended.
@@ -29,9 +29,9 @@ pub(super) struct Doors {
 /// How long requests for a shard without a primary are held after the server began to close.
 const HOLD_WHEN_CLOSED: Duration = Duration::from_secs(1);
 
-impl Doors {
+impl ServerState {
     /// Whether to abandon requests that have no primary, so that the server can exit.
-    pub(super) fn is_closing_for_good(&self) -> bool {
+    pub(super) fn is_past_grace_period(&self) -> bool {
         self.closed_at.get().is_some_and(|at| at.elapsed() >= HOLD_WHEN_CLOSED)
     }
 
@@ -48,7 +48,7 @@ impl Doors {
 /// Runs the agent and the server until `shutdown`, or until one of them exits.
 pub(super) async fn serve(
     agent: Agent,
-    doors: Doors,
+    server_state: ServerState,
     shutdown: CancellationToken,
     server: impl Future<Output = io::Result<()>>,
 ) -> Result<(), NodeError> {
@@ -56,7 +56,7 @@ pub(super) async fn serve(
     let agent = agent.run(stop_agent.clone());
     let server = async {
         let ended = server.await;
-        doors.served.cancel();
+        server_state.served.cancel();
         ended
     };
     tokio::pin!(agent, server);
@@ -65,7 +65,7 @@ pub(super) async fn serve(
             ended?;
             tokio::select! {
                 served = &mut server => served,
-                () = doors.close() => Ok(()),
+                () = server_state.close() => Ok(()),
             }
         }
         served = &mut server => {

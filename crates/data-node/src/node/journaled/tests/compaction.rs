@@ -2,14 +2,14 @@
 
 use super::*;
 
-pub(super) fn renew(store: &Kept<Plain>) {
-    let _tending = store.tending.lock().unwrap();
-    store.renew(&store.copy().unwrap()).unwrap();
+pub(super) fn compact(store: &Kept<Plain>) {
+    let _maintenance = store.maintenance.lock().unwrap();
+    store.compact(&store.copy().unwrap()).unwrap();
 }
 
 /// Runs `act` during a compaction.
 pub(super) fn during_renewal(store: &Kept<Plain>, gate: &Gate, act: impl FnOnce()) {
-    during(gate, || renew(store), act);
+    during(gate, || compact(store), act);
 }
 
 fn databases(dir: &Path) -> Vec<String> {
@@ -84,7 +84,7 @@ fn search_is_unaffected_by_compaction() {
     store.append(&[write(1, 4, "a", None)]).unwrap();
     let copy = store.copy().unwrap();
     copy.view(|view| {
-        renew(&store);
+        compact(&store);
         store.append(&[write(1, 5, "b", Some(9)), write(1, 6, "d", Some(4))]).unwrap();
         store.tend(Idle::Yes).unwrap();
         assert!(!view.is_current("a") && view.is_current("c"));
@@ -106,7 +106,7 @@ fn crash_during_compaction_keeps_only_old_database() {
     store.append(&[write(1, 1, "a", Some(1))]).unwrap();
     store.tend(Idle::Yes).unwrap();
     let (before, used) = (everything(&store), databases(dir.path()));
-    let moved = store.copy().unwrap().renew(&Gate::default()).unwrap();
+    let moved = store.copy().unwrap().compact(&Gate::default()).unwrap();
     assert!(moved.is_some() && databases(dir.path()).len() == 2);
     drop((moved, store));
     let store = open(dir.path());
@@ -123,10 +123,10 @@ fn close_or_delete_aborts_compaction() {
     let used = databases(dir.path());
     let copy = store.copy().unwrap();
     let awaited = copy.awaited();
-    renew(&store);
+    compact(&store);
     assert_eq!(databases(dir.path()), used);
     drop(awaited);
-    renew(&store);
+    compact(&store);
     assert_ne!(databases(dir.path()), used);
 }
 
@@ -156,7 +156,7 @@ fn write_after_failed_replacement_uses_new_journal() {
     let journal = dir.path().join("7/journal");
     std::fs::remove_file(&journal).unwrap();
     std::fs::create_dir(&journal).unwrap();
-    assert!(store.renew(&store.copy().unwrap()).is_err());
+    assert!(store.compact(&store.copy().unwrap()).is_err());
     let late = [write(1, 2, "b", Some(2))];
     assert!(store.append(&late).is_err());
     std::fs::remove_dir(&journal).unwrap();

@@ -1,6 +1,6 @@
+mod compaction;
 mod full_disk;
 mod plain;
-mod renewal;
 
 use std::path::Path;
 
@@ -199,7 +199,9 @@ fn old_base_record_has_no_unflushed_changes() {
         assert!(json["base"].as_object_mut().unwrap().remove(field).is_some());
     }
     let Record::Base(read) = serde_json::from_value(json).unwrap() else { panic!("another record") };
-    assert!(read.fresh.is_empty() && read.doomed.is_empty());
+    assert!(read.fresh.is_empty() && read.pending_deletes.is_empty());
+    let on_disk = serde_json::to_value(&read).unwrap();
+    assert!(on_disk.get("doomed").is_some(), "the field keeps its name on disk");
 }
 
 #[test]
@@ -386,7 +388,7 @@ fn random_actions_match_the_model() {
         }
         let Some(action) = drawn(choice, &mut random, &model, &mut epoch, &mut base) else {
             match random(2) {
-                0 => renewal::renew(&store),
+                0 => compaction::compact(&store),
                 _ => _ = store.tend(Idle::Yes).unwrap(),
             }
             continue;
@@ -397,7 +399,7 @@ fn random_actions_match_the_model() {
         let moves = random(6) == 0
             && store.copy().unwrap().view(|view| view.rows().count() > view.fresh().len()).unwrap();
         if moves {
-            renewal::during_renewal(&store, &gate, carry_out);
+            compaction::during_renewal(&store, &gate, carry_out);
         } else if random(3) == 0 && store.copy().unwrap().is_behind() {
             during_flush(&store, &gate, carry_out);
         } else {

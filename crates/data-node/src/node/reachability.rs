@@ -28,7 +28,7 @@ const FAILURES: u32 = 2;
 
 /// The results of the checks. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Reached(Arc<Mutex<BTreeMap<NodeId, Finding>>>);
+pub(super) struct Reachability(Arc<Mutex<BTreeMap<NodeId, Finding>>>);
 
 #[derive(Clone, Debug)]
 struct Finding {
@@ -37,7 +37,7 @@ struct Finding {
     detail: String,
 }
 
-impl Reached {
+impl Reachability {
     fn findings(&self) -> MutexGuard<'_, BTreeMap<NodeId, Finding>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -83,7 +83,7 @@ pub(super) async fn check_others(
     own: NodeId,
     map: MapCache,
     peers: Peers,
-    reached: Reached,
+    reachability: Reachability,
     lease: LeaseWatch,
 ) {
     let mut ticks = tokio::time::interval(EVERY);
@@ -99,10 +99,10 @@ pub(super) async fn check_others(
             None => continue,
         };
         let checks = next_in_ring(&own, &nodes).into_iter().map(|(node, addr)| async {
-            let failed = peers.greet(&node, &addr, TIMEOUT_MS).await.err().map(|error| detail(&error));
+            let failed = peers.probe(&node, &addr, TIMEOUT_MS).await.err().map(|error| detail(&error));
             (node, addr, failed)
         });
-        if reached.note(join_all(checks).await) {
+        if reachability.note(join_all(checks).await) {
             lease.renew_soon();
         }
     }
@@ -144,15 +144,18 @@ mod tests {
 
     #[test]
     fn unreachable_after_two_failures_until_one_success() {
-        let reached = Reached::default();
+        let reachability = Reachability::default();
         let round = |failed: Option<&str>| vec![(id("d1"), "h:1".to_owned(), failed.map(str::to_owned))];
-        assert!(!reached.note(round(Some("no answer"))));
-        assert!(reached.note(round(Some("no answer"))));
-        assert_eq!(reached.unreachable()[0].node, id("d1"));
-        assert!(!reached.note(round(Some("no answer"))));
-        assert!(reached.note(round(None)));
-        assert!(reached.unreachable().is_empty());
-        reached.note(round(Some("no answer")));
-        assert!(!reached.note(vec![(id("d1"), "h:2".to_owned(), Some("no answer".to_owned()))]), "it moved");
+        assert!(!reachability.note(round(Some("no answer"))));
+        assert!(reachability.note(round(Some("no answer"))));
+        assert_eq!(reachability.unreachable()[0].node, id("d1"));
+        assert!(!reachability.note(round(Some("no answer"))));
+        assert!(reachability.note(round(None)));
+        assert!(reachability.unreachable().is_empty());
+        reachability.note(round(Some("no answer")));
+        assert!(
+            !reachability.note(vec![(id("d1"), "h:2".to_owned(), Some("no answer".to_owned()))]),
+            "it moved"
+        );
     }
 }

@@ -16,7 +16,7 @@ pub(super) struct Member {
 
 /// The latest assignment of the shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Seat {
+pub(super) struct CurrentAssignment {
     pub(super) role: Role,
     pub(super) epoch: Epoch,
     pub(super) founding: bool,
@@ -26,7 +26,7 @@ pub(super) struct Seat {
     pub(super) migration: Option<AssignedMigration>,
 }
 
-impl Seat {
+impl CurrentAssignment {
     pub(super) fn new(assignment: Assignment) -> Self {
         let copies = assignment.copies.into_iter().map(|copy| {
             let at = NodeAddr { node: copy.node.clone(), addr: copy.addr };

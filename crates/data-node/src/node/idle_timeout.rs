@@ -14,12 +14,12 @@ use super::peer_error::Cause;
 const PIECE_BYTES: usize = 64 << 10;
 
 /// The progress of one call.
-pub(super) struct Moving {
+pub(super) struct IdleTimeout {
     idle: Duration,
     pieces: Arc<AtomicU64>,
 }
 
-impl Moving {
+impl IdleTimeout {
     /// Creates a tracker that times out after one to two times `idle_ms` without progress.
     pub(super) fn new(idle_ms: u64) -> Self {
         Self { idle: Duration::from_millis(idle_ms), pieces: Arc::default() }
@@ -72,15 +72,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn call_times_out_only_without_progress() {
-        let moving = Moving::new(1_000);
-        let pieces = moving.pieces.clone();
+        let idle_timeout = IdleTimeout::new(1_000);
+        let pieces = idle_timeout.pieces.clone();
         let slow = async {
             for _ in 0..20 {
                 tokio::time::sleep(Duration::from_millis(900)).await;
                 pieces.fetch_add(1, Ordering::Relaxed);
             }
         };
-        assert_eq!(moving.wait_for(slow).await, Some(()));
-        assert_eq!(moving.wait_for(std::future::pending::<()>()).await, None);
+        assert_eq!(idle_timeout.wait_for(slow).await, Some(()));
+        assert_eq!(idle_timeout.wait_for(std::future::pending::<()>()).await, None);
     }
 }

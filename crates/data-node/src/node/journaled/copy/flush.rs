@@ -1,0 +1,83 @@
+//! Flushes a copy's pending changes to its database, and isolates the values that the database rejects.
+
+use super::*;
+
+/// The maximum number of values that the database may reject. They stay in memory and in the journal.
+const MAX_REFUSED: usize = 10_000;
+/// The maximum number of rejected keys that one log line lists.
+const MAX_NAMED: usize = 5;
+
+impl<S: ShardStore> Copy<S> {
+    /// Flushes a bounded number of changes. Returns whether there were any.
+    pub(super) fn flush(&self) -> Result<bool, StoreError> {
+        if !self.remove_retired() {
+            return Ok(false);
+        }
+        let (fresh, pending_deletes) = unpoison(self.content.write()).begin_flush(FLUSH_ROWS, FLUSH_DELETES);
+        if fresh.is_empty() && pending_deletes.is_empty() {
+            return Ok(false);
+        }
+        let _changing = unpoison(self.database_changes.write());
+        let store = self.database()?;
+        let (taken, refused) =
+            match store.write(&fresh, &pending_deletes).map_err(|error| self.database_failed(error)) {
+                Ok(()) => (fresh, Vec::new()),
+                Err(StoreError::Damaged(why)) => {
+                    let apart = self.write_individually(&store, fresh, &pending_deletes, &why);
+                    // A retry would be rejected again.
+                    let is_lost = matches!(apart, Err(StoreError::Damaged(_)));
+                    self.is_lost.fetch_or(is_lost, Ordering::SeqCst);
+                    apart?
+                }
+                Err(error) => return Err(error),
+            };
+        let mut content = unpoison(self.content.write());
+        content.end_flush(&taken, &pending_deletes);
+        self.rows_deleted.fetch_add(pending_deletes.len() as u64, Ordering::SeqCst);
+        if content.refuse(&refused) > MAX_REFUSED {
+            self.is_lost.store(true, Ordering::SeqCst);
+            return Err(StoreError::Damaged(format!("the database rejected more than {MAX_REFUSED} values")));
+        }
+        Ok(true)
+    }
+
+    /// Writes rows one by one after the database rejected them as a batch. Returns the accepted and the rejected rows.
+    ///
+    /// This distinguishes individual bad values from a database that accepts nothing. Bad values must not make the copy count as
+    /// lost, since all other copies have them too.
+    fn write_individually(
+        &self,
+        store: &S,
+        fresh: Vec<Row>,
+        pending_deletes: &[Key],
+        why: &str,
+    ) -> Result<(Vec<Row>, Vec<Row>), StoreError> {
+        let write = |put: &[Row], remove: &[Key]| {
+            store.write(put, remove).map_err(|error| self.database_failed(error))
+        };
+        write(&[], pending_deletes)?;
+        let (mut taken, mut refused) = (Vec::new(), Vec::new());
+        for row in fresh {
+            match write(std::slice::from_ref(&row), &[]) {
+                Ok(()) => taken.push(row),
+                Err(StoreError::Damaged(_)) => refused.push(row),
+                Err(error) => return Err(error),
+            }
+        }
+        if taken.is_empty() {
+            // A working database accepts a row that it has already.
+            let content = unpoison(self.content.read());
+            let stored = content
+                .keys_in_database()
+                .next()
+                .map(|key| content.row(key, |key| store.get(key)))
+                .transpose();
+            if let Some(row) = stored.map_err(|error| self.database_failed(error))?.flatten() {
+                write(&[row], &[])?;
+            }
+        }
+        let keys: Vec<&str> = refused.iter().map(|row| &*row.key).take(MAX_NAMED).collect();
+        tracing::error!(dir = %self.dir.display(), why, values = refused.len(), ?keys, "the database rejected some values; they stay in the journal, but are missing from the database's index");
+        Ok((taken, refused))
+    }
+}
