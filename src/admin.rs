@@ -38,37 +38,37 @@ use target::Target;
 
 #[derive(Subcommand)]
 enum Group {
-    /// Start here: what is wrong and what to do, all nodes, and what moves
+    /// Show an overview: problems and their remedies, all nodes, and migrations (start here)
     Status(Target),
-    /// What is wrong and what to do; or wait until nothing is
+    /// Show problems and their remedies, or wait until the cluster is healthy
     Health(Single<health::Health>),
-    /// What has happened, and who did it
+    /// Show the event log: what changed, and who changed it
     Events(Single<events::Events>),
-    /// Data nodes: list, change, drain, take away for maintenance, remove
+    /// Manage data nodes: list, update, drain, put into maintenance, remove
     Nodes(Invocation<nodes::Verb>),
-    /// Shards: list, explain why one is where it is, force a primary
+    /// List shards, explain their placement, or force a primary
     Shards(Invocation<shards::Verb>),
-    /// Moves of copies: list, start, cancel, watch
+    /// Manage migrations of shard copies between data nodes: list, start, cancel, watch
     Migrations(Invocation<migrations::Verb>),
-    /// Automatic migrations: plan, run, pause, resume, the policy
+    /// Control automatic rebalancing: plan, run, pause, resume, set the policy
     Rebalance(Invocation<rebalance::Verb>),
-    /// Shards and data nodes with more load than their share
+    /// List the shards and data nodes whose load is far above the mean
     Hotspots(Target),
-    /// The shard and the data nodes of keys
+    /// Look up the shard and the data nodes for each key
     Route(Single<shards::Keys>),
-    /// Control nodes: list, add, replace, remove
+    /// Manage control nodes (the Raft members): list, add, replace, remove
     Members(Invocation<members::Verb>),
-    /// Hand leadership to another control node
+    /// Transfer leadership to another control node
     Leader(Invocation<members::Leader>),
     /// Resume the cluster after a restore
     Cluster(Invocation<cluster::Verb>),
-    /// TLS and roles: set them up, enforce them, rotate the CA
+    /// Set up and enforce TLS and roles, and rotate the CA
     Security(Invocation<security::Verb>),
-    /// Tokens for people and programs
+    /// Create, list and revoke access tokens
     Tokens(Invocation<tokens::Verb>),
-    /// Save all that a bug report needs
+    /// Collect diagnostics for a bug report
     Debug(Invocation<debug::Verb>),
-    /// Print the completions for a shell
+    /// Print a shell completion script
     #[command(
         after_help = "In bash or zsh: source <(ruvector-cluster completion SHELL)\nIn fish: ruvector-cluster completion fish | source"
     )]
@@ -103,7 +103,7 @@ pub(crate) fn commands() -> Vec<Command> {
 pub(crate) fn save_command() -> Command {
     with_exit_codes(
         Single::<snapshot::Save>::augment_args(Command::new("save"))
-            .about("Save a backup of the running cluster, and check it"),
+            .about("Save a backup of the running cluster, and verify it"),
     )
 }
 
@@ -113,7 +113,7 @@ fn with_exit_codes(command: Command) -> Command {
 }
 
 /// Moves any leading [`Target`] options behind the command's name. Returns `None` if it is not an admin command.
-fn in_order(args: &[OsString]) -> Option<Vec<OsString>> {
+fn reorder_options(args: &[OsString]) -> Option<Vec<OsString>> {
     let mut name = 1;
     // Each of these options has a value.
     while let Some(option) = args.get(name)?.to_str().filter(|word| word.starts_with('-')) {
@@ -132,7 +132,7 @@ fn in_order(args: &[OsString]) -> Option<Vec<OsString>> {
 /// Parses `args` with `grammar` and runs the command. Returns `None` if it is not an admin command. Bad usage and `--help` exit
 /// the process.
 pub fn run(grammar: Command, args: &[OsString]) -> Option<Result<(), Failure>> {
-    let args = in_order(args)?;
+    let args = reorder_options(args)?;
     let matches = grammar.clone().get_matches_from(args);
     let running = async {
         let Some(("snapshot", Some((_, save)))) =

@@ -16,17 +16,17 @@ pub enum Action {
     Server(Box<Config>),
     /// Run a single control node. It uses a temporary directory unless `--data-dir` was given.
     Dev {
-        /// Its settings; an empty `data_dir` stands for a temporary directory.
+        /// The node's configuration. An empty `data_dir` means a temporary directory.
         config: Box<Config>,
     },
     /// Validate a backup and describe its contents.
     Inspect {
-        /// The file.
+        /// The backup file.
         from: PathBuf,
     },
     /// Create a new cluster from a backup, offline.
     Restore {
-        /// The file.
+        /// The backup file.
         from: PathBuf,
         /// The configuration of the new cluster's first control node.
         config: Box<Config>,
@@ -45,15 +45,15 @@ pub enum CliError {
 }
 
 const ABOUT: &str =
-    "Coordinates a sharded vector database: which node holds which shard, replicated by Raft.";
+    "Coordinates a sharded vector database: assigns shards to data nodes, and replicates that map with Raft.";
 
 const AFTER_HELP: &str = "\
-Commands find the cluster by --url HOST:PORT,... or --access FILE, or by RUVECTOR_CLUSTER_URL or
-RUVECTOR_CLUSTER_ACCESS. Each control node shows it in a browser at /ui/.
+Select the cluster with --url HOST:PORT,... or --access FILE, or with RUVECTOR_CLUSTER_URL or
+RUVECTOR_CLUSTER_ACCESS. Each control node serves a dashboard at /ui/.
 
 Common tasks:
-  what is wrong                  ruvector-cluster status
-  empty a data node              ruvector-cluster nodes drain d4 --wait
+  check the cluster              ruvector-cluster status
+  drain a data node              ruvector-cluster nodes drain d4 --wait
   replace a dead control node    ruvector-cluster members add n4 --replaces n3
   why is shard 7 not on d6       ruvector-cluster shards explain 7 --node d6
   who changed the policy         ruvector-cluster events --kind policy
@@ -68,34 +68,34 @@ Three control nodes on one machine:
   done";
 
 const INSPECT_HELP: &str = "\
-Reads the whole file and compares every checksum, then every rule that the state must keep. Exit codes: 0 the
-backup can be used, 1 it can't (says what is wrong, and at which byte), 2 a bad flag.";
+Reads the whole file, verifies every checksum, and checks the invariants of the state.
+Exit codes: 0 the backup is usable, 1 it is not (the error gives the cause and the byte offset), 2 invalid flag.";
 
 const RESTORE_HELP: &str = "\
-For a cluster that has lost the disks of a majority of its control nodes. Leave the data nodes running.
-  1. Stop all old control nodes for good.
-  2. Restore on one machine, with the options that `server` gets there:
+Use this when a majority of the control nodes have lost their disks. Leave the data nodes running.
+  1. Stop all old control nodes permanently.
+  2. Restore on one machine, with the options that you will pass to `server` there:
        ruvector-cluster snapshot restore backup.snapshot --node-id n1 --listen 10.0.0.1:7001 --data-dir DIR
   3. Start that node, and then the other control nodes with empty directories.
-  4. Run `ruvector-cluster cluster resume`. Until then nothing is served.
+  4. Run `ruvector-cluster cluster resume`. No shard is served until then.
 Each step prints the next one. Any backup can be restored any number of times.
 
-A directory that is not empty is refused, as is a file that is damaged or of a newer version.";
+The data directory must be empty or missing. A backup that is corrupt or has a newer format is rejected.";
 
 const OPTION_HELP: &str = "\
-Each option can also stand in the TOML file (`num_shards = 64`) and in the environment
-(RUVECTOR_CLUSTER_NUM_SHARDS=64). A flag beats the environment, that the file, that the default.
+Each option can also be set in the TOML config file (`num_shards = 64`) and in the environment
+(RUVECTOR_CLUSTER_NUM_SHARDS=64). Precedence: flag, environment variable, config file, default.
 Durations are integers with a unit: 500ms, 5s, 2m, 1h.
 
-Exit codes: 0 stopped as asked (SIGTERM or SIGINT; a second one stops at once), 1 failed while
-starting or running (says what, where and what to do), 2 a bad flag, environment value or file.
-SIGHUP does nothing: the process goes on when its terminal closes, and reads no file again.";
+Exit codes: 0 clean shutdown (SIGTERM or SIGINT; a second signal stops the process immediately),
+1 failure at startup or at run time, 2 invalid flag, environment variable or config file.
+SIGHUP is ignored: the process keeps running when its terminal closes, and does not reload its configuration.";
 
 /// Builds the clap command.
 pub fn command() -> Command {
     let server = with_options(Command::new("server").about("Run a control node"));
     let dev = with_options(Command::new("dev").about(
-        "Run one control node by itself on loopback, in a temporary directory; prints its URL on the first line",
+        "Run a single control node on loopback, in a temporary directory, and print its URL as the first line",
     ));
     Command::new("ruvector-cluster")
         .about(ABOUT)
@@ -110,16 +110,20 @@ pub fn command() -> Command {
 fn snapshot() -> Command {
     let from = || {
         [
-            Arg::new(FILE).required_unless_present(FROM).help("A backup of `snapshot save`"),
-            Arg::new(FROM).long(FROM).value_name("FILE").conflicts_with(FILE).help("The same as a flag"),
+            Arg::new(FILE).required_unless_present(FROM).help("A backup file written by `snapshot save`"),
+            Arg::new(FROM)
+                .long(FROM)
+                .value_name("FILE")
+                .conflicts_with(FILE)
+                .help("The backup file, given as a flag instead"),
         ]
     };
     let inspect = Command::new("inspect").visible_alias("verify").args(from()).after_help(INSPECT_HELP);
-    let inspect = inspect.about("Check a backup and tell what it holds");
-    let restore = Command::new("restore").about("Begin a new cluster from a backup, offline").args(from());
+    let inspect = inspect.about("Verify a backup and summarize its contents");
+    let restore = Command::new("restore").about("Create a new cluster from a backup, offline").args(from());
     let restore = with_options(restore).after_help(format!("{RESTORE_HELP}\n\n{OPTION_HELP}"));
     Command::new("snapshot")
-        .about("Backups: save, inspect, restore")
+        .about("Save, inspect and restore backups")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(crate::admin::save_command())
@@ -150,7 +154,7 @@ fn with_options(command: Command) -> Command {
 /// variable.
 fn value(text: &str) -> Result<String, &'static str> {
     if text.starts_with("--") {
-        Err("that is another option, and the value is missing")
+        Err("expected a value, but found another option")
     } else {
         Ok(text.to_owned())
     }
@@ -202,13 +206,13 @@ pub fn parse_all(
                 Ok((Action::Restore { from: from(given), config: Box::new(config) }, extras))
             }
             Some(("inspect", given)) => Ok((Action::Inspect { from: from(given) }, Extras::default())),
-            Some(_) | None => Err(missing("inspect or restore?")),
+            Some(_) | None => Err(missing("expected a subcommand: inspect or restore")),
         },
         Some(("server", given)) => {
             let (config, extras) = Config::with_extras(&sources(given, environment, BTreeMap::new())?)?;
             Ok((Action::Server(Box::new(config)), extras))
         }
-        Some(_) | None => Err(missing("server, dev or snapshot?")),
+        Some(_) | None => Err(missing("expected a subcommand: server, dev or snapshot")),
     }
 }
 
@@ -269,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn dev_needs_nothing_and_server_needs_a_name() {
+    fn dev_needs_no_options_and_server_needs_a_node_id() {
         let Ok(Action::Dev { config }) = parsed(&["dev"]) else { panic!() };
         assert_eq!((config.node_id.as_str(), config.data_dir.as_os_str().len()), ("dev", 0));
         assert!(matches!(parsed(&["server"]), Err(CliError::Config(e)) if e.key == "--node-id"));
@@ -320,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_config_file_that_cannot_be_read_is_named() {
+    fn error_names_an_unreadable_config_file() {
         let error = parsed(&["server", "--config", "/nowhere/c.toml"]).unwrap_err().to_string();
         assert!(error.starts_with("--config: cannot read /nowhere/c.toml"), "{error}");
     }

@@ -96,14 +96,14 @@ impl Config {
         let data_dir = PathBuf::from(values.required("data-dir")?);
         let listen = values.address("listen")?.ok_or_else(|| values.refuse("listen", "is required"))?;
         let peer_listen = peer_listen(&values, listen)?;
-        let advertise = told_address(&values, "advertise", "listen", listen)?;
+        let advertise = advertised_address(&values, "advertise", "listen", listen)?;
         let peer_advertise = peer_advertise(&values, peer_listen, advertise.as_deref())?;
         let may_be_reached = values.switch("insecure-listen")? || values.text("security-dir").is_some();
         for (key, addr) in [("listen", listen), ("peer-listen", peer_listen)] {
             if !addr.ip().is_loopback() && !may_be_reached {
                 return Err(values.refuse(
                     key,
-                    format!("{addr} is not loopback, and there is no TLS: give --security-dir (see `security init`), or --insecure-listen if the network is trusted"),
+                    format!("{addr} is not a loopback address, and TLS is off: pass --security-dir (see `security init`), or --insecure-listen if the network is trusted"),
                 ));
             }
         }
@@ -150,7 +150,7 @@ impl Config {
 
 fn url(advertised: Option<&str>, addr: SocketAddr) -> String {
     match advertised {
-        Some(told) => format!("http://{told}"),
+        Some(address) => format!("http://{address}"),
         None => format!("http://{addr}"),
     }
 }
@@ -171,7 +171,7 @@ fn peer_listen(values: &Values, listen: SocketAddr) -> Result<SocketAddr, Config
         None if listen.port() == 0 => SocketAddr::new(listen.ip(), 0),
         None => {
             let port = listen.port().checked_add(PEER_PORT_OFFSET).ok_or_else(|| {
-                values.refuse("peer-listen", "is required, since listen's port + 1000 is above 65535")
+                values.refuse("peer-listen", "is required, since the port of --listen + 1000 is above 65535")
             })?;
             SocketAddr::new(listen.ip(), port)
         }
@@ -182,7 +182,7 @@ fn peer_listen(values: &Values, listen: SocketAddr) -> Result<SocketAddr, Config
     Ok(peer)
 }
 
-fn told_address(
+fn advertised_address(
     values: &Values,
     key: &'static str,
     listen_key: &'static str,
@@ -191,7 +191,8 @@ fn told_address(
     match values.text(key) {
         Some(text) => node_address(values, key, text).map(|address| Some(address.to_owned())),
         None if listen.ip().is_unspecified() => {
-            Err(values.refuse(key, format!("is required where --{listen_key} is unspecified ({listen})")))
+            Err(values
+                .refuse(key, format!("is required when --{listen_key} is a wildcard address ({listen})")))
         }
         None => Ok(None),
     }
@@ -200,7 +201,7 @@ fn told_address(
 /// Extracts the `HOST:PORT` of an address or URL. Rejects an `https` URL on a node without TLS, since it would be misleading.
 fn node_address<'t>(values: &Values, key: &'static str, text: &'t str) -> Result<&'t str, ConfigError> {
     if is_https(text) && values.text("security-dir").is_none() {
-        return Err(values.refuse(key, format!("{text} needs TLS: give --security-dir, or write HOST:PORT")));
+        return Err(values.refuse(key, format!("{text} needs TLS: pass --security-dir, or use HOST:PORT")));
     }
     let address = host_port(text);
     check_host_port(address).map(|()| address).map_err(|why| values.refuse(key, why))
@@ -212,11 +213,11 @@ fn peer_advertise(
     peer_listen: SocketAddr,
     advertise: Option<&str>,
 ) -> Result<Option<String>, ConfigError> {
-    match advertise.and_then(|told| told.rsplit_once(':')) {
+    match advertise.and_then(|address| address.rsplit_once(':')) {
         Some((host, _)) if values.text("peer-advertise").is_none() => {
             Ok(Some(format!("{host}:{}", peer_listen.port())))
         }
-        _ => told_address(values, "peer-advertise", "peer-listen", peer_listen),
+        _ => advertised_address(values, "peer-advertise", "peer-listen", peer_listen),
     }
 }
 
@@ -239,7 +240,7 @@ fn settings(values: &Values) -> Result<Settings, ConfigError> {
     if heartbeat_interval_ms.saturating_mul(2) > lease_ms {
         return Err(values.refuse(
             "heartbeat-interval",
-            format!("two of {heartbeat_interval_ms}ms do not fit into a lease of {lease_ms}ms (0.8 of --failure-timeout)"),
+            format!("{heartbeat_interval_ms}ms is too long: the lease of {lease_ms}ms (0.8 of --failure-timeout) must span two heartbeats"),
         ));
     }
     Ok(Settings {
@@ -257,7 +258,7 @@ fn timing(values: &Values) -> Result<Timing, ConfigError> {
     if election_max_ms < heartbeat_ms * 3 {
         return Err(values.refuse(
             "election-timeout",
-            format!("{election_max_ms}ms is shorter than three raft heartbeats of {heartbeat_ms}ms"),
+            format!("{election_max_ms}ms is shorter than three Raft heartbeats of {heartbeat_ms}ms"),
         ));
     }
     Ok(Timing {

@@ -28,7 +28,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The maximum number of threads for consensus, leases and peer traffic, which never wait for a client. Few of these tasks can
 /// run in parallel.
-const MAX_OWN_THREADS: usize = 4;
+const MAX_CONTROL_THREADS: usize = 4;
 /// The exit code for an invalid flag, environment value or config file.
 const EXIT_USAGE: u8 = 2;
 
@@ -37,11 +37,11 @@ fn main() -> ExitCode {
     // If the log can't get a thread or a file descriptor, nothing else would work either, and the error can't be printed.
     let Ok(log) = Log::on_stderr() else { return ExitCode::FAILURE };
     let args: Vec<OsString> = std::env::args_os().collect();
-    let ended = match admin::run(cli::command(), &args) {
-        Some(ended) => ended.map_err(Failure::Admin),
-        None => act(args, &log),
+    let result = match admin::run(cli::command(), &args) {
+        Some(result) => result.map_err(Failure::Admin),
+        None => run_action(args, &log),
     };
-    let code = match ended {
+    let code = match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(Failure::Usage(why)) => {
             log.line(&format!("error: {why}"));
@@ -68,7 +68,7 @@ fn use_small_pages() {
     rustix::thread::disable_transparent_huge_pages(true).ok();
 }
 
-fn act(args: Vec<OsString>, log: &Log) -> Result<(), Failure> {
+fn run_action(args: Vec<OsString>, log: &Log) -> Result<(), Failure> {
     #[cfg(feature = "mutants")]
     if let Ok(name) = std::env::var("RUVECTOR_CLUSTER_MUTANT") {
         let mutant = mutants::Mutant::named(&name);
@@ -114,7 +114,7 @@ enum Announce {
 fn dev(mut config: Config, extras: Extras, log: &Log, unknown: &[String]) -> Result<(), Failure> {
     // The directory is deleted when this is dropped, after the node has stopped.
     let temporary = tempfile::Builder::new().prefix("ruvector-cluster-dev-").tempdir();
-    let temporary = temporary.context("cannot make a temporary directory")?;
+    let temporary = temporary.context("cannot create a temporary directory")?;
     if config.data_dir.as_os_str().is_empty() {
         config.data_dir = temporary.path().join("data");
     }
@@ -138,7 +138,7 @@ fn inspect(from: &Path) -> Result<(), Failure> {
         ("active_migrations", state.active_migrations().count().to_string()),
     ];
     for (name, value) in lines {
-        writeln!(stdout, "{name}: {value}").context("cannot write")?;
+        writeln!(stdout, "{name}: {value}").context("cannot write to stdout")?;
     }
     Ok(())
 }
@@ -150,7 +150,7 @@ fn restore(args: &[OsString], from: &Path, config: &Config, extras: &Extras) -> 
     if extras.security.is_some() {
         runtime
             .block_on(restore::require_security(config))
-            .context("empty the directory, and restore again")?;
+            .context("cannot mark the restored directory as secure (empty it, and restore again)")?;
     }
     let Restored { cluster_id, generation, revision, raft_id } = restored;
     let security_dir = extras.security.as_ref().map(|security| security.dir.as_path());
@@ -162,7 +162,7 @@ fn restore(args: &[OsString], from: &Path, config: &Config, extras: &Extras) -> 
         config.data_dir.display(),
         config.node_id
     )
-    .context("cannot write")?;
+    .context("cannot write to stdout")?;
     Ok(())
 }
 
@@ -174,15 +174,15 @@ fn start(
 ) -> Result<(), Failure> {
     install(log, &options.0)?;
     if !unknown.is_empty() {
-        tracing::info!(?unknown, "variables of the environment that are no options are ignored");
+        tracing::info!(?unknown, "ignoring environment variables that match no option");
     }
     let security = options.1.security.as_ref().map(|security| Security::open(&options.0.node_id, security));
     let security = security.transpose().map_err(|error| Failure::Usage(error.to_string()))?.map(Arc::new);
     raise_open_files();
     let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    let own = runtime("control", cores.min(MAX_OWN_THREADS))?;
+    let control = runtime("control", cores.min(MAX_CONTROL_THREADS))?;
     let clients = runtime("clients", cores)?;
-    let ran = own.block_on(run(options, security, announce, log.clone(), clients.handle().clone()));
+    let ran = control.block_on(run(options, security, announce, log.clone(), clients.handle().clone()));
     // The server has already waited for in-flight requests.
     clients.shutdown_background();
     Ok(ran?)
@@ -213,9 +213,12 @@ async fn run(
     clients: Handle,
 ) -> anyhow::Result<()> {
     let shutdown = CancellationToken::new();
-    signals::watch(shutdown.clone()).context("cannot wait for signals")?;
+    signals::watch(shutdown.clone()).context("cannot install the signal handlers")?;
     let socket = bind(config.listen).with_context(|| {
-        format!("cannot listen on {}: stop what listens there or choose another --listen", config.listen)
+        format!(
+            "cannot listen on {}: stop the process that uses the address, or choose another --listen",
+            config.listen
+        )
     })?;
     let parts = Parts { clients: Some(clients), ..Parts::with_security(&config, security.as_deref())? };
     let scheme = if security.is_some() { "https" } else { "http" };
@@ -244,7 +247,7 @@ fn print_url(url: String, log: Log) -> std::io::Result<()> {
         log.drain();
         let mut stdout = std::io::stdout();
         if let Err(error) = writeln!(stdout, "{url}").and_then(|()| stdout.flush()) {
-            tracing::warn!(%error, "the URL cannot be printed");
+            tracing::warn!(%error, "cannot print the URL");
         }
     };
     std::thread::Builder::new().name("url".to_owned()).spawn(print).map(drop)

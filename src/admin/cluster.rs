@@ -1,4 +1,4 @@
-//! `cluster resume` and `cluster adopt`.
+//! `cluster resume` and `cluster adopt`: bring a restored cluster back into service.
 
 use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;
@@ -20,11 +20,11 @@ const RESUME: &str = "/v1/cluster/resume";
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// Let a restored cluster serve, once all its data nodes are back
+    /// Resume serving after a restore, once all data nodes have reconnected
     Resume(Resume),
-    /// Accept the data nodes of an earlier restore that the restored cluster does not recognize
+    /// Accept data nodes that belong to an earlier restore, which this cluster does not recognize
     Adopt {
-        /// The id of that restore, as `health` names it
+        /// The cluster id of that restore, as shown by `health`
         cluster_id: String,
         #[command(flatten)]
         consent: Consent,
@@ -33,19 +33,19 @@ pub(super) enum Verb {
 
 #[derive(clap::Args)]
 pub(super) struct Resume {
-    /// Only list the missing data nodes, the tokens that hold, and the next step
+    /// Only list the missing data nodes, the valid tokens, and the next step
     #[arg(long)]
     dry_run: bool,
-    /// Data nodes that will not come back; writes that only they have are lost
+    /// Resume without these data nodes; writes that only they have are lost
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     without: Vec<NodeId>,
-    /// Wait for no data node; shards that nobody holds begin empty
+    /// Resume without waiting for missing data nodes; shards with no remaining copy start empty
     #[arg(long)]
     accept_data_loss: bool,
-    /// Keep the backup's tokens, although no data node can report which were revoked later
+    /// Keep the backup's tokens even if no data node can report which were revoked after the backup
     #[arg(long)]
     keep_tokens: bool,
-    /// How long to wait for the shards to serve; then the exit code is 3
+    /// How long to wait for all shards to serve; exits with code 3 on timeout
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms, default_value = "60s")]
     timeout: u64,
     #[command(flatten)]
@@ -73,13 +73,15 @@ impl Verb {
             Self::Adopt { cluster_id, consent } => {
                 let own = cluster.control.learn_cluster_id().await;
                 if own.is_none_or(|own| Lineage::of(&own).origin != Lineage::of(&cluster_id).origin) {
-                    consent.ask(&format!("If {cluster_id} is no restore of this cluster, its copies will overwrite this cluster's, or be deleted."))?;
+                    consent.confirm(&format!("If {cluster_id} is not a restore of this cluster, its shard copies will overwrite this cluster's or be deleted."))?;
                 }
                 let json = cluster
                     .write(Method::POST, "/v1/cluster/adopt", &json!({ "cluster_id": cluster_id }))
                     .await?;
                 let next = target.aimed("ruvector-cluster cluster resume --dry-run");
-                let text = format!("The data nodes of {cluster_id} are accepted. See who is back:\n  {next}");
+                let text = format!(
+                    "The data nodes of {cluster_id} are accepted. To see which have reconnected:\n  {next}"
+                );
                 target.output.print(&json, &View::done(cluster_id, &text))
             }
         }
@@ -97,15 +99,14 @@ impl Resume {
     }
 
     async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
-        let mut trial = self.request();
-        trial["dry_run"] = true.into();
-        let (json, before) = cluster.ask::<Progress>(RESUME, &trial).await?;
+        let mut dry_run = self.request();
+        dry_run["dry_run"] = true.into();
+        let (json, before) = cluster.ask::<Progress>(RESUME, &dry_run).await?;
         if self.dry_run && before.resumed.suspended {
             return target.output.print(&json, &self.view(target, &json, &before)?);
         }
         if self.dry_run {
-            let text =
-                format!("The cluster is not suspended.\nShards that do not serve: {}", before.not_serving);
+            let text = format!("The cluster is not suspended.\nShards not serving: {}", before.not_serving);
             return target.output.print(&json, &View::text(&text));
         }
         if before.resumed.suspended {
@@ -113,16 +114,18 @@ impl Resume {
         }
         let json = cluster.write(Method::POST, RESUME, &self.request()).await?;
         let health = target.aimed("ruvector-cluster health");
-        let unfinished = format!("the cluster is resumed, but not all shards serve (`{health}` says why)");
+        let unfinished =
+            format!("the cluster has resumed, but some shards are not serving (`{health}` shows why)");
         waiting::until(Some(self.timeout), &unfinished, async |progress| {
-            let (_, Progress { not_serving, .. }) = cluster.ask(RESUME, &trial).await?;
+            let (_, Progress { not_serving, .. }) = cluster.ask(RESUME, &dry_run).await?;
             if not_serving > 0 {
-                progress.show("Shards that do not serve yet", &format!(": {not_serving}"));
+                progress.show("Shards not serving yet", &format!(": {not_serving}"));
             }
             Ok((not_serving == 0).then_some(()))
         })
         .await?;
-        let text = format!("The cluster serves. Replicas catch up now; wait for them:\n  {health} --wait");
+        let text =
+            format!("The cluster is serving. Replicas are catching up. To wait for them:\n  {health} --wait");
         target.output.print(&json, &View::text(&text))
     }
 
@@ -132,7 +135,7 @@ impl Resume {
         let ResumeResponse { missing, unheld_total, .. } = &before.resumed;
         if self.accept_data_loss || !self.without.is_empty() {
             let absent = list(self.without.iter().chain(missing.iter().filter(|_| self.accept_data_loss)));
-            self.consent.ask(&format!("Writes that only these data nodes have will be lost: {absent}. Shards without any copy: {unheld_total}."))?;
+            self.consent.confirm(&format!("Writes that only these data nodes have will be lost: {absent}. Shards without any copy: {unheld_total}."))?;
         }
         match self.obstacle(target, before) {
             Some(obstacle) => Err(Failure::failed(format!("the cluster stays suspended.\n{obstacle}"))),
@@ -162,23 +165,23 @@ impl Resume {
             let refusals = refusals
                 .map(|one| format!("{}. {}\n  {}\n", one.detail, one.advice, target.aimed(&one.remedy)));
             Some(format!(
-                "{}Start {}, with the address of a control node in --coordinators. Nodes that run are back within seconds: repeat this \
-                 command. Only if they are gone for good, give up the writes that only they have:\n  {}",
+                "{}Start {}, with the address of a control node in --coordinators. Running nodes reconnect within seconds; then repeat \
+                 this command. If they are permanently lost, resume without them, which discards the writes that only they have:\n  {}",
                 refusals.collect::<String>(),
                 list(missing),
                 self.command(target, missing, "")
             ))
         } else if !unheld.is_empty() && !self.accept_data_loss {
             Some(format!(
-                "No data node that is back has a full copy of these shards with all writes that the backup knows of: {}. Start the nodes that had them. Only if those are \
-                 gone for good, let the shards go on with what is left, or empty:\n  {}",
+                "No reconnected data node has a full copy of these shards that is at least as recent as the backup: {}. Start the nodes \
+                 that held them. If those are permanently lost, resume with the remaining data, which may leave shards empty:\n  {}",
                 list(unheld),
                 self.command(target, &[], " --accept-data-loss")
             ))
         } else if progress.tokens_unconfirmed && !self.keep_tokens {
             Some(format!(
-                "Tokens or keys changed after the backup, and the data nodes are of a build that can't report how. Repeat each \
-                 `tokens revoke` and `nodes rekey` since the backup. Then:\n  {}",
+                "Tokens or keys changed after the backup, and the data nodes run a version too old to report the changes. Repeat each \
+                 `tokens revoke` and `nodes rekey` that was run after the backup. Then:\n  {}",
                 self.command(target, &[], " --keep-tokens")
             ))
         } else {
@@ -190,17 +193,21 @@ impl Resume {
         let ResumeResponse { heard, missing, unheld_total, .. } = &progress.resumed;
         let missing: Vec<&str> = missing.iter().map(NodeId::as_str).collect();
         let View { above, .. } = View::text(&format!(
-            "The cluster is suspended.\nData nodes that are back: {}\nMissing data nodes: {}\nShards without a full copy: {unheld_total}",
+            "The cluster is suspended.\nReconnected data nodes: {}\nMissing data nodes: {}\nShards without a full copy: {unheld_total}",
             list(heard),
             if missing.is_empty() { "none".to_owned() } else { missing.join(", ") },
         ));
-        let ready = || format!("Let the cluster serve:\n  {}", self.command(target, &[], ""));
+        let ready = || format!("To resume serving:\n  {}", self.command(target, &[], ""));
         let mut below = View::text(&self.obstacle(target, progress).unwrap_or_else(ready)).above;
         let tokens: Tokens = typed(json)?;
         if tokens.tokens.is_empty() {
             return Ok(View { above, below, ..View::default() });
         }
-        below.insert(0, "These tokens hold. Those that a data node knew to be revoked are void.".to_owned());
+        below.insert(
+            0,
+            "The tokens above are valid. Tokens that a data node reported as revoked stay revoked."
+                .to_owned(),
+        );
         Ok(View { above, below, ..tokens.view() })
     }
 }

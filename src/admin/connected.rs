@@ -25,7 +25,7 @@ pub(super) struct Connected {
 
 /// Deserializes a response as `T`.
 pub(super) fn typed<T: DeserializeOwned>(json: &Value) -> Result<T, Failure> {
-    T::deserialize(json).map_err(|error| Failure::failed(format!("the answer is not understood: {error}")))
+    T::deserialize(json).map_err(|error| Failure::failed(format!("cannot parse the response: {error}")))
 }
 
 /// Builds a `GET` of `path` with the parameters that have a value.
@@ -110,7 +110,7 @@ impl Connected {
             number => format!("{}-{number}", self.key),
         };
         match self.control.send(&call.keyed(key)).await.map_err(Failure::from) {
-            Ok(answered) => Ok(answered.body),
+            Ok(response) => Ok(response.body),
             Err(failure) if failure.exit == Exit::Unreachable => {
                 let mut words: Vec<String> =
                     std::env::args_os().map(|word| quoted(&word.to_string_lossy())).collect();
@@ -118,7 +118,10 @@ impl Connected {
                     let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
                     words.insert(end, format!("--idempotency-key {}", self.key));
                 }
-                let text = format!("{failure}\nIt may have taken effect. Repeat it as:\n{}", words.join(" "));
+                let text = format!(
+                    "{failure}\nThe request may have taken effect. To retry it safely, run:\n{}",
+                    words.join(" ")
+                );
                 Err(Failure::new(Exit::OutcomeUnknown, text))
             }
             Err(failure) => Err(failure),

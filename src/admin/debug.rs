@@ -13,21 +13,21 @@ use serde_json::{Value, json};
 use super::connected::{Connected, filtered, typed};
 use super::failure::Failure;
 use super::new_file::NewFile;
-use super::output::View;
+use super::output::{View, counted};
 use super::target::Target;
 use super::terminal::Progress;
 use crate::text::{bytes, some};
 
 /// The number of nodes queried concurrently, and the timeout and size limit of each response.
-const AT_ONCE: usize = 32;
+const CONCURRENCY: usize = 32;
 const TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_ANSWER_BYTES: usize = 32 << 20;
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// Save the status, events, and each node's version, settings, metrics and last log lines; works without a leader
+    /// Save the status, events, and each node's version, settings, metrics and recent log lines; works without a leader
     Bundle {
-        /// A JSON file. It has addresses, names and labels, and no tokens or keys
+        /// The JSON file to write; it contains addresses, names and labels, but no tokens or keys
         file: PathBuf,
     },
 }
@@ -40,9 +40,9 @@ impl Verb {
         cluster.get::<Value>("/v1/debug").await?;
         let (json, status) = cluster.get::<ClusterStatus>("/v1/status").await?;
         let mut bundle = json!({ "made_by": env!("CARGO_PKG_VERSION"), "status": json, "nodes": [] });
-        let mut lacking = Vec::new();
+        let mut incomplete = Vec::new();
         let mut missing = |name: &str, why: &Failure| {
-            lacking.push(name.to_owned());
+            incomplete.push(name.to_owned());
             json!({ "error": why.to_string() })
         };
         if status.cluster_id.is_some() {
@@ -53,7 +53,8 @@ impl Verb {
                 bundle[name] = listed.map_or_else(|why| missing(name, &why), Value::from);
             }
             let policy = cluster.control.send(&filtered("/v1/rebalance/policy", &stale)).await;
-            bundle["policy"] = policy.map_or_else(|why| missing("policy", &why.into()), |answer| answer.body);
+            bundle["policy"] =
+                policy.map_or_else(|why| missing("policy", &why.into()), |response| response.body);
         }
         let control = status
             .control_nodes
@@ -62,20 +63,20 @@ impl Verb {
         let data = typed::<Vec<Node>>(&bundle["nodes"]).unwrap_or_default().into_iter();
         let all =
             control.chain(data.map(|node| (NodeKind::Data, node.id.into(), format!("http://{}", node.addr))));
-        lacking.extend(add_processes(&mut bundle, &cluster, all.collect()).await?);
+        incomplete.extend(add_processes(&mut bundle, &cluster, all.collect()).await?);
         let content = format!("{bundle:#}\n");
         file.write(content.as_bytes())?;
-        file.keep()?;
+        file.persist()?;
         let mut text = format!(
-            "Saved {} ({}). Read it before you pass it on.",
+            "Saved {} ({}). Review it before you share it.",
             path.display(),
             bytes(content.len() as u64)
         );
-        if !lacking.is_empty() {
-            text = format!("{text}\nIt lacks parts of {}, and says why.", some(&lacking));
+        if !incomplete.is_empty() {
+            text = format!("{text}\nIt is incomplete for {}; the errors are in the file.", some(&incomplete));
         }
         target.output.print(
-            &json!({ "file": path.to_string_lossy(), "incomplete": lacking }),
+            &json!({ "file": path.to_string_lossy(), "incomplete": incomplete }),
             &View::done(path.display(), &text),
         )
     }
@@ -89,41 +90,41 @@ async fn add_processes(
 ) -> Result<Vec<String>, Failure> {
     let http = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
     let http = http.build().map_err(Failure::failed)?;
-    let ask = async |(kind, id, url): (NodeKind, String, String)| {
+    let query = async |(kind, id, url): (NodeKind, String, String)| {
         let tls = cluster.credentials.as_ref().map(|credentials| Https::new(credentials, kind));
         let get = async |path: &str| {
-            let answer =
+            let response =
                 tokio::time::timeout(TIMEOUT, fetch(tls.as_ref(), http.get(format!("{url}{path}")))).await;
-            answer.unwrap_or_else(|_| Err("no answer in time".to_owned()))
+            response.unwrap_or_else(|_| Err("the request timed out".to_owned()))
         };
         let (debug, metrics) = tokio::join!(get("/v1/debug"), get("/metrics"));
         (kind, id, [("debug", debug), ("metrics", metrics)])
     };
-    let (mut progress, mut lacking, count) = (Progress::default(), Vec::new(), all.len());
-    let mut answers = stream::iter(all).map(&ask).buffer_unordered(AT_ONCE).enumerate();
-    while let Some((done, (kind, id, parts))) = answers.next().await {
-        progress.show(&format!("Asking {count} nodes"), &format!(": {} done", done + 1));
-        lacking.extend(parts.iter().any(|(_, part)| part.is_err()).then(|| id.clone()));
+    let (mut progress, mut incomplete, count) = (Progress::default(), Vec::new(), all.len());
+    let mut responses = stream::iter(all).map(&query).buffer_unordered(CONCURRENCY).enumerate();
+    while let Some((done, (kind, id, parts))) = responses.next().await {
+        progress.show(&format!("Querying {}", counted(count, "node")), &format!(": {} done", done + 1));
+        incomplete.extend(parts.iter().any(|(_, part)| part.is_err()).then(|| id.clone()));
         let group = if kind == NodeKind::Control { "control_nodes" } else { "data_nodes" };
         for (name, part) in parts {
             bundle[group][&id][name] = part.unwrap_or_else(|why| json!({ "error": why }));
         }
     }
-    lacking.sort();
-    Ok(lacking)
+    incomplete.sort();
+    Ok(incomplete)
 }
 
 /// Fetches a response as JSON, or else as an array of its lines.
 async fn fetch(tls: Option<&Https>, request: reqwest::RequestBuilder) -> Result<Value, String> {
-    let mut answer = send(tls, request).await.map_err(|error| with_causes(&error))?;
-    if !answer.status().is_success() {
-        return Err(answer.status().to_string());
+    let mut response = send(tls, request).await.map_err(|error| with_causes(&error))?;
+    if !response.status().is_success() {
+        return Err(response.status().to_string());
     }
     let mut body = Vec::new();
-    while let Some(piece) = answer.chunk().await.map_err(|error| with_causes(&error))? {
-        body.extend_from_slice(&piece);
-        if body.len() > MAX_ANSWER_BYTES {
-            return Err("the answer is too long".to_owned());
+    while let Some(chunk) = response.chunk().await.map_err(|error| with_causes(&error))? {
+        body.extend_from_slice(&chunk);
+        if body.len() > MAX_RESPONSE_BYTES {
+            return Err("the response is too large".to_owned());
         }
     }
     Ok(serde_json::from_slice(&body).unwrap_or_else(|_| String::from_utf8_lossy(&body).lines().collect()))

@@ -1,4 +1,4 @@
-//! `events`.
+//! `events`: lists and follows the event log.
 
 use chrono::SecondsFormat;
 use ruvector_cluster_protocol::control::Call;
@@ -25,25 +25,26 @@ Examples:
   ruvector-cluster events --node d3 --since 1h
   ruvector-cluster events --kind=-migration --follow")]
 pub(super) struct Events {
-    /// Go on with new events until Ctrl-C; with -o json each is one line
+    /// Keep printing new events until Ctrl-C; with -o json, one event per line
     #[arg(long, short, conflicts_with = "until")]
     follow: bool,
-    /// Words that the kind contains: policy, paused, drain, maintenance, down, failover, migration, token, ...; -WORD excludes
+    /// Only events whose kind contains one of these words: policy, paused, drain, maintenance, down, failover, migration, token,
+    /// ...; -WORD excludes a kind
     #[arg(long, value_name = "WORD,...", allow_hyphen_values = true)]
     kind: Vec<String>,
-    /// Only those about this data node
+    /// Only events about this data node
     #[arg(long, value_name = "ID")]
     node: Option<NodeId>,
-    /// Only those about this shard
+    /// Only events about this shard
     #[arg(long, value_name = "ID")]
     shard: Option<u32>,
-    /// From this long ago, such as 1h, or from a time, such as 2026-01-31T03:00:00Z
+    /// Start of the time range: a duration ago, such as 1h, or a time, such as 2026-01-31T03:00:00Z
     #[arg(long, value_name = "WHEN", value_parser = when)]
     since: Option<String>,
-    /// Until then, likewise
+    /// End of the time range, in the same format as --since
     #[arg(long, value_name = "WHEN", value_parser = when)]
     until: Option<String>,
-    /// Only the last so many [default: 30; all with --since]
+    /// Show only the last N events [default: 30; all with --since]
     #[arg(long, short = 'n', value_name = "N")]
     limit: Option<usize>,
 }
@@ -55,7 +56,7 @@ fn when(text: &str) -> Result<String, &'static str> {
     };
     let time = ago().or_else(|| text.parse().ok()).or_else(|| format!("{text}T00:00:00Z").parse().ok());
     let time = time.ok_or(
-        "that is no duration such as 1h, no date, and no time with a zone such as 2026-01-31T03:00:00Z",
+        "expected a duration such as 1h, a date, or a time with a zone such as 2026-01-31T03:00:00Z",
     )?;
     Ok(time.to_rfc3339_opts(SecondsFormat::Millis, true))
 }
@@ -83,9 +84,9 @@ impl Events {
             .await;
         }
         match events.len() {
-            0 => note("No event matches. Names and kinds are not checked: mind their spelling."),
+            0 => note("No event matches. Node names and kinds are not validated, so check their spelling."),
             DEFAULT_LIMIT if limit == DEFAULT_LIMIT => {
-                note("These are the last 30. --limit, --since and --kind find others.")
+                note("Showing the last 30 events. Use --limit, --since or --kind to see others.")
             }
             _ => {}
         }
@@ -120,8 +121,8 @@ pub(super) fn print_lines(
     for event in events {
         progress.clear();
         let cells = row(&event)?;
-        let for_people = format!("{}  {:17}  {:24}  {}", cells[0], cells[1], cells[2], cells[3]);
-        if !print_line(mode, &event, &for_people)? {
+        let text = format!("{}  {:17}  {:24}  {}", cells[0], cells[1], cells[2], cells[3]);
+        if !print_line(mode, &event, &text)? {
             return Ok(Some(()));
         }
     }
@@ -154,7 +155,7 @@ impl<'a> Tail<'a> {
         {
             Err(failure) if failure.code.as_deref() == Some("compacted") => {
                 progress.notice(&format!(
-                    "Events from revision {} to {newest} are skipped: not all are kept.",
+                    "Skipped the events from revision {} to {newest}: some of them were compacted.",
                     self.seen
                 ));
                 Vec::new()

@@ -6,8 +6,8 @@ use ruvector_cluster_protocol::control::ControlError;
 use ruvector_cluster_security::SecurityError;
 
 pub(super) const EXIT_CODES: &str = "\
-Exit codes: 0 done; 1 refused, or failed; 2 usage; 3 unhealthy, or not finished; 4 nobody reachable, or no
-leader; 5 TLS or permission; 6 outcome unknown (the error has the line to repeat).";
+Exit codes: 0 success; 1 rejected or failed; 2 usage error; 3 unhealthy or not finished; 4 cluster unreachable or
+no leader; 5 TLS or permission error; 6 outcome unknown (the error shows the command to retry).";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exit {

@@ -1,17 +1,17 @@
-//! `health`.
+//! `health`: shows the cluster's health, or waits until it reaches a status.
 
 use ruvector_cluster_protocol::wire::HealthStatus;
 use ruvector_cluster_protocol::wire::operator::HealthReport;
 
 use super::failure::{Exit, Failure};
-use super::output::{View, list, word};
+use super::output::{View, counted, list, word};
 use super::target::Target;
 use super::waiting;
 use crate::config::parse_duration_ms;
 
 #[derive(clap::Args)]
 pub(super) struct Health {
-    /// Wait until the status is this one, or better
+    /// Wait until the cluster has this status or a better one
     #[arg(long, value_name = "STATUS", value_parser = ["healthy", "degraded"], num_args = 0..=1, default_missing_value = "healthy")]
     wait: Option<String>,
     /// How long to wait
@@ -21,17 +21,17 @@ pub(super) struct Health {
 
 impl Health {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
-        let look = async || target.connect_to_survivor().await?.get::<HealthReport>("/v1/health").await;
+        let fetch = async || target.connect_to_survivor().await?.get::<HealthReport>("/v1/health").await;
         let Some(wanted) = self.wait else {
-            let (json, health) = look().await?;
+            let (json, health) = fetch().await?;
             target.output.print(&json, &view(target, &health))?;
             return verdict(&health);
         };
         let worst = if wanted == "healthy" { HealthStatus::Healthy } else { HealthStatus::Degraded };
-        let mut last = Err(Failure::new(Exit::Unreachable, "no control node has answered in time"));
+        let mut last = Err(Failure::new(Exit::Unreachable, "no control node responded in time"));
         let waited =
             waiting::until(Some(self.timeout), &format!("the cluster is not {wanted}"), async |progress| {
-                last = look().await;
+                last = fetch().await;
                 let (_, health) = last.as_ref().map_err(Failure::clone)?;
                 if health.status > worst {
                     progress.show(
@@ -77,12 +77,12 @@ pub(super) fn view(target: &Target, health: &HealthReport) -> View {
         .map(|(count, name)| format!(", {count} {name}"))
         .collect();
     let mut view = View::text(&format!(
-        "{}  {}{} of {} data nodes alive; {} shards{counts}",
+        "{}  {}{} of {} data nodes alive; {}{counts}",
         word(&health.status).to_uppercase(),
         if health.leader.is_none() { "no leader; last known: " } else { "" },
         health.healthy_nodes,
         health.total_nodes,
-        shards.total
+        counted(shards.total, "shard")
     ));
     for reason in &health.reasons {
         let weight =

@@ -1,4 +1,4 @@
-//! `members` and `leader`: control nodes.
+//! `members` and `leader`: change the Raft membership, and transfer leadership.
 
 use std::time::Duration;
 
@@ -31,12 +31,12 @@ const PROMOTED_WITHIN: Duration = Duration::from_secs(5);
 pub(super) enum Verb {
     /// List the control nodes; works without a leader
     List,
-    /// Add a running control node, or put it in the place of another; returns when it has its role
+    /// Add a running control node, optionally replacing another; waits until it is a voter (a learner with --learner-only)
     #[command(after_help = "\
 To replace n3, start n4 with an empty directory and the usual --seeds. Then:
   ruvector-cluster members add n4 --replaces n3")]
-    Add(Newcomer),
-    /// Remove a control node; refused if the others would have no quorum
+    Add(NewMember),
+    /// Remove a control node; rejected if the remaining nodes would have no quorum
     Remove {
         /// The control node
         id: NodeId,
@@ -44,22 +44,22 @@ To replace n3, start n4 with an empty directory and the usual --seeds. Then:
 }
 
 #[derive(clap::Args)]
-pub(super) struct Newcomer {
-    /// Its --node-id
+pub(super) struct NewMember {
+    /// The new node's --node-id
     id: NodeId,
-    /// Its client address, unless it has joined by itself
+    /// Its client address; not needed if it has already joined through --seeds
     #[arg(value_name = "HOST:PORT", value_parser = address)]
     address: Option<String>,
-    /// Its peer address [default: 1000 above the client port]
+    /// Its peer address [default: the client port + 1000]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     peer: Option<String>,
-    /// The control node whose vote it takes; returns when that one is removed
+    /// The control node to replace; the command waits until that node is removed
     #[arg(long, value_name = "ID")]
     replaces: Option<NodeId>,
-    /// It never votes
+    /// Keep it a learner: never promote it to voter
     #[arg(long, conflicts_with = "replaces")]
     learner_only: bool,
-    /// How long it may take to catch up
+    /// How long to wait for it to catch up
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms, default_value = "5m")]
     timeout: u64,
 }
@@ -71,11 +71,11 @@ impl Verb {
                 let (json, status) = target.connect_to_survivor().await?.get("/v1/status").await?;
                 target.output.print(&json!({ "members": json["control_nodes"] }), &view(&status))
             }
-            Self::Add(newcomer) => newcomer.add(target, &target.connect().await?).await,
+            Self::Add(new_member) => new_member.add(target, &target.connect().await?).await,
             Self::Remove { id } => {
                 let json = Removal::ControlNode(&id).send(&target.connect().await?).await?;
                 let text = format!(
-                    "{id} is removed; stop it if it runs. A control node with an empty directory and the usual --seeds joins by itself."
+                    "{id} is removed; stop it if it is still running. A control node started with an empty directory and the usual --seeds joins automatically."
                 );
                 target.output.print(&json, &View::done(&id, &text))
             }
@@ -87,12 +87,13 @@ async fn members(cluster: &Connected) -> Result<Vec<Member>, Failure> {
     Ok(cluster.list("members", &Call::get("/v1/members")).await?.1)
 }
 
-impl Newcomer {
+impl NewMember {
     async fn add(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
         let (id, (client_url, peer_url)) = (&self.id, self.urls(cluster).await?);
         let peer_url = self.peer.as_ref().map(|peer| format!("http://{peer}")).or(peer_url);
-        let peer_url = peer_url
-            .ok_or_else(|| Failure::new(Exit::Usage, "give --peer: there is no port 1000 above that one"))?;
+        let peer_url = peer_url.ok_or_else(|| {
+            Failure::new(Exit::Usage, "--peer is required: the client port + 1000 is above 65535")
+        })?;
         let (replaces, learner_only) = (self.replaces.clone(), self.learner_only);
         let request = AddMemberRequest { id: id.clone(), client_url, peer_url, replaces, learner_only };
         let added = cluster.write(Method::POST, "/v1/members", &request).await;
@@ -106,10 +107,10 @@ impl Newcomer {
         let member = self.wait_for_role(cluster, &request.client_url).await?;
         let text = match (&self.replaces, member.role) {
             (Some(old), _) => format!(
-                "{id} has replaced {old}. Stop the old process if it runs, and update --seeds, --url, and `urls` in access files."
+                "{id} has replaced {old}. Stop the old process if it is still running, and update --seeds, --url, and `urls` in access files."
             ),
-            (None, MemberRole::Voter) => format!("{id} is a member, and votes."),
-            (None, MemberRole::Learner) => format!("{id} is a member, and does not vote."),
+            (None, MemberRole::Voter) => format!("{id} has joined as a voter."),
+            (None, MemberRole::Learner) => format!("{id} has joined as a learner."),
         };
         target.output.print(&json!(member), &View::done(id, &text))
     }
@@ -120,15 +121,15 @@ impl Newcomer {
         let role = if self.learner_only { MemberRole::Learner } else { MemberRole::Voter };
         let unfinished = match &self.replaces {
             Some(old) => format!(
-                "{id} takes the place of {old} once it has caught up. If {old} runs, leave it running until then"
+                "{id} will replace {old} once it has caught up. If {old} is running, leave it running until then"
             ),
-            None => format!("{id} is a member, and gets its role once it has caught up"),
+            None => format!("{id} has joined, and will get the requested role once it has caught up"),
         };
         waiting::until(Some(self.timeout), &unfinished, async |progress| {
             let all = members(cluster).await?;
             let named: Vec<&Member> = all.iter().filter(|it| it.id == *id || Some(&it.id) == self.replaces.as_ref()).collect();
             let member = named.iter().find(|it| it.id == *id && it.client_url == client_url).ok_or_else(|| {
-                Failure::failed(format!("{id} was removed meanwhile: `events --kind member` says by whom"))
+                Failure::failed(format!("{id} was removed in the meantime: `events --kind member` shows who removed it"))
             })?;
             if named.len() == 1 && member.role == role {
                 return Ok(Some((*member).clone()));
@@ -139,11 +140,11 @@ impl Newcomer {
             }
             if role == MemberRole::Voter && behind_at.elapsed() > PROMOTED_WITHIN {
                 return Err(Failure::new(Exit::Unhealthy, format!(
-                    "{id} is a member, but does not vote. A learner becomes a voter only while all voters answer, and while \
-                     there are fewer than --max-voters. --replaces ID gives it the vote of another node; --learner-only keeps it a learner"
+                    "{id} has joined, but is still a learner. A learner is promoted only while all voters respond and there are fewer \
+                     than --max-voters. Use --replaces ID to replace a voter, or --learner-only to keep it a learner"
                 )));
             }
-            progress.show(&format!("{id} catches up"), "");
+            progress.show(&format!("{id} is catching up"), "");
             Ok(None)
         })
         .await
@@ -199,9 +200,9 @@ pub(super) fn view(status: &ClusterStatus) -> View {
 
 #[derive(clap::Subcommand)]
 pub(super) enum Leader {
-    /// Hand leadership to another control node
+    /// Transfer leadership to another control node
     Transfer {
-        /// The voter that is to lead [default: the one with the newest log]
+        /// The voter to transfer leadership to [default: the one with the most up-to-date log]
         #[arg(long, value_name = "ID")]
         to: Option<NodeId>,
     },
@@ -217,12 +218,12 @@ impl Leader {
         let after = leader(&cluster).await?;
         let id = &after.id;
         match to {
-            Some(to) if to != *id => {
-                Err(Failure::failed(format!("{id} leads instead of {to}: see `status`, and the log of {to}")))
-            }
+            Some(to) if to != *id => Err(Failure::failed(format!(
+                "leadership went to {id} instead of {to}: see `status`, and the log of {to}"
+            ))),
             // With a user-supplied key, the first attempt may already have moved leadership to this node.
             None if *id == before.id && !cluster.is_repeat => Err(Failure::failed(format!(
-                "{id} still leads, since no other voter was elected: see `status`"
+                "{id} is still the leader, because no other voter was elected: see `status`"
             ))),
             Some(_) | None => {
                 target.output.print(&json!({ "leader": after }), &View::done(id, &format!("{id} leads.")))

@@ -1,4 +1,4 @@
-//! `migrations`.
+//! `migrations`: lists, starts, cancels and watches migrations.
 
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::connected::{Connected, filtered, typed};
 use super::events::{Tail, print_lines};
 use super::failure::Failure;
-use super::output::{View, maybe, time, time_left, word};
+use super::output::{View, counted, maybe, time, time_left, word};
 use super::repeated;
 use super::shards::waiting_line;
 use super::target::Target;
@@ -18,39 +18,39 @@ use crate::text::{bytes, duration};
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// List the migrations, the oldest first
+    /// List the migrations, oldest first
     List {
-        /// Only those that run or are queued
+        /// Only running and queued migrations
         #[arg(long)]
         active: bool,
-        /// Only those of this shard
+        /// Only migrations of this shard
         #[arg(long, value_name = "ID")]
         shard: Option<u32>,
     },
-    /// Show one
+    /// Show one migration
     Show {
         /// The migration
         id: u64,
     },
-    /// Move a copy of a shard; levelling may move it again later
+    /// Move a copy of a shard; automatic balancing may move it again later
     Start {
         /// The shard
         shard: u32,
-        /// The data node that takes it; if that has a copy, it only becomes the primary
+        /// The target data node; if it already has a copy, only the primary role moves
         #[arg(long, value_name = "ID")]
         to: NodeId,
-        /// The data node that gives it [default: the primary]
+        /// The source data node [default: the primary]
         #[arg(long, value_name = "ID")]
         from: Option<NodeId>,
         #[command(flatten)]
         wait: Wait,
     },
-    /// Cancel one that does not hand over yet; the copy stays where it was
+    /// Cancel a migration that has not reached its handover phase; the copy stays on the source
     Cancel {
         /// The migration
         id: u64,
     },
-    /// Show the progress, and a line for each migration that begins or ends, until Ctrl-C
+    /// Show progress, and print a line for each migration that starts or ends, until Ctrl-C
     Watch,
 }
 
@@ -68,7 +68,7 @@ impl Verb {
             Self::Start { shard, to, from, wait } => {
                 let request = MigrateRequest { shard: ShardId(shard), to, from, if_epoch: None };
                 let Some(json) = repeated::start_migration(&cluster, &request).await? else {
-                    let text = format!("Shard {shard} is on {} already.", request.to);
+                    let text = format!("Shard {shard} is already on {}.", request.to);
                     return target.output.print(&json!({ "already_done": true }), &View::text(&text));
                 };
                 if wait.wait { ended(&cluster, typed(&json["id"])?, &wait).await? } else { json }
@@ -84,7 +84,7 @@ impl Verb {
 }
 
 async fn ended(cluster: &Connected, id: MigrationId, wait: &Wait) -> Result<Value, Failure> {
-    let unfinished = format!("the migration goes on; `migrations cancel {id}` ends it");
+    let unfinished = format!("the migration continues; `migrations cancel {id}` cancels it");
     waiting::until(wait.timeout, &unfinished, async |progress| {
         let (json, migration) = cluster.get::<Migration>(&format!("/v1/migrations/{id}")).await?;
         match migration.phase {
@@ -95,7 +95,9 @@ async fn ended(cluster: &Connected, id: MigrationId, wait: &Wait) -> Result<Valu
                     maybe(migration.error)
                 )));
             }
-            phase => progress.show(&format!("Migration {id}: {}", phase.name()), &figures(&[migration])),
+            phase => {
+                progress.show(&format!("Migration {id}: {}", phase.name()), &progress_suffix(&[migration]))
+            }
         }
         Ok(None)
     })
@@ -109,14 +111,14 @@ async fn watch(target: &Target, cluster: &Connected) -> Result<(), Failure> {
         let ended = print_lines(target.output, tail.next(progress).await?, progress)?;
         let (_, active) =
             cluster.list("migrations", &Call::get("/v1/migrations").query("active", true)).await?;
-        progress.show(&format!("{} migrations are active", active.len()), &figures(&active));
+        progress.show(&counted(active.len(), "active migration"), &progress_suffix(&active));
         Ok(ended)
     })
     .await
 }
 
 /// Formats the copied bytes and the ETA of these migrations.
-fn figures(all: &[Migration]) -> String {
+fn progress_suffix(all: &[Migration]) -> String {
     let sum =
         |of: fn(&Migration) -> Option<u64>| all.iter().filter_map(of).reduce(u64::saturating_add).map(bytes);
     let eta = time_left(all.iter().filter_map(|one| one.eta_ms).max());

@@ -16,11 +16,11 @@ pub(super) struct NewFile {
 
 fn failure(path: &Path, error: &io::Error) -> Failure {
     let why = if error.kind() == io::ErrorKind::NotFound {
-        "its folder does not exist".to_owned()
+        "its directory does not exist".to_owned()
     } else {
         error.kind().to_string()
     };
-    Failure::failed(format!("can't write {}: {why}", path.display()))
+    Failure::failed(format!("cannot write {}: {why}", path.display()))
 }
 
 impl NewFile {
@@ -29,7 +29,7 @@ impl NewFile {
         if path == Path::new("-") || path.symlink_metadata().is_ok_and(|there| !there.is_file()) {
             return Err(Failure::new(
                 Exit::Usage,
-                format!("{} is no plain file: give a file's name", path.display()),
+                format!("{} is not a regular file: specify a file name", path.display()),
             ));
         }
         let path = std::path::absolute(path).map_err(|error| failure(path, &error))?;
@@ -41,20 +41,20 @@ impl NewFile {
         self.temporary.write_all(bytes).map_err(|error| failure(&self.path, &error))
     }
 
-    /// Returns the temporary path that holds the content until `keep`.
-    pub(super) fn unfinished(&self) -> &Path {
+    /// Returns the temporary path that holds the content until `persist`.
+    pub(super) fn temporary_path(&self) -> &Path {
         self.temporary.path()
     }
 
     /// Renames the file to its final path, durably.
-    pub(super) fn keep(self) -> Result<(), Failure> {
+    pub(super) fn persist(self) -> Result<(), Failure> {
         let Self { path, temporary } = self;
-        let keep = || {
+        let persist = || {
             temporary.as_file().sync_all()?;
             temporary.persist(&path)?;
             File::open(path.parent().unwrap_or(&path))?.sync_all()
         };
-        keep().map_err(|error| failure(&path, &error))
+        persist().map_err(|error| failure(&path, &error))
     }
 }
 

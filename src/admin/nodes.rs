@@ -1,4 +1,4 @@
-//! `nodes`: data nodes.
+//! `nodes`: lists, updates and removes data nodes.
 
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
@@ -21,42 +21,42 @@ use crate::text::{bytes, percent, some};
 pub(super) enum Verb {
     /// List the data nodes
     List {
-        /// Only those in this rack
+        /// Only nodes in this rack
         #[arg(long)]
         rack: Option<String>,
-        /// Only those in this zone
+        /// Only nodes in this zone
         #[arg(long)]
         zone: Option<String>,
     },
-    /// Show one
+    /// Show one data node
     Show {
         /// The data node
         id: NodeId,
     },
-    /// Change its capacity, rack, zone or labels; change the node's own options too, which hold when it registers again
+    /// Update a data node's capacity, rack, zone or labels; also update its own options, which apply when it registers again
     Set {
         /// The data node
         id: NodeId,
         #[command(flatten)]
         fields: Fields,
     },
-    /// Move all copies off data nodes for good; --wait returns when it is safe to stop them
+    /// Move all shard copies off data nodes permanently; with --wait, returns when it is safe to stop them
     Drain(Drain),
-    /// End a drain: the nodes take copies again
+    /// Undo a drain, so that the nodes can be assigned copies again
     Undrain {
         /// The data nodes
         #[arg(required = true, value_name = "ID")]
         ids: Vec<NodeId>,
     },
-    /// Take a node away for a while: its primaries move, and its copies are not rebuilt
+    /// Take a data node out of service temporarily: its primary roles move, but its copies are not rebuilt elsewhere
     Maintenance(Maintenance),
-    /// Forget data nodes that are drained, or dead with their shards in sync elsewhere; stop them first
+    /// Remove data nodes that are drained, or down with in-sync copies of their shards elsewhere; stop them first
     Remove {
         /// The data nodes
         #[arg(required = true, value_name = "ID")]
         ids: Vec<NodeId>,
     },
-    /// Make a data node's key void, after it was lost or has leaked; the node then needs a join token
+    /// Revoke a data node's lost or leaked key; the node then needs a join token to get a new one
     Rekey {
         /// The data node
         id: NodeId,
@@ -66,7 +66,7 @@ pub(super) enum Verb {
 #[derive(clap::Args)]
 #[group(required = true)]
 pub(super) struct Fields {
-    /// A weight: 2 gets twice the copies of 1
+    /// Its relative weight: a node with capacity 2 gets twice as many copies as one with 1
     #[arg(long, value_parser = Thousandths::parse, allow_negative_numbers = true)]
     capacity: Option<Thousandths>,
     /// Its rack; '' for none
@@ -75,7 +75,7 @@ pub(super) struct Fields {
     /// Its zone; '' for none
     #[arg(long)]
     zone: Option<String>,
-    /// Sets a label, and keeps the others; KEY= removes it
+    /// Set one label, leaving the others unchanged; KEY= removes it
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     label: Vec<(String, String)>,
 }
@@ -117,14 +117,14 @@ impl Verb {
             Self::Remove { ids } => {
                 for id in &ids {
                     let json = Removal::DataNode(id).send(&cluster).await?;
-                    done(json, id, "is removed. If it still runs, it joins again")?;
+                    done(json, id, "is removed. If it is still running, it will register again")?;
                 }
                 Ok(())
             }
             Self::Rekey { id } => {
                 let json = Removal::Key(&id).send(&cluster).await?;
                 let text = format!(
-                    "The key of {id} is void. The node gets a new one as soon as its access file has a valid join token.\n\
+                    "The key of {id} is revoked. The node gets a new one as soon as its access file has a valid join token.\n\
                      If the key has leaked, run `ruvector-cluster security rotate` too."
                 );
                 target.output.print(&json, &View::text(&text))

@@ -15,13 +15,13 @@ const MAX_WIDTH: usize = 120;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Mode {
-    /// For people
+    /// Human-readable text and tables
     Table,
-    /// With all columns
+    /// Tables with all columns
     Wide,
-    /// As the API has it
+    /// The API's JSON response
     Json,
-    /// Names alone, for xargs
+    /// Names only, for xargs
     Name,
 }
 
@@ -69,7 +69,7 @@ impl View {
             let cells = row
                 .iter()
                 .zip(&widths)
-                .map(|(cell, width)| painted(format!("{:width$}", printable(cell)), has_style));
+                .map(|(cell, width)| coloured(format!("{:width$}", printable(cell)), has_style));
             cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
         };
         let mut lines: Vec<String> = rows.map(line).collect();
@@ -81,7 +81,7 @@ impl View {
 }
 
 /// Colours the first word if it is a state that needs attention.
-fn painted(text: String, has_style: bool) -> String {
+fn coloured(text: String, has_style: bool) -> String {
     let (first, rest) = text.split_at(text.find(' ').unwrap_or(text.len()));
     let colour = match first {
         "UNAVAILABLE" | "unavailable" | "down" | "silent" | "aborted" if has_style => 31,
@@ -105,7 +105,7 @@ impl Mode {
             lines
                 .iter()
                 .flat_map(|line| wrapped(line))
-                .map(|line| painted(printable(&line), has_style))
+                .map(|line| coloured(printable(&line), has_style))
                 .collect()
         };
         let parts: Vec<Vec<String>> = match self {
@@ -125,8 +125,8 @@ impl Mode {
 }
 
 /// Prints one item of a stream. Returns `false` once stdout is closed.
-pub(super) fn print_line(mode: Mode, json: &Value, for_people: &str) -> Result<bool, Failure> {
-    let line = if mode == Mode::Json { json.to_string() } else { printable(for_people) };
+pub(super) fn print_line(mode: Mode, json: &Value, text: &str) -> Result<bool, Failure> {
+    let line = if mode == Mode::Json { json.to_string() } else { printable(text) };
     write(format!("{line}\n").as_bytes())
 }
 
@@ -134,7 +134,7 @@ pub(super) fn print_line(mode: Mode, json: &Value, for_people: &str) -> Result<b
 pub(super) fn write(bytes: &[u8]) -> Result<bool, Failure> {
     match io::stdout().write_all(bytes) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::failed(format!("can't print: {error}")))
+            Err(Failure::failed(format!("cannot write to stdout: {error}")))
         }
         written => Ok(written.is_ok()),
     }
@@ -171,6 +171,12 @@ pub(super) fn maybe(value: Option<impl Display>) -> String {
 
 pub(super) fn list(items: impl IntoIterator<Item = impl Display>) -> String {
     maybe(items.into_iter().map(|item| item.to_string()).reduce(|all, item| all + "," + &item))
+}
+
+/// Formats a count with its noun, like `1 shard` or `2 shards`.
+pub(super) fn counted(count: impl Display, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
 
 pub(super) fn yes_or_no(value: bool) -> String {

@@ -28,7 +28,7 @@ enum Found {
     Ready,
     /// The reason, and the node's revision.
     Unready(String, u64),
-    Silent(String),
+    Unreachable(String),
     Wrong(Failure),
 }
 
@@ -37,25 +37,25 @@ pub(super) async fn find(addresses: &[String], tls: Option<&Https>, needs: Needs
     let http = reqwest::Client::builder().no_proxy().build().map_err(Failure::failed)?;
     let deadline = Instant::now() + READY_WITHIN;
     loop {
-        let ask = async |at: usize| loop {
+        let poll = async |at: usize| loop {
             match probe(&http, tls, &addresses[at]).await {
-                Found::Unready(..) | Found::Silent(_)
+                Found::Unready(..) | Found::Unreachable(_)
                     if needs == Needs::Leader && Instant::now() < deadline => {}
                 found => return (at, found),
             }
             tokio::time::sleep(PAUSE).await;
         };
-        let mut probes: FuturesUnordered<_> = (0..addresses.len()).map(&ask).collect();
-        let (mut survivor, mut exit, mut may_pass) = (None, Exit::Unreachable, false);
-        let mut text = "no control node can be used; nothing was done".to_owned();
+        let mut probes: FuturesUnordered<_> = (0..addresses.len()).map(&poll).collect();
+        let (mut survivor, mut exit, mut may_recover) = (None, Exit::Unreachable, false);
+        let mut text = "no control node is available; nothing was done".to_owned();
         while let Some((at, found)) = probes.next().await {
             if let Found::Unready(_, revision) = found {
                 survivor = survivor.max(Some((revision, at)));
             }
-            may_pass |= matches!(found, Found::Silent(_));
+            may_recover |= matches!(found, Found::Unreachable(_));
             let why = match found {
                 Found::Ready => return Ok(at),
-                Found::Unready(why, _) | Found::Silent(why) => why,
+                Found::Unready(why, _) | Found::Unreachable(why) => why,
                 Found::Wrong(failure) => {
                     exit = if failure.exit == Exit::Denied { Exit::Denied } else { exit };
                     failure.to_string()
@@ -68,14 +68,14 @@ pub(super) async fn find(addresses: &[String], tls: Option<&Https>, needs: Needs
             (Some(_), Needs::Leader) => {
                 return Err(Failure::new(exit, format!("{text}\n`status` works without a leader.")));
             }
-            (None, _) if may_pass && Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
+            (None, _) if may_recover && Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
             (None, _) => {
                 return Err(Failure::new(
                     exit,
                     format!(
-                        "{text}\n--url or --access says where the control nodes are. If they are down, start them.\n\
-                     If they were replaced, give the new ones with --url, or edit `urls` in the access file.\n\
-                     If their disks are gone, see `snapshot restore --help`."
+                        "{text}\nCheck the addresses in --url or --access. If the control nodes are down, start them.\n\
+                     If they were replaced, pass the new addresses with --url, or edit `urls` in the access file.\n\
+                     If their disks are lost, see `snapshot restore --help`."
                     ),
                 ));
             }
@@ -84,20 +84,22 @@ pub(super) async fn find(addresses: &[String], tls: Option<&Https>, needs: Needs
 }
 
 async fn probe(http: &reqwest::Client, tls: Option<&Https>, address: &str) -> Found {
-    let answer = match send(tls, http.get(format!("http://{address}/readyz")).timeout(READY_WITHIN)).await {
-        Ok(answer) => answer,
+    let response = match send(tls, http.get(format!("http://{address}/readyz")).timeout(READY_WITHIN)).await {
+        Ok(response) => response,
         Err(SendError::Untrusted(error)) => return Found::Wrong(error.into()),
         Err(error) => {
-            return Found::Silent(with_causes(&error).rsplit(": ").next().unwrap_or_default().to_owned());
+            return Found::Unreachable(
+                with_causes(&error).rsplit(": ").next().unwrap_or_default().to_owned(),
+            );
         }
     };
-    let status = answer.status();
+    let status = response.status();
     let revision =
-        answer.headers().get("x-cluster-revision").and_then(|value| value.to_str().ok()?.parse().ok());
-    let body = timeout(READY_WITHIN, answer.bytes()).await.ok().and_then(Result::ok).unwrap_or_default();
+        response.headers().get("x-cluster-revision").and_then(|value| value.to_str().ok()?.parse().ok());
+    let body = timeout(READY_WITHIN, response.bytes()).await.ok().and_then(Result::ok).unwrap_or_default();
     if status == StatusCode::NOT_FOUND || body.starts_with(b"data node") {
         return Found::Wrong(Failure::failed(
-            "is no control node's client port; perhaps a data node, or a peer port",
+            "not the client port of a control node; it may be a data node or a peer port",
         ));
     }
     if status.is_success() {

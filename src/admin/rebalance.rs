@@ -1,4 +1,4 @@
-//! `rebalance`, and `hotspots`.
+//! `rebalance` and `hotspots`: plan and control automatic migrations, and show uneven load.
 
 mod setting;
 
@@ -9,21 +9,21 @@ use serde_json::{Value, json};
 
 use super::connected::{Connected, typed};
 use super::failure::{Exit, Failure};
-use super::output::{View, maybe, word};
+use super::output::{View, counted, maybe, word};
 use super::target::Target;
 use crate::text::{MAX_NAMED, bytes};
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// Show the moves that would even the cluster out
+    /// Show the moves that would balance the cluster
     Plan(Moves),
-    /// Queue them, up to 1,000; the cluster does this by itself unless it is paused or the policy says otherwise
+    /// Queue up to 1,000 planned moves; this happens automatically unless rebalancing is paused or the policy disables it
     Run(Moves),
-    /// Stop automatic migrations: nothing is rebuilt, drained or levelled; failovers go on
+    /// Pause automatic migrations (rebuilds, drains and balancing); failovers continue
     Pause,
-    /// Continue automatic migrations
+    /// Resume automatic migrations
     Resume,
-    /// Show the policy, or change it; `events --kind policy` says who did
+    /// Show or change the rebalancing policy; `events --kind policy` shows who changed it
     Policy {
         #[command(subcommand)]
         change: Option<Change>,
@@ -32,23 +32,23 @@ pub(super) enum Verb {
 
 #[derive(clap::Args)]
 pub(super) struct Moves {
-    /// At most so many
+    /// The maximum number of moves
     #[arg(long, value_name = "N")]
     max_moves: Option<u32>,
 }
 
 #[derive(clap::Subcommand)]
 pub(super) enum Change {
-    /// Change some fields, and keep the others
+    /// Change the given fields, leaving the others unchanged
     Set {
-        /// Such as max_migrations=8 down_grace_ms=2m max_bytes_per_s=50MB disk_watermark=85% enabled=off; `rebalance policy` lists the keys
+        /// For example max_migrations=8 down_grace_ms=2m max_bytes_per_s=50MB disk_watermark=85% enabled=off; `rebalance policy` lists the keys
         #[arg(required = true, value_name = "KEY=VALUE", value_parser = pair)]
         fields: Vec<(String, String)>,
     },
 }
 
 pub(super) fn pair(text: &str) -> Result<(String, String), &'static str> {
-    let (key, value) = text.split_once('=').ok_or("write KEY=VALUE, without spaces around the =")?;
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, without spaces around the =")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
@@ -63,14 +63,16 @@ impl Verb {
             }
             Self::Run(moves) => {
                 let json = cluster.write(Method::POST, "/v1/rebalance", &request(false, moves)).await?;
-                return target.output.print(&json, &view(&typed(&json)?, "`migrations watch` follows them"));
+                return target
+                    .output
+                    .print(&json, &view(&typed(&json)?, "Follow them with `migrations watch`"));
             }
             Self::Policy { change } => return policy(target, &cluster, change).await,
             Self::Pause => (
                 "/v1/rebalance/pause",
-                "Rebalancing is paused: nothing is rebuilt, drained or levelled until `rebalance resume`.",
+                "Rebalancing is paused: no rebuilds, drains or balancing until `rebalance resume`.",
             ),
-            Self::Resume => ("/v1/rebalance/resume", "Rebalancing goes on."),
+            Self::Resume => ("/v1/rebalance/resume", "Rebalancing is resumed."),
         };
         target.output.print(&cluster.write(Method::POST, path, &json!({})).await?, &View::text(text))
     }
@@ -103,7 +105,7 @@ async fn policy(target: &Target, cluster: &Connected, change: Option<Change>) ->
     }
     let wanted: RebalancePolicy = typed(&new)?;
     if wanted == policy {
-        return target.output.print(&old, &View::text("The policy has these values already."));
+        return target.output.print(&old, &View::text("The policy already has these values."));
     }
     let new =
         cluster.send(Call::write(Method::PUT, "/v1/rebalance/policy", &wanted)?.if_match(revision)).await?;
@@ -132,18 +134,19 @@ pub(super) fn view(plan: &Plan, outcome: &str) -> View {
     let (before, after) = (plan.before.imbalance, plan.after.imbalance);
     let mut below = vec![match plan.moves.len() {
         0 => "There is nothing to move.".to_owned(),
-        count => format!("{count} moves, {total} to copy; imbalance {before} -> {after}. {outcome}."),
+        count => {
+            format!("{}, {total} to copy; imbalance {before} -> {after}. {outcome}.", counted(count, "move"))
+        }
     }];
     below.extend(
-        plan.infeasible
-            .iter()
-            .take(MAX_NAMED)
-            .map(|one| format!("Shard {} stays as it is: {}", one.shard, one.detail)),
+        plan.infeasible.iter().take(MAX_NAMED).map(|one| {
+            format!("Shard {} cannot be placed, and is left unchanged: {}", one.shard, one.detail)
+        }),
     );
     below.extend(
         plan.infeasible
             .get(MAX_NAMED)
-            .map(|_| format!("-o json has all {} that stay.", plan.infeasible.len())),
+            .map(|_| format!("Use -o json to list all {} such shards.", plan.infeasible.len())),
     );
     let columns: &[&str] =
         if plan.moves.is_empty() { &[] } else { &["SHARD", "KIND", "FROM", "TO", "SIZE", "REASON"] };
@@ -162,7 +165,7 @@ pub(super) async fn hotspots(target: &Target) -> Result<(), Failure> {
     if rows.is_empty() {
         return target
             .output
-            .print(&json, &View::text("No shard and no node has much more load than its share."));
+            .print(&json, &View::text("No hotspots: no shard or data node has a load far above the mean."));
     }
     target.output.print(
         &json,

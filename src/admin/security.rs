@@ -1,4 +1,4 @@
-//! `security init | status | enforce | rotate | refresh`.
+//! `security`: creates and rotates the CA, shows each node's certificates, and switches enforcement on or off.
 
 use std::path::{Path, PathBuf};
 
@@ -15,28 +15,28 @@ use super::target::Target;
 use crate::text::{duration, quoted};
 
 const ROTATION: &str = "\
-A rotation, in one copy of the security directory:
-  1. security rotate --security-dir DIR, and copy DIR to each control node. Nothing needs a restart.
+To rotate the CA, run these steps on a single copy of the security directory:
+  1. security rotate --security-dir DIR, and copy DIR to each control node. No restart is needed.
   2. security refresh FILE... --security-dir DIR, for each access file.
   3. security rotate --finish --security-dir DIR, and copy DIR to each control node again.
   4. security status succeeds once no node trusts the old CA.";
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// Make a CA, and the access files join.json and admin.json for the control nodes of --url
+    /// Create a CA, and the access files join.json and admin.json for the control nodes in --url
     Init {
-        /// Where they are written; nothing is overwritten
+        /// The output directory; existing files are never overwritten
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
     },
-    /// Show each node's certificates, and who was or would have been refused in the last minute
+    /// Show each node's certificates, and the callers that were or would have been rejected in the last minute
     Status,
-    /// Refuse callers without TLS or rights from now on
+    /// Start rejecting callers that lack TLS or the required role
     Enforce {
-        /// Only log them again
+        /// Stop enforcing: log such callers, but serve them
         #[arg(long)]
         off: bool,
-        /// Also while `security status` has findings; a node that misses the switch stays open until it reaches the leader
+        /// Enforce even if `security status` reports problems; a node that misses the change stays open until it reaches the leader
         #[arg(long, conflicts_with = "off")]
         anyway: bool,
     },
@@ -50,7 +50,7 @@ pub(super) enum Verb {
         #[arg(long, requires = "finish")]
         anyway: bool,
     },
-    /// Put the newest CA of --security-dir into access files; their tokens stay
+    /// Update access files with the newest CA in --security-dir; their tokens are unchanged
     #[command(after_help = ROTATION)]
     Refresh {
         /// The access files
@@ -59,7 +59,7 @@ pub(super) enum Verb {
         /// Don't check that all nodes have the new CA
         #[arg(long)]
         anyway: bool,
-        /// Also replace a CA that is newer than the directory's, because that one was abandoned
+        /// Replace a file's CA even if it is newer than the directory's; use this after an abandoned rotation
         #[arg(long)]
         older_ca: bool,
     },
@@ -82,7 +82,7 @@ impl Verb {
                 let json =
                     target.connect().await?.write(Method::POST, "/v1/security/enforce", &request).await?;
                 let text = if off {
-                    "Security is not enforced: everybody is served."
+                    "Security is not enforced: all callers are served."
                 } else {
                     "Security is enforced."
                 };
@@ -93,7 +93,7 @@ impl Verb {
                 let stage = SecurityDir::finish_rotation(target.security_dir()?, now_ms())
                     .map_err(Failure::failed)?;
                 let text = format!(
-                    "The directory has CA {stage} alone. Copy it to each control node, and check `security status`."
+                    "The directory now has only CA {stage}. Copy it to each control node, and check `security status`."
                 );
                 target.output.print(&json!(stage), &View::text(&text))
             }
@@ -117,9 +117,9 @@ fn init(target: &Target, out: &Path) -> Result<(), Failure> {
         ["control", "join.json", "admin.json"].map(|name| out.join(name).to_string_lossy().into_owned());
     let [control, join, admin] = paths.each_ref().map(|path| quoted(path));
     let uses = [
-        ("control nodes alone", format!("ruvector-cluster server ... --security-dir {control}")),
+        ("control nodes only", format!("ruvector-cluster server ... --security-dir {control}")),
         ("new data nodes, for 24 h", format!("vector-node ... --access {join}")),
-        ("you", format!("ruvector-cluster security status --access {admin}")),
+        ("the administrator", format!("ruvector-cluster security status --access {admin}")),
     ];
     let trust = made.authority.trust();
     let view = View {
@@ -129,7 +129,10 @@ fn init(target: &Target, out: &Path) -> Result<(), Failure> {
             .zip(uses)
             .map(|(path, (who, how))| vec![path.clone(), who.to_owned(), how])
             .collect(),
-        ..View::text(&format!("Trust {trust}, for the control nodes at {}.", addresses.join(", ")))
+        ..View::text(&format!(
+            "Created a CA with trust id {trust}, for the control nodes at {}.",
+            addresses.join(", ")
+        ))
     };
     target.output.print(&json!({ "trust": trust, "files": paths }), &view)
 }
@@ -138,11 +141,11 @@ fn init(target: &Target, out: &Path) -> Result<(), Failure> {
 fn rotate(target: &Target) -> Result<(), Failure> {
     let dir = target.security_dir()?;
     let (stage, text) = match SecurityDir::rotate(dir, now_ms()) {
-        Ok(stage) => (stage, "now. Go on with the copying of step 1"),
+        Ok(stage) => (stage, "now. Next, copy it to each control node (step 1)"),
         Err(error) => {
             let stage = SecurityDir::read(dir, now_ms()).ok().map(|dir| dir.authority.stage());
             let stage = stage.filter(|stage| !stage.finished).ok_or_else(|| Failure::failed(error))?;
-            (stage, "already, and nothing was changed. For a further CA, finish this rotation first")
+            (stage, "already, so nothing was changed. Finish this rotation before you start another")
         }
     };
     let text = format!("The directory has CA {} {text}.\n{ROTATION}", stage.generation);
@@ -156,14 +159,17 @@ async fn status(target: &Target) -> Result<(), Failure> {
         let report = node.report.as_ref()?;
         let is_rotating = !report.stage.finished || Some(report.stage) != newest;
         let rotating =
-            is_rotating.then_some("still trusts the old CA: `security rotate --help` has the steps");
+            is_rotating.then_some("still trusts the old CA: see `security rotate --help` for the steps");
         let mut others = status.nodes.iter().filter_map(|other| other.report.as_ref());
         let sibling = others
             .any(|it| it.stage.generation == report.stage.generation && it.ca_sha256 != report.ca_sha256)
-            .then_some("other nodes have another CA of this number: copy one security directory to all control nodes");
+            .then_some("other nodes have a different CA with the same number: copy the same security directory to all control nodes");
         let skew_ms = report.clock_ms.map(|ms| ms.abs_diff(now_ms())).filter(|ms| *ms > MAX_SKEW_MS);
         let clock = skew_ms.map(|ms| {
-            format!("its clock differs from this machine's by {}: set the one that is wrong", duration(ms))
+            format!(
+                "its clock differs from this machine's by {}: correct the one that is wrong",
+                duration(ms)
+            )
         });
         let why = report.fault.as_deref().or(clock.as_deref()).or(sibling).or(rotating)?;
         Some(format!("{} node {}: {why}", node.kind, node.id))
@@ -171,12 +177,12 @@ async fn status(target: &Target) -> Result<(), Failure> {
     let state = match (status.enforced, status.findings.is_empty()) {
         (true, _) => "is enforced",
         (false, true) => {
-            "is NOT enforced, and nobody would be refused: run `ruvector-cluster security enforce`"
+            "is NOT enforced, and no caller would be rejected: run `ruvector-cluster security enforce`"
         }
-        (false, false) => "is NOT enforced, and those below would be refused",
+        (false, false) => "is NOT enforced, and the callers below would be rejected",
     };
     let view = View {
-        above: vec![format!("Security {state}. Trust {}.", status.trust)],
+        above: vec![format!("Security {state}. Trust id {}.", status.trust)],
         columns: &["NODE", "KIND", "ENFORCES", "CA", "CERTIFICATE ENDS"],
         wide_columns: &["ROSTER", "CA KEY"],
         rows: status.nodes.iter().map(row).collect(),
@@ -220,9 +226,9 @@ async fn check_rotated(target: &Target) -> Result<(), Failure> {
         return Ok(());
     }
     let text = format!(
-        "nothing was changed, since these nodes don't have the new CA of this directory yet: {}\nCopy the directory to each control \
-         node (rotate only one copy), start or remove nodes that are off, and repeat this in some seconds.\n\
-         `ruvector-cluster security status` names nodes that can't save their files. --anyway goes on without them.",
+        "nothing was changed, because these nodes don't have the new CA of this directory yet: {}\nCopy the directory to each control \
+         node (rotate only one copy), start or remove nodes that are down, and retry in a few seconds.\n\
+         `ruvector-cluster security status` lists nodes that can't save their files. Use --anyway to proceed without them.",
         behind.join(", ")
     );
     Err(Failure::new(Exit::Unhealthy, text))
@@ -240,11 +246,11 @@ fn refresh(
         let mut access = Access::read_file(path)?;
         let refuse = |why| Err(Failure::failed(format!("{}: {why}; nothing was changed", path.display())));
         if access.trust != *authority.trust() {
-            return refuse("is of another cluster: give its own --security-dir");
+            return refuse("belongs to another cluster: pass that cluster's --security-dir");
         }
         if access.generation() > Some(max_generation) {
             return refuse(
-                "has a newer CA than the directory: give the present --security-dir, or --older-ca if that CA was abandoned",
+                "has a newer CA than the directory: pass the current --security-dir, or --older-ca if that CA was abandoned",
             );
         }
         access.ca_pem = authority.ca_pem();

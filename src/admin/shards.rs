@@ -1,4 +1,4 @@
-//! `shards`, and `route`.
+//! `shards` and `route`: list and explain shards, force a primary, and look up keys.
 
 use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;
@@ -19,40 +19,40 @@ use crate::text::bytes;
 pub(super) enum Verb {
     /// List the shards
     List {
-        /// Only those with a copy on this data node
+        /// Only shards with a copy on this data node
         #[arg(long, value_name = "ID")]
         node: Option<NodeId>,
-        /// Only those with a copy in this rack
+        /// Only shards with a copy in this rack
         #[arg(long)]
         rack: Option<String>,
-        /// Only those with a copy in this zone
+        /// Only shards with a copy in this zone
         #[arg(long)]
         zone: Option<String>,
-        /// Only those with this status
+        /// Only shards with this status
         #[arg(long, value_parser = ["active", "migrating", "degraded", "unavailable", "unassigned"])]
         status: Option<String>,
     },
-    /// Show one
+    /// Show one shard
     Show {
         /// The shard
         id: u32,
     },
-    /// Why each copy is where it is, and why the shard is not on the other nodes
+    /// Explain why each copy is on its node, and why the other nodes have none
     Explain {
         /// The shard
         id: u32,
-        /// Say first why it is not on this node
+        /// Explain why the shard is not on this data node, instead of listing all other nodes
         #[arg(long, value_name = "ID")]
         node: Option<NodeId>,
     },
-    /// Let an unavailable shard serve from a copy that lacks writes; only if its in-sync disks are gone for good
+    /// Promote an out-of-sync copy of an unavailable shard; use only if all in-sync copies are permanently lost
     ForcePrimary {
         /// The shard
         id: u32,
-        /// A living node among the shard's replicas; on any other node the shard begins empty
+        /// A live data node among the shard's replicas; on any other node the shard starts empty
         #[arg(long, value_name = "ID")]
         node: NodeId,
-        /// Writes that this node lacks are lost
+        /// Confirm that the writes that this node lacks will be lost
         #[arg(long, required = true)]
         accept_data_loss: bool,
         #[command(flatten)]
@@ -83,18 +83,18 @@ impl Verb {
             Self::ForcePrimary { id, node, accept_data_loss, consent } => {
                 let (before, shard) = cluster.get::<Shard>(&format!("/v1/shards/{id}")).await?;
                 let loss = match shard.replicas.contains(&node) {
-                    true => format!("Writes that only {} have are lost for good", list(&shard.in_sync)),
+                    true => format!("Writes that only {} have will be lost permanently", list(&shard.in_sync)),
                     false if shard.learners.contains(&node) => {
-                        "Its copy is out of sync or incomplete: the writes that it lacks are lost for good"
+                        "Its copy is out of sync or incomplete: the writes that it lacks will be lost permanently"
                             .to_owned()
                     }
                     false => format!(
-                        "It is none of the replicas ({}): the shard may begin EMPTY",
+                        "It is not one of the replicas ({}): the shard may start EMPTY",
                         list(&shard.replicas)
                     ),
                 };
-                consent.ask(&format!(
-                    "Shard {id} is {}. {node} is to become its primary. {loss}.",
+                consent.confirm(&format!(
+                    "Shard {id} is {}. {node} will become its primary. {loss}.",
                     word(&shard.status)
                 ))?;
                 let request = ForcePrimaryRequest { node: node.clone(), accept_data_loss };
@@ -181,7 +181,7 @@ fn explained(
 
 #[derive(clap::Args)]
 pub(super) struct Keys {
-    /// The keys of vectors
+    /// The vector keys to look up
     #[arg(required = true, value_name = "KEY")]
     keys: Vec<String>,
 }

@@ -10,20 +10,20 @@ use serde_json::json;
 
 use super::failure::Failure;
 use super::new_file::NewFile;
-use super::output::View;
+use super::output::{View, counted};
 use super::target::Target;
 use super::terminal::Progress;
 use crate::backup::{self, Backup};
 use crate::text::bytes;
 
 /// The idle timeout of the download. The control node validates the whole state before it sends the first byte.
-const SILENCE_MS: u64 = 60_000;
+const IDLE_TIMEOUT_MS: u64 = 60_000;
 
 #[derive(clap::Args)]
 pub(super) struct Save {
-    /// Where it is written; an older file is replaced only by a whole, checked backup
+    /// The file to write; an existing file is replaced only once the new backup is complete and verified
     file: PathBuf,
-    /// Take what a surviving control node has, without a quorum; its last changes may be missing
+    /// Back up a surviving control node's local state, without a quorum; the latest changes may be missing
     #[arg(long)]
     stale: bool,
 }
@@ -35,34 +35,36 @@ impl Save {
             true => (target.connect_to_survivor().await?, "stale"),
             false => (target.connect().await?, "linearizable"),
         };
-        let call = Call::get("/v1/snapshot").query("consistency", consistency).within(SILENCE_MS, SILENCE_MS);
+        let call = Call::get("/v1/snapshot")
+            .query("consistency", consistency)
+            .within(IDLE_TIMEOUT_MS, IDLE_TIMEOUT_MS);
         let mut body = cluster.control.open_stream(&call).await?.body;
         let unsaved = |why: &dyn std::error::Error| {
             Failure::failed(format!("no backup was saved: {}", with_causes(why)))
         };
         let (mut progress, mut size) = (Progress::default(), 0);
         loop {
-            let piece = tokio::time::timeout(Duration::from_millis(SILENCE_MS), body.try_next()).await;
-            let Some(piece) = piece.map_err(|error| unsaved(&error))?.map_err(|error| unsaved(&error))?
+            let chunk = tokio::time::timeout(Duration::from_millis(IDLE_TIMEOUT_MS), body.try_next()).await;
+            let Some(chunk) = chunk.map_err(|error| unsaved(&error))?.map_err(|error| unsaved(&error))?
             else {
                 break;
             };
-            file.write(&piece)?;
-            size += piece.len() as u64;
+            file.write(&chunk)?;
+            size += chunk.len() as u64;
             if size >= 1 << 20 {
                 progress.show("Receiving", &format!(": {}", bytes(size)));
             }
         }
-        let Backup { head, state } = backup::read(file.unfinished()).map_err(|error| unsaved(&error))?;
-        file.keep()?;
+        let Backup { head, state } = backup::read(file.temporary_path()).map_err(|error| unsaved(&error))?;
+        file.persist()?;
         progress.clear();
         let text = format!(
-            "Saved and checked {} ({}): revision {}, {} data nodes, {} shards.\nIt has the map, and no vectors. Copy it to another machine.",
+            "Saved and verified {} ({}): revision {}, {}, {}.\nIt contains the cluster's metadata, but no vectors. Copy it to another machine.",
             self.file.display(),
             bytes(size),
             head.revision,
-            state.num_nodes(),
-            state.num_shards()
+            counted(state.num_nodes(), "data node"),
+            counted(state.num_shards(), "shard")
         );
         target.output.print(&json!(head), &View::done(self.file.display(), &text))
     }

@@ -46,7 +46,7 @@ pub(super) async fn run(target: &Target) -> Result<(), Failure> {
     health::verdict(&status.health)?;
     match some(status.control_nodes.iter().filter(|node| !node.answers).map(|node| &node.member.id)) {
         silent if silent.is_empty() => Ok(()),
-        silent => Err(Failure::new(Exit::Unhealthy, format!("control nodes that did not answer: {silent}"))),
+        silent => Err(Failure::new(Exit::Unhealthy, format!("control nodes that did not respond: {silent}"))),
     }
 }
 
@@ -60,7 +60,7 @@ fn data_nodes(target: &Target, status: &ClusterStatus, mut all: Vec<NodeDetails>
         (node.status == NodeStatus::Alive, !is_named, node.intent == Intent::Schedulable)
     });
     View {
-        below: vec![format!("... and {hidden} more: `nodes list` has all.")],
+        below: vec![format!("... and {hidden} more: `nodes list` shows all.")],
         ..nodes::view(&all[..MAX_NODES])
     }
 }
@@ -68,13 +68,16 @@ fn data_nodes(target: &Target, status: &ClusterStatus, mut all: Vec<NodeDetails>
 fn summary(status: &ClusterStatus, nodes: &[NodeDetails]) -> View {
     if !status.from_leader {
         let (by, at) = (&status.answered_by, maybe(status.changed_at.map(time)));
-        return View::text(&format!("This is what {by} knew last: revision {} of {at}.", status.revision));
+        return View::text(&format!(
+            "This is the last state known to {by}: revision {}, last changed {at}.",
+            status.revision
+        ));
     }
     let mut lines = vec![match status.moving {
-        moving if moving.migrations == 0 => "Moving: nothing".to_owned(),
+        moving if moving.migrations == 0 => "Migrations: none".to_owned(),
         moving => {
             format!(
-                "Moving: {} migrations, {} to copy{}",
+                "Migrations: {} active, {} to copy{}",
                 moving.migrations,
                 maybe(moving.bytes_left.map(bytes)),
                 time_left(moving.eta_ms)

@@ -21,21 +21,22 @@ const DEFAULT_URL: &str = "127.0.0.1:7000";
 const ATTEMPT_TIMEOUT_MS: u64 = 8_000;
 
 #[derive(clap::Args)]
-#[command(next_help_heading = "Where and how")]
+#[command(next_help_heading = "Connection and output options")]
 pub(super) struct Target {
-    /// An access file; RUVECTOR_CLUSTER_TOKEN replaces its token [default: ~/.config/ruvector-cluster/access.json]
+    /// An access file with the cluster's addresses, CA and a token; RUVECTOR_CLUSTER_TOKEN overrides the token
+    /// [default: ~/.config/ruvector-cluster/access.json]
     #[arg(long, global = true, value_name = "FILE", env = "RUVECTOR_CLUSTER_ACCESS")]
     access: Option<PathBuf>,
-    /// The control nodes [default: those of the access file, else 127.0.0.1:7000]
+    /// The control nodes' addresses [default: those in the access file, or else 127.0.0.1:7000]
     #[arg(long, global = true, value_name = "HOST:PORT,...", env = "RUVECTOR_CLUSTER_URL")]
     url: Option<String>,
-    /// The folder `control` of `security init`: act as a control node, without a token
+    /// Authenticate as a control node, without a token, using the `control` directory that `security init` created
     #[arg(long, global = true, value_name = "DIR")]
     security_dir: Option<PathBuf>,
-    /// How the result is printed
+    /// The output format
     #[arg(short, long, global = true, value_enum, default_value_t = Mode::Table, value_name = "MODE")]
     pub(super) output: Mode,
-    /// Repeats a change whose outcome was unknown, so that it takes effect once
+    /// Retry a change whose outcome was unknown; with the same key it takes effect only once
     #[arg(long, global = true, value_name = "KEY")]
     idempotency_key: Option<String>,
 }
@@ -49,7 +50,10 @@ pub(super) fn address(url: &str) -> Result<String, String> {
 impl Target {
     pub(super) fn security_dir(&self) -> Result<&Path, Failure> {
         let missing = || {
-            Failure::new(Exit::Usage, "--security-dir is required: the folder `control` of `security init`")
+            Failure::new(
+                Exit::Usage,
+                "--security-dir is required: pass the `control` directory that `security init` created",
+            )
         };
         self.security_dir.as_deref().ok_or_else(missing)
     }
@@ -58,11 +62,11 @@ impl Target {
     pub(super) fn addresses(&self, access: Option<&Access>) -> Result<Vec<String>, Failure> {
         let of_file = || access.map_or(DEFAULT_URL.to_owned(), |access| access.urls.join(","));
         let text = self.url.clone().unwrap_or_else(of_file);
-        let source = if self.url.is_some() { "--url" } else { "`urls` of the access file" };
+        let source = if self.url.is_some() { "--url" } else { "`urls` in the access file" };
         let urls = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|url| !url.is_empty());
         match urls.map(address).collect::<Result<Vec<_>, _>>() {
             Ok(addresses) if !addresses.is_empty() => Ok(addresses),
-            Ok(_) => Err(Failure::new(Exit::Usage, format!("{source}: names no control node"))),
+            Ok(_) => Err(Failure::new(Exit::Usage, format!("{source}: lists no control node"))),
             Err(why) => Err(Failure::new(Exit::Usage, format!("{source}: {why}"))),
         }
     }
@@ -97,7 +101,7 @@ impl Target {
             (None, None) if wants_tls => {
                 return Err(Failure::new(
                     Exit::Usage,
-                    format!("https and {TOKEN_VARIABLE} need the cluster's CA: give --access"),
+                    format!("https and {TOKEN_VARIABLE} need the cluster's CA: pass --access"),
                 ));
             }
             (None, None) => None,

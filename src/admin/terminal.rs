@@ -60,14 +60,14 @@ impl Drop for Progress {
 
 #[derive(clap::Args)]
 pub(super) struct Consent {
-    /// Don't ask before data is given up; required without a terminal
+    /// Skip the confirmation prompt for data loss; required without a terminal
     #[arg(long, short)]
     yes: bool,
 }
 
 impl Consent {
     /// Prints what is about to happen, and fails unless the operator agrees.
-    pub(super) fn ask(&self, what: &str) -> Result<(), Failure> {
+    pub(super) fn confirm(&self, what: &str) -> Result<(), Failure> {
         note(what);
         if self.yes {
             return Ok(());
@@ -78,7 +78,7 @@ impl Consent {
                 "nothing was done: this can lose data, and needs --yes without a terminal",
             ));
         }
-        write("Type yes to go on: ");
+        write("Type yes to continue: ");
         let mut answer = String::new();
         io::stdin().read_line(&mut answer).map_err(Failure::failed)?;
         if answer.trim().eq_ignore_ascii_case("yes") {

@@ -1,4 +1,4 @@
-//! `tokens create | list | revoke`.
+//! `tokens`: creates, lists and revokes access tokens.
 
 use std::io::{self, Write};
 
@@ -16,26 +16,26 @@ use crate::config::parse_duration_ms;
 
 #[derive(clap::Subcommand)]
 pub(super) enum Verb {
-    /// Make a token, and print an access file with it; the token can't be shown again
+    /// Create a token, and print an access file that contains it; the token can't be shown again
     #[command(after_help = "\
 Examples:
   ruvector-cluster tokens create app --role writer --expires 90d --access sec/admin.json > app.json
-  ruvector-cluster tokens create admin2 --role admin --security-dir sec/control > admin2.json   # the admin token is lost")]
+  ruvector-cluster tokens create admin2 --role admin --security-dir sec/control > admin2.json   # if the admin token is lost")]
     Create {
-        /// Its name in events and logs: 1 to 64 of A-Z a-z 0-9 . _ -
+        /// The token's name in events and logs: 1 to 64 characters from A-Z a-z 0-9 . _ -
         name: String,
-        /// join (new data nodes), reader, writer (also writes vectors), operator (also drains and moves) or admin
+        /// join (new data nodes), reader, writer (also writes vectors), operator (also drains nodes and moves shards) or admin
         #[arg(long)]
         role: Role,
-        /// How long it lasts, such as 24h or 90d [default: until it is revoked]
+        /// The token's lifetime, such as 24h or 90d [default: until it is revoked]
         #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
         expires: Option<u64>,
     },
     /// List the tokens
     List,
-    /// Make a token void, and end its watches; after the last admin token, only --security-dir makes a new one
+    /// Revoke a token and close its watches; once the last admin token is revoked, creating one requires --security-dir
     Revoke {
-        /// Its name
+        /// The token's name
         name: String,
     },
 }
@@ -51,8 +51,9 @@ impl Verb {
     pub(super) async fn run(self, target: &Target) -> Result<(), Failure> {
         // Not checked by clap, whose error would quote a token that was pasted in place of its name.
         if let Self::Create { name, .. } | Self::Revoke { name } = &self {
-            NodeId::new(name)
-                .map_err(|_| Failure::new(Exit::Usage, "a token's name is 1 to 64 of A-Z a-z 0-9 . _ -"))?;
+            NodeId::new(name).map_err(|_| {
+                Failure::new(Exit::Usage, "a token name must be 1 to 64 characters from A-Z a-z 0-9 . _ -")
+            })?;
         }
         let cluster = target.connect().await?;
         match self {
@@ -69,14 +70,12 @@ impl Verb {
                     // Repeating the command would generate a different token.
                     Exit::OutcomeUnknown => Failure::new(
                         failure.exit,
-                        format!("no answer came, and the token may exist: {again}"),
+                        format!("no response was received, so the token may have been created: {again}"),
                     ),
                     _ => failure,
                 })?;
                 print_secret(&Access::new(&cluster.urls, status.ca_pem, status.trust, Some(token)).to_json())
-                    .map_err(|error| {
-                        Failure::failed(format!("the token can't be printed ({error}): {again}"))
-                    })
+                    .map_err(|error| Failure::failed(format!("cannot print the token ({error}): {again}")))
             }
             Self::List => {
                 let (json, tokens) = cluster.get::<Tokens>("/v1/tokens").await?;
@@ -115,8 +114,8 @@ impl Tokens {
 fn check_one_ca(status: &SecurityStatus) -> Result<(), Failure> {
     let mut signers = status.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.ca_sha256));
     if signers.next().is_some_and(|first| signers.any(|other| other != first)) {
-        let text = "no token was made, since the nodes have different CAs: copy the rotated security directory to each control node, \
-                    and repeat this in some seconds";
+        let text = "no token was created, because the nodes have different CAs: copy the rotated security directory to each control node, \
+                    and retry in a few seconds";
         return Err(Failure::new(Exit::Unhealthy, text));
     }
     Ok(())

@@ -9,11 +9,11 @@ use super::terminal::Progress;
 use crate::config::parse_duration_ms;
 use crate::text::duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(clap::Args)]
 pub(super) struct Wait {
-    /// Show the progress, and return when it is done; Ctrl-C ends only the waiting
+    /// Show progress and wait for completion; Ctrl-C stops waiting, but does not cancel the operation
     #[arg(long)]
     pub(super) wait: bool,
     /// Stop waiting after this long, such as 10m, with exit code 3
@@ -21,21 +21,21 @@ pub(super) struct Wait {
     pub(super) timeout: Option<u64>,
 }
 
-/// Polls until `look` returns a result. Keeps polling while the cluster is unreachable.
+/// Polls until `poll` returns a result. Keeps polling while the cluster is unreachable.
 pub(super) async fn follow<T>(
-    mut look: impl AsyncFnMut(&mut Progress) -> Result<Option<T>, Failure>,
+    mut poll: impl AsyncFnMut(&mut Progress) -> Result<Option<T>, Failure>,
 ) -> Result<T, Failure> {
     let mut progress = Progress::default();
     loop {
-        match look(&mut progress).await {
+        match poll(&mut progress).await {
             Ok(Some(result)) => return Ok(result),
             Ok(None) => {}
             Err(failure) if failure.exit == Exit::Unreachable => {
-                progress.show("no leader answers; still trying", "")
+                progress.show("cannot reach a leader; retrying", "")
             }
             Err(failure) => return Err(failure),
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -43,12 +43,12 @@ pub(super) async fn follow<T>(
 pub(super) async fn until<T>(
     timeout_ms: Option<u64>,
     unfinished: &str,
-    look: impl AsyncFnMut(&mut Progress) -> Result<Option<T>, Failure>,
+    poll: impl AsyncFnMut(&mut Progress) -> Result<Option<T>, Failure>,
 ) -> Result<T, Failure> {
-    let over = OptionFuture::from(timeout_ms.map(|ms| tokio::time::sleep(Duration::from_millis(ms))));
+    let timer = OptionFuture::from(timeout_ms.map(|ms| tokio::time::sleep(Duration::from_millis(ms))));
     let why = tokio::select! {
-        result = follow(look) => return result,
-        Some(()) = over => format!("stopped waiting after {}", duration(timeout_ms.unwrap_or(0))),
+        result = follow(poll) => return result,
+        Some(()) = timer => format!("stopped waiting after {}", duration(timeout_ms.unwrap_or(0))),
         Ok(()) = tokio::signal::ctrl_c() => "stopped waiting".to_owned(),
     };
     Err(Failure::new(Exit::Unhealthy, format!("{why}: {unfinished}")))

@@ -7,7 +7,7 @@ use ruvector_cluster_security::OwnCertificate;
 
 use super::{ConfigError, Sources, Values};
 
-/// Further options of a control node.
+/// The options of a control node that [`Config`](super::Config) has no fields for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Extras {

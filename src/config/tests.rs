@@ -33,7 +33,7 @@ fn precedence_is_flag_environment_file_default() {
 }
 
 #[test]
-fn defaults_are_those_of_the_contract() {
+fn defaults_match_the_documented_values() {
     let config = Config::from_sources(&sources(&[], &[], None)).unwrap();
     assert_eq!(config.listen, "127.0.0.1:7000".parse().unwrap());
     assert_eq!(config.peer_listen, "127.0.0.1:8000".parse().unwrap());
@@ -63,7 +63,7 @@ fn an_error_names_the_key_as_it_was_typed() {
 }
 
 #[test]
-fn a_mistyped_name_is_refused_and_the_nearest_option_named() {
+fn mistyped_name_is_rejected_with_a_suggestion() {
     let env = refused(&[], &[("RUVECTOR_CLUSTER_NUM_SHARD", "12")], None);
     assert_eq!(env.key, "RUVECTOR_CLUSTER_NUM_SHARD");
     let remedy = "did you mean RUVECTOR_CLUSTER_NUM_SHARDS? Rename the variable, or unset it";
@@ -76,7 +76,7 @@ fn a_mistyped_name_is_refused_and_the_nearest_option_named() {
 }
 
 #[test]
-fn variables_that_others_set_are_no_mistyped_options() {
+fn variables_of_other_programs_are_not_taken_for_typos() {
     let of_kubernetes = ["SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_HTTP", "PORT", "PORT_7000_TCP_ADDR"];
     let of_scripts = ["MUTANT", "ACCESS", "URL", "TOKEN", "BIN", "FAIL_POINTS", "OVERLOAD_SECONDS"];
     let names: Vec<String> =
@@ -182,8 +182,8 @@ fn unspecified_listener_needs_an_advertised_address() {
     let open = [("listen", "0.0.0.0:7000"), ("insecure-listen", "true")];
     assert_eq!(refused(&open, &[], None).key, "--advertise");
     assert_eq!(refused(&[open[0], open[1], ("advertise", "0.0.0.0:7000")], &[], None).key, "--advertise");
-    let told = [open[0], open[1], ("advertise", "db.example:7000")];
-    let config = Config::from_sources(&sources(&told, &[], None)).unwrap();
+    let advertised = [open[0], open[1], ("advertise", "db.example:7000")];
+    let config = Config::from_sources(&sources(&advertised, &[], None)).unwrap();
     assert_eq!(config.advertise.as_deref(), Some("db.example:7000"));
     assert_eq!(config.peer_advertise.as_deref(), Some("db.example:8000"));
 }

@@ -164,7 +164,7 @@ fn read_file(path: &Path, text: &str) -> Result<BTreeMap<&'static str, String>, 
     let refuse = |key: &str, why: String| ConfigError { key: format!("{key} in {}", path.display()), why };
     let table: toml::Table = text.parse().map_err(|e: toml::de::Error| ConfigError {
         key: path.display().to_string(),
-        why: format!("is no TOML: {}", e.to_string().trim_end().replace('\n', " ")),
+        why: format!("is not valid TOML: {}", e.to_string().trim_end().replace('\n', " ")),
     })?;
     let mut values = BTreeMap::new();
     for (key, value) in table {
@@ -175,10 +175,11 @@ fn read_file(path: &Path, text: &str) -> Result<BTreeMap<&'static str, String>, 
                 let meant = meant.map(|name| format!(": did you mean {name}?")).unwrap_or_default();
                 refuse(&key, format!("is not a known option{meant} (see `ruvector-cluster server --help`)"))
             })?;
-        let text = file_text(&value)
-            .ok_or_else(|| refuse(&key, "is neither text, a number, a boolean nor a list of text".into()))?;
+        let text = file_text(&value).ok_or_else(|| {
+            refuse(&key, "must be a string, a number, a boolean or a list of strings".into())
+        })?;
         if values.insert(spec.key, text).is_some() {
-            return Err(refuse(&key, "is given twice".into()));
+            return Err(refuse(&key, "is set twice".into()));
         }
     }
     Ok(values)

@@ -15,7 +15,7 @@ pub(super) fn set(policy: &mut Value, key: &str, value: &str) -> Result<(), Stri
     let Some(key) = keys(&defaults).find(|name| *name == key || name.strip_suffix("_ms") == Some(&key))
     else {
         return Err(format!(
-            "there is no such key. The keys are {}",
+            "unknown key; the valid keys are {}",
             keys(&defaults).collect::<Vec<_>>().join(", ")
         ));
     };
@@ -32,7 +32,7 @@ fn parse(key: &str, default: &Value, text: &str) -> Result<Value, String> {
         Value::Bool(_) => switch(text)?.into(),
         Value::String(_) => {
             let strategy = serde_json::from_value::<Strategy>(lower.trim_matches('"').into());
-            json!(strategy.map_err(|_| format!("{text:?} is none of balanced, ketama and jump"))?)
+            json!(strategy.map_err(|_| format!("{text:?} is not one of balanced, ketama or jump"))?)
         }
         _ if key.ends_with("_ms") => text.parse::<u64>().or_else(|_| duration_ms(&lower))?.into(),
         _ if key.ends_with("_bytes_per_s") => match lower.as_str() {
@@ -42,7 +42,7 @@ fn parse(key: &str, default: &Value, text: &str) -> Result<Value, String> {
         _ if default.is_f64() => json!(Thousandths::parse(text).or_else(|_| ratio(text))?),
         _ => text
             .parse::<u32>()
-            .map_err(|_| format!("{text:?} is not a whole number from 0 to {}", u32::MAX))?
+            .map_err(|_| format!("{text:?} is not an integer from 0 to {}", u32::MAX))?
             .into(),
     })
 }
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn printed_values_can_be_typed_back() {
+    fn printed_values_parse_back() {
         let defaults = json!(RebalancePolicy::default());
         for key in keys(&defaults) {
             assert_eq!(with(key, &word(&defaults[key])), Ok(RebalancePolicy::default()), "{key}");
