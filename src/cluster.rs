@@ -21,13 +21,13 @@
 //! which its files are designed to survive. Only [`Cluster::secure`] has TLS and roles.
 
 mod config;
-mod embedded;
+mod data_node;
 mod error;
 mod live;
-mod own;
-mod places;
+mod local;
 mod seeds;
 mod stable;
+mod types;
 mod watch;
 
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
@@ -50,7 +50,7 @@ use config::Checked;
 pub use config::ClusterConfig;
 pub use error::{ClusterError, Result};
 use live::Live;
-pub use places::{Node, NodeId, Shard};
+pub use types::{Node, NodeId, Shard};
 pub use watch::ClusterWatch;
 
 /// The page size of list requests.
@@ -58,7 +58,7 @@ const PAGE: u64 = 1_000;
 /// The long-poll timeout while waiting for a migration. The request is repeated until the migration ends.
 const MIGRATION_WAIT_MS: u64 = 10_000;
 
-/// An in-process control node that also registers the process as a data node. See the [module](self).
+/// An in-process control node that also registers the process as a data node. See the [module docs](self).
 pub struct Cluster {
     checked: Arc<Checked>,
     stage: Mutex<Stage>,
@@ -131,26 +131,26 @@ impl Cluster {
     pub async fn start(&self) -> Result<()> {
         let mut stage = self.stage.lock().await;
         match &mut *stage {
-            Stage::Running(task) if task.is_well() => return Ok(()),
+            Stage::Running(task) if task.is_running() => return Ok(()),
             Stage::Starting(_) | Stage::Running(_) => self.end(&mut stage).await,
             Stage::Idle(_) => {}
         }
         let Stage::Idle(held) = &mut *stage else { return Ok(()) };
-        let met = seeds::greet_all(&self.checked).await?;
+        let seed_cluster_id = seeds::greet_all(&self.checked).await?;
         let listener = match held.take() {
             Some(listener) => listener,
             None => self.checked.listen().await?,
         };
-        let (task, starting) = Live::start(self.checked.clone(), listener, met);
+        let (task, starting) = Live::start(self.checked.clone(), listener, seed_cluster_id);
         // If this future is dropped, the task stops by itself, and the next `start` or `stop` waits for that.
         *stage = Stage::Starting(task);
         match starting.await.unwrap_or(Err(ClusterError::NotRunning)) {
-            Ok((live, unless_taken)) => {
+            Ok((live, stop_guard)) => {
                 if let Stage::Starting(task) = std::mem::replace(&mut *stage, Stage::Idle(None)) {
                     *stage = Stage::Running(task);
                 }
                 *self.live.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(live));
-                unless_taken.disarm();
+                stop_guard.disarm();
                 Ok(())
             }
             Err(error) => {
@@ -172,7 +172,7 @@ impl Cluster {
         *stage = Stage::Idle(None);
     }
 
-    /// Stops the node. Sends no more tasks to the [`ShardHandler`](ruvector_cluster_data_node::handler::ShardHandler), transfers
+    /// Stops the node. Sends no more assignments to the [`ShardHandler`](ruvector_cluster_data_node::handler::ShardHandler), transfers
     /// leadership, finishes requests and closes the files. The address and the directory are free once it returns. Stopping a
     /// Cluster that is not running is not an error. A dropped Cluster stops in the background.
     ///
@@ -204,9 +204,9 @@ impl Cluster {
         let (mut nodes, mut cursor) = (Vec::new(), String::new());
         loop {
             let call = Call::get("/v1/nodes").query("limit", PAGE).query("cursor", &cursor);
-            let page: NodePage = live.ask(call).await?;
+            let page: NodePage = live.request(call).await?;
             let known = live.state.borrow().clone();
-            nodes.extend(join_all(page.nodes.into_iter().map(|row| places::node(row, known.clone()))).await);
+            nodes.extend(join_all(page.nodes.into_iter().map(|row| types::node(row, known.clone()))).await);
             match page.next_cursor {
                 Some(next) => cursor = next,
                 None => return Ok(nodes),
@@ -245,11 +245,11 @@ impl Cluster {
     /// [`ClusterError::Refused`] with 404 if there is no such shard.
     pub async fn get_shard_nodes(&self, shard: ShardId) -> Result<Vec<Node>> {
         let live = self.live()?;
-        let row: ShardView = live.ask(Call::get(format!("/v1/shards/{shard}"))).await?;
+        let row: ShardView = live.request(Call::get(format!("/v1/shards/{shard}"))).await?;
         let node = async |id: ruvector_cluster_protocol::ids::NodeId| {
-            let row = live.ask(Call::get(format!("/v1/nodes/{id}"))).await?;
+            let row = live.request(Call::get(format!("/v1/nodes/{id}"))).await?;
             let known = live.state.borrow().clone();
-            Ok::<_, ClusterError>(places::node(row, known).await)
+            Ok::<_, ClusterError>(types::node(row, known).await)
         };
         try_join_all(row.primary.into_iter().chain(row.replicas).map(node)).await
     }
@@ -259,8 +259,8 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::Refused`] with 404 if there is no such shard.
     pub async fn shard(&self, shard: ShardId) -> Result<Shard> {
-        let row: ShardView = self.live()?.ask(Call::get(format!("/v1/shards/{shard}"))).await?;
-        Ok(places::shard(row))
+        let row: ShardView = self.live()?.request(Call::get(format!("/v1/shards/{shard}"))).await?;
+        Ok(types::shard(row))
     }
 
     /// Makes `target` the primary of `shard`, copying the data if necessary, and waits until that is done. The shard keeps
@@ -284,13 +284,13 @@ impl Cluster {
             .map_err(|error| ClusterError::Config { field: "target", why: error.to_string() })?;
         let request = MigrateRequest { shard, to, from: None, if_epoch: None };
         let call = Call::write(Method::POST, "/v1/migrations", &request)?;
-        let asked = self.live()?.ask::<Migration>(call).await;
-        if matches!(asked, Err(ClusterError::Refused(_)))
+        let result = self.live()?.request::<Migration>(call).await;
+        if matches!(result, Err(ClusterError::Refused(_)))
             && let Some(same) = self.same_migration(shard, target).await?
         {
             return Ok(same);
         }
-        Ok(asked?.id)
+        Ok(result?.id)
     }
 
     /// Returns the shard's latest migration if it goes to `target`, and is either in flight or has made `target` the primary.
@@ -300,7 +300,7 @@ impl Cluster {
             migrations: Vec<Migration>,
         }
         let call = Call::get("/v1/migrations").query("shard", shard).query("limit", 1_000);
-        let listed: Listed = self.live()?.ask(call).await?;
+        let listed: Listed = self.live()?.request(call).await?;
         let last = listed.migrations.into_iter().next_back();
         let Some(last) = last.filter(|last| last.to.as_ref().is_some_and(|to| *target == *to)) else {
             return Ok(None);
@@ -321,7 +321,7 @@ impl Cluster {
         let live = self.live()?;
         loop {
             let call = Call::get(format!("/v1/migrations/{id}")).query("wait_ms", MIGRATION_WAIT_MS);
-            let migration: Migration = live.ask(call.within(MIGRATION_WAIT_MS + 2_000, 60_000)).await?;
+            let migration: Migration = live.request(call.within(MIGRATION_WAIT_MS + 2_000, 60_000)).await?;
             match migration.phase {
                 Phase::Done => return Ok(()),
                 Phase::Aborted => {
@@ -334,8 +334,8 @@ impl Cluster {
         }
     }
 
-    /// Plans a better placement and starts as many moves as there are free slots. The others follow automatically. Returns once
-    /// the moves are committed, without waiting for them to finish.
+    /// Plans a balanced placement and starts as many moves as the migration limits allow. The rest follow automatically. Returns
+    /// once the moves are committed, without waiting for them to finish.
     ///
     /// # Errors
     /// See [`ClusterError`].
@@ -349,7 +349,7 @@ impl Cluster {
     /// # Errors
     /// See [`ClusterError`].
     pub async fn plan(&self, request: RebalanceRequest) -> Result<Plan> {
-        self.live()?.ask(Call::write(Method::POST, "/v1/rebalance", &request)?).await
+        self.live()?.request(Call::write(Method::POST, "/v1/rebalance", &request)?).await
     }
 
     /// Returns the cluster's health, with the reasons for any problem.
@@ -358,7 +358,7 @@ impl Cluster {
     /// See [`ClusterError`]. A missing leader is not an error: the status is then unavailable.
     pub async fn health(&self) -> Result<Health> {
         // A control node waits some seconds for a leader before it reports that there is none.
-        self.live()?.ask(Call::get("/v1/health").within(7_000, 15_000)).await
+        self.live()?.request(Call::get("/v1/health").within(7_000, 15_000)).await
     }
 
     /// Watches all future changes of shards, nodes and migrations, in order and without gaps.

@@ -15,7 +15,7 @@ use ruvector_cluster_raft::{StartError, Timing};
 use tokio::net::{TcpListener, lookup_host};
 use tokio::time::timeout;
 
-use super::places::RESOLVE_TIMEOUT;
+use super::types::RESOLVE_TIMEOUT;
 use super::{ClusterError, Result, millis};
 use crate::config::{Config, LogFormat, PEER_PORT_OFFSET};
 use crate::metadata::Settings;
@@ -23,7 +23,7 @@ use crate::security::{Security, SecurityOptions};
 use crate::server::ServerError;
 
 /// The default parent of the data directories, relative to the working directory.
-const DEFAULT_FOLDER: &str = "ruvector-cluster-data";
+const DEFAULT_DIR: &str = "ruvector-cluster-data";
 
 /// The cap on `stable_timeout`.
 const MAX_STABLE_TIMEOUT: Duration = Duration::from_secs(86_400);
@@ -40,7 +40,7 @@ const MAX_STABLE_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// ```
 #[derive(Clone)]
 pub struct ClusterConfig {
-    /// This process's name, as control node and as data node: 1 to 64 of `A-Z a-z 0-9 . _ -`. No default.
+    /// This process's name, as control node and as data node: 1 to 64 characters from `A-Z a-z 0-9 . _ -`. No default.
     pub node_id: String,
     /// The HTTP address for clients and other processes. With `0.0.0.0` or `[::]`, the advertised address is `advertise_addr`, or
     /// else the local address that routes to the seeds. Default: 127.0.0.1:7000.
@@ -157,7 +157,7 @@ fn refuse<T>(field: &'static str, why: impl fmt::Display) -> Result<T> {
 fn within(field: &'static str, value: usize, low: u32, high: u32) -> Result<u32> {
     match u32::try_from(value) {
         Ok(n) if (low..=high).contains(&n) => Ok(n),
-        _ => refuse(field, format!("{value} is not from {low} to {high}")),
+        _ => refuse(field, format!("{value} is not between {low} and {high}")),
     }
 }
 
@@ -166,7 +166,9 @@ impl Checked {
     pub(super) async fn of(config: ClusterConfig) -> Result<(Self, TcpListener)> {
         let node_id = match NodeId::new(&config.node_id) {
             // The id is used as a directory name and in API paths.
-            Ok(id) if [".", ".."].contains(&id.as_str()) => return refuse("node_id", "it is only dots"),
+            Ok(id) if [".", ".."].contains(&id.as_str()) => {
+                return refuse("node_id", "must not be `.` or `..`");
+            }
             Ok(id) => id,
             Err(error) => return refuse("node_id", error),
         };
@@ -188,16 +190,16 @@ impl Checked {
         let bound = listener.local_addr().unwrap_or(config.listen_addr);
         let port = bound.port();
         let advertised = match (config.advertise_addr, own_host) {
-            (Some(told), _) => told,
+            (Some(given), _) => given,
             (None, Some(host)) => SocketAddr::new(host, port).to_string(),
             (None, None) => SocketAddr::new(config.listen_addr.ip(), port).to_string(),
         };
         // Advertise the same host to peers, with the peer listener's port, unless that listener has its own IP address.
         let is_apart = peer_listen.ip() != config.listen_addr.ip() && !peer_listen.ip().is_unspecified();
         let peer_host = advertised.rsplit_once(':').map_or("", |(host, _)| host);
-        let peer_told =
+        let peer_addr =
             if is_apart { peer_listen.to_string() } else { format!("{peer_host}:{}", peer_listen.port()) };
-        let folder = config.data_dir.unwrap_or_else(|| PathBuf::from(DEFAULT_FOLDER).join(&config.node_id));
+        let folder = config.data_dir.unwrap_or_else(|| PathBuf::from(DEFAULT_DIR).join(&config.node_id));
         let registration = RegisterRequest {
             addr: config.data_addr.unwrap_or_else(|| advertised.clone()),
             store_id: String::new(),
@@ -214,7 +216,7 @@ impl Checked {
             listen: bound,
             peer_listen,
             advertise: Some(advertised.clone()),
-            peer_advertise: Some(peer_told),
+            peer_advertise: Some(peer_addr),
             seeds,
             gossip: config.gossip,
             bootstrap_expect: config.bootstrap_expect,
@@ -274,7 +276,7 @@ fn settings(config: &ClusterConfig) -> Result<Settings> {
     let replication_factor = within("replication_factor", config.replication_factor, 1, 7)?;
     let (interval_ms, timeout_ms) = (millis(config.heartbeat_interval), millis(config.failure_timeout));
     if !(10..=600_000).contains(&interval_ms) {
-        return refuse("heartbeat_interval", format!("{interval_ms} ms is not from 10 ms to 10 min"));
+        return refuse("heartbeat_interval", format!("{interval_ms} ms is not between 10 ms and 10 min"));
     }
     let lease_ms = timeout_ms / 5 * 4;
     if lease_ms < interval_ms * 2 || timeout_ms > 3_600_000 {
@@ -282,8 +284,8 @@ fn settings(config: &ClusterConfig) -> Result<Settings> {
         return refuse(
             "failure_timeout",
             format!(
-                "{timeout_ms} ms, with a heartbeat_interval of {interval_ms} ms: two heartbeats must fit into the lease, which is 0.8 of \
-                 it: give {least_ms} ms to 1 h, or a shorter heartbeat_interval"
+                "{timeout_ms} ms is out of range for a heartbeat_interval of {interval_ms} ms: the lease (0.8 of failure_timeout) must \
+                 span two heartbeats; use {least_ms} ms to 1 h, or a shorter heartbeat_interval"
             ),
         );
     }
@@ -300,7 +302,10 @@ fn seeds(config: &ClusterConfig) -> Result<Vec<String>> {
     let mut seeds: Vec<String> = Vec::new();
     for seed in &config.seeds {
         if seed.port() == 0 || seed.ip().is_unspecified() {
-            return refuse("seeds", format!("{seed} is no address that can be reached"));
+            return refuse(
+                "seeds",
+                format!("{seed} is not a reachable address: it needs a specific IP address and port"),
+            );
         }
         seeds.push(seed.to_string());
     }
@@ -349,14 +354,14 @@ async fn own_host(config: &ClusterConfig) -> Result<Option<IpAddr>> {
         [] => refuse(
             "advertise_addr",
             format!(
-                "is required: listen_addr {} does not say where others reach this process, and no seed does; give its \"host:port\"",
+                "is required: listen_addr {} is a wildcard, and there is no route to a seed to infer the address from; set it to the \"host:port\" at which others reach this process",
                 config.listen_addr
             ),
         ),
         several => refuse(
             "advertise_addr",
             format!(
-                "is required: the seeds are reached from several addresses of this machine ({several:?}); give one"
+                "is required: the routes to the seeds use several local addresses ({several:?}); choose one"
             ),
         ),
     }

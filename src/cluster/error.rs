@@ -27,7 +27,7 @@ pub enum ClusterError {
     },
     /// The address is in use, or doesn't belong to this machine.
     #[error(
-        "{field}: cannot listen on {addr}: stop what listens there, or choose another address of this machine"
+        "{field}: cannot listen on {addr}: stop the process that uses the address, or choose another address of this machine"
     )]
     Listen {
         /// `listen_addr` or `peer_addr`.
@@ -39,23 +39,23 @@ pub enum ClusterError {
         source: std::io::Error,
     },
     /// The call came before [`Cluster::start`](super::Cluster::start) or after [`Cluster::stop`](super::Cluster::stop).
-    #[error("the cluster does not run: start it first")]
+    #[error("the cluster is not running: start it first")]
     NotRunning,
     /// The data node's directory is unusable.
     #[error("data_dir")]
     DataDir(#[from] DataDirError),
     /// The control node failed to start.
-    #[error("the control node does not start")]
+    #[error("the control node failed to start")]
     Start(#[source] ServerError),
     /// The control node stopped on a fatal error, so its state is no longer reliable. Start it again.
-    #[error("the control node of this process has ended")]
+    #[error("the control node of this process has failed")]
     Failed(#[source] Arc<ServerError>),
     /// The control nodes permanently reject this process as a data node.
-    #[error("this process is refused as a data node: {0}")]
+    #[error("this process was rejected as a data node: {0}")]
     Registration(String),
     /// The cluster is not bootstrapped yet, because its control nodes have not found each other.
     #[error(
-        "the cluster is not founded yet, so that its number of shards is not known: wait for it with wait_for_stable"
+        "the cluster is not bootstrapped yet, so its number of shards is unknown: call wait_for_stable first"
     )]
     NotFounded,
     /// The cluster didn't become stable in time. It may still do so.
@@ -75,13 +75,13 @@ pub enum ClusterError {
         why: String,
     },
     /// The watch fell behind the retained changes. Read the full state again, then start a new watch.
-    #[error("too much has changed since: begin anew")]
+    #[error("the watched revision was compacted: read the state again, and start a new watch")]
     Compacted(#[source] Box<ControlError>),
     /// The cluster rejected the request, and would reject a retry too.
-    #[error("refused with {} {}: {}", .0.status, .0.code, .0.detail)]
+    #[error("rejected with {} {}: {}", .0.status, .0.code, .0.detail)]
     Refused(Box<Problem>),
     /// No control node responded in time. The request may have taken effect.
-    #[error("no answer")]
+    #[error("no response from the control nodes")]
     NoAnswer(#[source] ControlError),
 }
 
@@ -89,7 +89,7 @@ impl ClusterError {
     /// Wraps a rejected registration. Replaces the advice to set a field that [`ClusterConfig`](super::ClusterConfig) does not
     /// have.
     pub(super) fn registration(why: &str) -> Self {
-        let remedy = "start with another node_id and data_dir, and give those shards up with `ruvector-cluster shards force-primary`";
+        let remedy = "start with another node_id and data_dir, and accept the loss of those shards with `ruvector-cluster shards force-primary`";
         Self::Registration(why.replace("set accept_data_loss", remedy))
     }
 }

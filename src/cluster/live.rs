@@ -15,8 +15,8 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::config::Checked;
-use super::embedded::DataPart;
-use super::own::{Held, OwnFirst, OwnRouter};
+use super::data_node::DataNode;
+use super::local::{LocalFirst, LocalRouter, RouterGuard};
 use super::{ClusterError, Result};
 use crate::config::Extras;
 use crate::metadata::{Metadata, Settings};
@@ -28,7 +28,7 @@ pub(super) struct Live {
     /// This process's name, as control node and as data node.
     pub(super) name: NodeId,
     /// The bootstrap settings in this process's configuration.
-    pub(super) asked: Settings,
+    pub(super) configured: Settings,
     /// The current leadership.
     pub(super) leadership: watch::Receiver<LeadershipState>,
     /// Whether this node has discovered its cluster.
@@ -45,9 +45,9 @@ pub(super) struct Live {
 /// The task's lifecycle stage. If the runtime shuts down, the channel closes without a final value.
 #[derive(Clone)]
 enum Stage {
-    Runs,
+    Running,
     /// The node failed, and the remaining parts are shutting down.
-    Fails(Arc<ServerError>),
+    Failing(Arc<ServerError>),
     /// The address and the directory are free.
     Ended(Option<Arc<ServerError>>),
 }
@@ -55,8 +55,8 @@ enum Stage {
 impl Stage {
     fn failure(&self) -> Option<ClusterError> {
         match self {
-            Self::Runs => None,
-            Self::Fails(error) | Self::Ended(Some(error)) => Some(ClusterError::Failed(error.clone())),
+            Self::Running => None,
+            Self::Failing(error) | Self::Ended(Some(error)) => Some(ClusterError::Failed(error.clone())),
             Self::Ended(None) => Some(ClusterError::NotRunning),
         }
     }
@@ -73,8 +73,8 @@ pub(super) type Starting = oneshot::Receiver<Result<(Live, DropGuard)>>;
 
 impl Task {
     /// Returns whether the task is running and has not been asked to stop.
-    pub(super) fn is_well(&self) -> bool {
-        let runs = matches!(*self.stage.borrow(), Stage::Runs);
+    pub(super) fn is_running(&self) -> bool {
+        let runs = matches!(*self.stage.borrow(), Stage::Running);
         runs && self.stage.has_changed().is_ok() && !self.shutdown.is_cancelled()
     }
 
@@ -86,7 +86,7 @@ impl Task {
         self.begin_stop();
         let ended = self.stage.wait_for(|stage| matches!(stage, Stage::Ended(_))).await;
         if ended.is_err() {
-            tracing::warn!("the task of this cluster ended with its runtime");
+            tracing::warn!("the cluster's task was dropped because its runtime shut down");
         }
     }
 }
@@ -96,35 +96,35 @@ impl Live {
     pub(super) fn start(
         checked: Arc<Checked>,
         listener: TcpListener,
-        met: Option<String>,
+        seed_cluster_id: Option<String>,
     ) -> (Task, Starting) {
         let (started, starting) = oneshot::channel();
-        let (tells, stage) = watch::channel(Stage::Runs);
+        let (stage_tx, stage) = watch::channel(Stage::Running);
         let shutdown = CancellationToken::new();
         let (stop, seen) = (shutdown.clone(), stage.clone());
         tokio::spawn(async move {
-            let failed = match begin(&checked, listener, met.as_deref(), seen).await {
-                Ok((live, begun)) => {
+            let failed = match begin(&checked, listener, seed_cluster_id.as_deref(), seen).await {
+                Ok((live, components)) => {
                     // If nobody receives the result, its guard is dropped, which stops the node.
                     let unread = started.send(Ok((live, stop.clone().drop_guard())));
                     drop(unread);
-                    run(begun, &tells, stop).await
+                    run(components, &stage_tx, stop).await
                 }
                 Err(error) => {
                     drop(started.send(Err(error)));
                     None
                 }
             };
-            tells.send_replace(Stage::Ended(failed));
+            stage_tx.send_replace(Stage::Ended(failed));
         });
         (Task { shutdown, stage }, starting)
     }
 
     /// Sends a request, to this process's control node first.
-    pub(super) async fn ask<T: DeserializeOwned>(&self, call: Call) -> Result<T> {
+    pub(super) async fn request<T: DeserializeOwned>(&self, call: Call) -> Result<T> {
         let call = call.at(0);
         tokio::select! {
-            answered = self.control.send(&call) => Ok(answered?.body),
+            response = self.control.send(&call) => Ok(response?.body),
             failure = self.failed() => Err(failure),
         }
     }
@@ -146,24 +146,24 @@ impl Live {
 }
 
 /// The started parts, which `run` takes over.
-struct Begun {
+struct Started {
     running: Running,
     listener: TcpListener,
-    part: DataPart,
+    part: DataNode,
     control: ControlClient,
     refused: watch::Sender<Option<String>>,
-    router: Held,
+    router: RouterGuard,
 }
 
 async fn begin(
     checked: &Checked,
     listener: TcpListener,
-    met: Option<&str>,
+    seed_cluster_id: Option<&str>,
     stage: watch::Receiver<Stage>,
-) -> Result<(Live, Begun)> {
+) -> Result<(Live, Started)> {
     let security = checked.open_security()?;
     let credentials = security.as_ref().map(|security| security.credentials().clone());
-    let part = DataPart::open(checked, credentials.clone())?;
+    let part = DataNode::open(checked, credentials.clone())?;
     let parts = Parts::with_security(&checked.server, security.as_deref()).map_err(ClusterError::Start)?;
     let bound = listener.local_addr().map_err(|e| ClusterError::Start(ServerError::Serve(e)))?;
     let own = checked.advertised().to_owned();
@@ -173,17 +173,17 @@ async fn begin(
     let proof = credentials.map(|_| Proof::of_control(checked.server.node_id.as_str()));
     let running = server::start_with(&checked.server, Extras::default(), security, bound, parts).await;
     let running = running.map_err(|error| checked.explained(error))?;
-    if let Err(error) = is_of(&running, met) {
+    if let Err(error) = check_cluster_id(&running, seed_cluster_id) {
         running.stop().await;
         return Err(error);
     }
-    let router = OwnRouter::of(&running);
+    let router = LocalRouter::of(&running);
     let held = router.until_dropped();
-    let control = ControlClient::over(options, Arc::new(OwnFirst { own, router, proof, others }))?;
+    let control = ControlClient::over(options, Arc::new(LocalFirst { own, router, proof, others }))?;
     let (refused_by, refused) = watch::channel(None);
     let live = Live {
         name: checked.server.node_id.clone(),
-        asked: checked.server.settings.clone(),
+        configured: checked.server.settings.clone(),
         leadership: running.node.leadership(),
         phase: running.node.phase(),
         state: running.state.clone(),
@@ -191,16 +191,16 @@ async fn begin(
         refused,
         stage,
     };
-    Ok((live, Begun { running, listener, part, control, refused: refused_by, router: held }))
+    Ok((live, Started { running, listener, part, control, refused: refused_by, router: held }))
 }
 
 /// Checks that a node with existing data belongs to the same cluster as its seeds.
-fn is_of(running: &Running, met: Option<&str>) -> Result<()> {
-    match (running.node.cluster_id(), met) {
-        (Some(own), Some(met)) if own != met => Err(ClusterError::Config {
+fn check_cluster_id(running: &Running, seed_cluster_id: Option<&str>) -> Result<()> {
+    match (running.node.cluster_id(), seed_cluster_id) {
+        (Some(own), Some(seed_cluster_id)) if own != seed_cluster_id => Err(ClusterError::Config {
             field: "seeds",
             why: format!(
-                "they belong to cluster {met}, and the data of this node to {own}: correct the seeds, or give it another data_dir"
+                "the seeds belong to cluster {seed_cluster_id}, but this node's data belongs to {own}: correct the seeds, or use another data_dir"
             ),
         }),
         _ => Ok(()),
@@ -223,22 +223,22 @@ pub(super) async fn wait_until_unlocked(dir: &Path) {
 /// Serves until `shutdown` or a failure, and returns the failure if any. Stops the data node first, since its shutdown needs a
 /// control node.
 async fn run(
-    begun: Begun,
-    tells: &watch::Sender<Stage>,
+    components: Started,
+    stage_tx: &watch::Sender<Stage>,
     shutdown: CancellationToken,
 ) -> Option<Arc<ServerError>> {
-    let Begun { running, listener, part, control, refused, router: _router } = begun;
+    let Started { running, listener, part, control, refused, router: _router } = components;
     let (stop_data, stop_serving) = (CancellationToken::new(), CancellationToken::new());
     let node = running.node.clone();
     let state = running.state.clone();
-    let data = tokio::spawn(be_data_node(part, control, state, refused, stop_data.clone()));
+    let data = tokio::spawn(run_data_node(part, control, state, refused, stop_data.clone()));
     let mut serving = tokio::spawn(running.serve(listener, stop_serving.clone()));
-    let by_itself = tokio::select! {
+    let early_exit = tokio::select! {
         biased;
         error = node.fatal() => {
             let error = Arc::new(ServerError::Fatal(error));
-            tracing::error!(node = node.name(), %error, "this cluster's control node has ended");
-            tells.send_replace(Stage::Fails(error));
+            tracing::error!(node = node.name(), %error, "the embedded control node stopped on a fatal error");
+            stage_tx.send_replace(Stage::Failing(error));
             None
         }
         served = &mut serving => Some(served),
@@ -246,10 +246,10 @@ async fn run(
     };
     stop_data.cancel();
     if let Err(error) = data.await {
-        tracing::error!(node = node.name(), %error, "the data node's task ended badly");
+        tracing::error!(node = node.name(), %error, "the data node's task failed");
     }
     stop_serving.cancel();
-    let served = match by_itself {
+    let served = match early_exit {
         Some(served) => served,
         None => serving.await,
     };
@@ -261,8 +261,8 @@ async fn run(
 }
 
 /// Runs the data node until `stopping`. Reports an earlier exit, including a panic of the handler, through `refused`.
-async fn be_data_node(
-    part: DataPart,
+async fn run_data_node(
+    part: DataNode,
     control: ControlClient,
     state: watch::Receiver<Arc<Metadata>>,
     refused: watch::Sender<Option<String>>,
@@ -273,6 +273,6 @@ async fn be_data_node(
         Ok(Err(error)) => with_causes(&error),
         Err(error) => format!("its handler failed: {error}"),
     };
-    tracing::error!(why, "this process is no data node any more");
+    tracing::error!(why, "the embedded data node has stopped");
     refused.send_replace(Some(why));
 }

@@ -12,7 +12,7 @@ use super::{ClusterError, Result};
 use crate::server;
 
 /// A seed that takes longer counts as unresponsive.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const GREET_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the id of the seeds' cluster, if any seed has one. Unresponsive seeds are ignored, since they may start later. Until
 /// then [`wait_for_stable`](super::Cluster::wait_for_stable) names them.
@@ -23,24 +23,29 @@ pub(super) async fn greet_all(checked: &Checked) -> Result<Option<String>> {
     let transport = server::transport(checked.open_security()?.as_deref()).map_err(ClusterError::Start)?;
     let others = checked.server.seeds.iter().filter(|seed| *seed != checked.advertised());
     let transport = &transport;
-    let asked = others.map(|seed| async move { (seed, greet(transport, seed, ASK_TIMEOUT).await) });
+    let greetings = others.map(|seed| async move { (seed, greet(transport, seed, GREET_TIMEOUT).await) });
     let mut clusters: BTreeMap<String, &str> = BTreeMap::new();
-    for (seed, answer) in join_all(asked).await {
-        match answer {
+    for (seed, response) in join_all(greetings).await {
+        match response {
             Ok(greeting) => {
                 if let Some(cluster) = greeting.cluster_id {
                     clusters.insert(cluster, seed);
                 }
             }
             Err(GreetError::Foreign(_) | GreetError::NoAnswer(TransportError::Refused { .. })) => {
-                return refuse(format!("what answers at {seed} is no control node: give their listen_addr"));
+                return refuse(format!(
+                    "the server at {seed} is not a control node: use each seed's listen_addr"
+                ));
             }
-            Err(GreetError::NoAnswer(error)) => tracing::debug!(seed, %error, "a seed is silent"),
+            Err(GreetError::NoAnswer(error)) => tracing::debug!(seed, %error, "a seed did not respond"),
         }
     }
     if clusters.len() > 1 {
         let named: Vec<String> = clusters.iter().map(|(id, seed)| format!("{seed} to {id}")).collect();
-        return refuse(format!("they belong to different clusters ({}): leave one's", named.join(", ")));
+        return refuse(format!(
+            "the seeds belong to different clusters ({}): list the seeds of only one",
+            named.join(", ")
+        ));
     }
     Ok(clusters.into_keys().next())
 }

@@ -12,7 +12,7 @@ use super::live::Live;
 use super::{ClusterError, Result, millis};
 
 /// The polling interval. Not every condition is a change of the replicated state.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long all conditions must hold without a state change. The leader decides again 50 ms after a change, so no migration is
 /// active for that long between two waves.
 const QUIET: Duration = Duration::from_millis(300);
@@ -39,18 +39,18 @@ pub(super) async fn wait(live: &Live, timeout: Duration) -> Result<()> {
                     Some((then, _)) if then == revision => {}
                     Some(_) | None => quiet = Some((revision, Instant::now())),
                 }
-                vec!["the last change to be followed by no other".to_owned()]
+                vec!["the cluster state to stop changing".to_owned()]
             }
             Ok(missing) => {
                 quiet = None;
                 missing
             }
-            Err(_) => vec!["an answer of the leader".to_owned()],
+            Err(_) => vec!["a response from the leader".to_owned()],
         };
         if Instant::now() >= deadline {
             return Err(ClusterError::NotStable { waited_ms: millis(began.elapsed()), waiting_for });
         }
-        tokio::time::sleep_until(deadline.min(Instant::now() + LOOK_EVERY)).await;
+        tokio::time::sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
     }
 }
 
@@ -60,13 +60,13 @@ async fn missing(live: &Live) -> Vec<String> {
         return vec![format!("this control node to find its cluster (seeds): {why}")];
     }
     if live.leadership.borrow().leader.is_none() {
-        return vec!["a leader: more than half of the voters have to run and reach each other".to_owned()];
+        return vec!["a leader: a majority of the voters must be running and connected".to_owned()];
     }
     let mut missing = Vec::new();
     {
         let state = live.state.borrow();
         if state.founded().is_none() {
-            return vec!["the cluster to be founded".to_owned()];
+            return vec!["the cluster to be bootstrapped".to_owned()];
         }
         match state.node(&live.name) {
             None => {
@@ -78,17 +78,17 @@ async fn missing(live: &Live) -> Vec<String> {
         }
         let unassigned = state.shard_counts().unassigned;
         if unassigned > 0 {
-            missing.push(format!("{unassigned} shards to be assigned and opened"));
+            missing.push(format!("unassigned shards ({unassigned}) to be assigned and opened"));
         }
         let active = state.active_migrations().count();
         if active > 0 {
-            missing.push(format!("{active} migrations to end"));
+            missing.push(format!("active migrations ({active}) to end"));
         }
     }
     if missing.is_empty() {
-        match live.ask::<ClusterView>(Call::get("/v1/cluster")).await {
+        match live.request::<ClusterView>(Call::get("/v1/cluster")).await {
             Ok(view) => missing.extend(lagging(&view)),
-            Err(error) => missing.push(format!("an answer of the leader ({error})")),
+            Err(error) => missing.push(format!("a response from the leader ({error})")),
         }
     }
     missing
@@ -98,8 +98,8 @@ async fn missing(live: &Live) -> Vec<String> {
 fn warn_of_other_settings(live: &Live) {
     let state = live.state.borrow();
     let Some(founded) = state.founded().map(|founded| &founded.settings) else { return };
-    if *founded != live.asked {
-        tracing::warn!(node = %live.name, ?founded, asked = ?live.asked, "the cluster was founded with other settings; these hold");
+    if *founded != live.configured {
+        tracing::warn!(node = %live.name, ?founded, asked = ?live.configured, "ignoring the configured settings: the cluster was bootstrapped with different ones");
     }
 }
 

@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub struct ClusterWatch {
     live: Arc<Live>,
     from: Revision,
-    told: VecDeque<WatchEvent>,
+    pending: VecDeque<WatchEvent>,
 }
 
 impl ClusterWatch {
@@ -32,7 +32,7 @@ impl ClusterWatch {
             state.founded().ok_or(ClusterError::NotFounded)?;
             state.revision()
         };
-        Ok(Self { live, from, told: VecDeque::new() })
+        Ok(Self { live, from, pending: VecDeque::new() })
     }
 
     /// Returns the revision up to which changes have been delivered.
@@ -46,7 +46,7 @@ impl ClusterWatch {
     /// [`ClusterError::Compacted`] if the next change is no longer retained. Other errors are transient, so call it again.
     pub async fn next(&mut self) -> Result<WatchEvent> {
         loop {
-            if let Some(event) = self.told.pop_front() {
+            if let Some(event) = self.pending.pop_front() {
                 self.from = event.revision;
                 return Ok(event);
             }
@@ -54,23 +54,23 @@ impl ClusterWatch {
                 return Err(failure);
             }
             // Try the local control node first.
-            let asked = self.live.control.changes(self.from, WAIT_MS, 0);
-            let told = tokio::select! {
-                told = asked => told,
+            let request = self.live.control.changes(self.from, WAIT_MS, 0);
+            let response = tokio::select! {
+                response = request => response,
                 failure = self.live.failed() => return Err(failure),
             };
-            let told = told.map_err(|error| match &error {
+            let response = response.map_err(|error| match &error {
                 ControlError::Refused(problem) if problem.status == 410 => {
                     ClusterError::Compacted(Box::new(error))
                 }
                 _ => error.into(),
             })?;
-            if told.events.is_empty() {
-                self.from = self.from.max(told.revision);
+            if response.events.is_empty() {
+                self.from = self.from.max(response.revision);
                 // A stopping control node returns an empty response immediately, so avoid spinning.
                 tokio::time::sleep(PAUSE).await;
             }
-            self.told = told.events.into();
+            self.pending = response.events.into();
         }
     }
 }

@@ -33,7 +33,7 @@ const LAYOUT: &str = "embedded";
 const CLOSE_WAIT: Duration = Duration::from_secs(10);
 
 /// A data node that is opened but not yet registered.
-pub(super) struct DataPart {
+pub(super) struct DataNode {
     node: NodeId,
     registration: RegisterRequest,
     dir: Arc<DataDir>,
@@ -42,12 +42,12 @@ pub(super) struct DataPart {
     credentials: Option<Credentials>,
 }
 
-impl DataPart {
+impl DataNode {
     pub(super) fn open(checked: &Checked, credentials: Option<Credentials>) -> Result<Self> {
         let node = checked.server.node_id.clone();
         let dir = Arc::new(DataDir::open(&checked.data_node_dir, &node, LAYOUT)?);
         let registration = checked.registration(dir.identity().store_id);
-        let gossip = checked.server.gossip.then(|| gossip_of(checked, &registration));
+        let gossip = checked.server.gossip.then(|| gossip_config(checked, &registration));
         Ok(Self { node, registration, dir, handler: checked.handler.clone(), gossip, credentials })
     }
 
@@ -65,7 +65,7 @@ impl DataPart {
         let spawn = Arc::new(TokioSpawn);
         let handled =
             HandlerHost::start(self.node.clone(), self.handler, lease.clone(), reporter, spawn, options);
-        let host = Arc::new(KeptHost { handled: handled.clone(), dir: self.dir });
+        let host = Arc::new(PersistingHost { handled: handled.clone(), dir: self.dir });
         let reserving = self
             .credentials
             .as_ref()
@@ -85,7 +85,10 @@ impl DataPart {
             Some(()) = OptionFuture::from(reserving) => Ok(()),
         };
         if tokio::time::timeout(CLOSE_WAIT, handled.close()).await.is_err() {
-            tracing::warn!("some duties did not end in {} s; they are left", CLOSE_WAIT.as_secs());
+            tracing::warn!(
+                "abandoning shard handler tasks that did not finish in {} s",
+                CLOSE_WAIT.as_secs()
+            );
         }
         ended
     }
@@ -101,14 +104,14 @@ async fn reserve_name(node: NodeId, control: ControlClient, state: watch::Receiv
     loop {
         let is_free = state.borrow().security().key_of(&node).is_none();
         if is_free && let Err(error) = reserve().await {
-            tracing::debug!(%node, %error, "the name is not reserved yet");
+            tracing::debug!(%node, %error, "cannot reserve the node's name yet; retrying");
         }
         tokio::time::sleep(REREAD_EVERY).await;
     }
 }
 
 /// Builds the data node's gossip configuration, which uses the address of the API.
-fn gossip_of(checked: &Checked, registration: &RegisterRequest) -> GossipConfig {
+fn gossip_config(checked: &Checked, registration: &RegisterRequest) -> GossipConfig {
     let (node, addr) = (checked.server.node_id.clone(), registration.addr.clone());
     GossipConfig {
         me: Me::Data { node, addr, store_id: registration.store_id.clone() },
@@ -136,13 +139,13 @@ async fn gossip(
 
 /// Wraps a handler's host to persist the cluster id and generation. Reports the directory's free space if the handler reports
 /// none.
-struct KeptHost {
+struct PersistingHost {
     handled: Arc<HandlerHost>,
     dir: Arc<DataDir>,
 }
 
 #[async_trait]
-impl ShardHost for KeptHost {
+impl ShardHost for PersistingHost {
     fn generation(&self) -> u64 {
         self.handled.generation().max(self.dir.identity().generation)
     }

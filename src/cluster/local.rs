@@ -14,10 +14,10 @@ use tower::ServiceExt;
 use crate::server::Running;
 
 /// Passes requests for `own` directly to the router.
-pub(super) struct OwnFirst {
+pub(super) struct LocalFirst {
     /// The local control node's `host:port`.
     pub(super) own: String,
-    pub(super) router: OwnRouter,
+    pub(super) router: LocalRouter,
     /// In a secure cluster, the proof that a request comes from within the process.
     pub(super) proof: Option<Proof>,
     pub(super) others: Http,
@@ -25,13 +25,13 @@ pub(super) struct OwnFirst {
 
 /// The local control node's router while it serves. It is cleared afterwards, so that a leftover client doesn't keep files open.
 #[derive(Clone)]
-pub(super) struct OwnRouter {
+pub(super) struct LocalRouter {
     router: Arc<Mutex<Option<Router>>>,
     /// Cancelled when the node stops serving.
     ending: CancellationToken,
 }
 
-impl OwnRouter {
+impl LocalRouter {
     pub(super) fn of(running: &Running) -> Self {
         let router = Arc::new(Mutex::new(Some(running.router.clone())));
         Self { router, ending: running.ending() }
@@ -43,22 +43,22 @@ impl OwnRouter {
     }
 
     /// Returns a guard that clears the router when dropped.
-    pub(super) fn until_dropped(&self) -> Held {
-        Held(self.clone())
+    pub(super) fn until_dropped(&self) -> RouterGuard {
+        RouterGuard(self.clone())
     }
 }
 
 /// A guard that clears the router when dropped.
-pub(super) struct Held(OwnRouter);
+pub(super) struct RouterGuard(LocalRouter);
 
-impl Drop for Held {
+impl Drop for RouterGuard {
     fn drop(&mut self) {
         *self.0.router.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 }
 
 #[async_trait]
-impl Exchange for OwnFirst {
+impl Exchange for LocalFirst {
     fn is_tls(&self) -> bool {
         self.others.is_tls()
     }
@@ -70,18 +70,18 @@ impl Exchange for OwnFirst {
         if request.uri().authority().is_none_or(|authority| authority.as_str() != self.own) {
             return self.others.exchange(request).await;
         }
-        let ended = || ExchangeError("this process's control node does not run any more".to_owned());
+        let ended = || ExchangeError("this process's control node is no longer running".to_owned());
         let router = self.router.get().ok_or_else(ended)?;
         if let Some(proof) = &self.proof {
             request.extensions_mut().insert(proof.clone());
         }
-        let answered = router.oneshot(request.map(axum::body::Body::from)).await;
-        let (parts, body) = match answered {
+        let result = router.oneshot(request.map(axum::body::Body::from)).await;
+        let (parts, body) = match result {
             Ok(response) => response.into_parts(),
             Err(never) => match never {},
         };
-        let pieces = body.into_data_stream();
-        let body: Body = pieces.map(|piece| piece.map_err(|error| ExchangeError(error.to_string()))).boxed();
+        let chunks = body.into_data_stream();
+        let body: Body = chunks.map(|chunk| chunk.map_err(|error| ExchangeError(error.to_string()))).boxed();
         Ok(http::Response::from_parts(parts, body))
     }
 }
