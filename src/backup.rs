@@ -23,13 +23,13 @@ use crate::metadata::{Metadata, RowsError};
 const FORMAT: u32 = 1;
 
 /// Rows are grouped into chunks of this size.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// The size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
 
 /// The key of the trailer record. No row has an empty key.
-const END_KEY: &[u8] = b"";
+const TRAILER_KEY: &[u8] = b"";
 
 /// The header of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ pub struct Head {
 }
 
 #[derive(Serialize, Deserialize)]
-struct End {
+struct Trailer {
     rows: u64,
     xxh64: String,
 }
@@ -91,7 +91,9 @@ pub enum BackupError {
     #[error(transparent)]
     Bytes(SnapshotError),
     /// The header is not a backup's. The file may be a snapshot from a data directory.
-    #[error("{file} is not a backup: its head is not understood; make one with GET /v1/snapshot")]
+    #[error(
+        "{file} is not a backup: its header cannot be parsed; create one with `snapshot save` or GET /v1/snapshot"
+    )]
     Head {
         /// The file.
         file: String,
@@ -100,7 +102,9 @@ pub enum BackupError {
         source: serde_json::Error,
     },
     /// A newer version wrote the file.
-    #[error("{file} is a backup of format {found}, this version reads up to {FORMAT}; run the newer version")]
+    #[error(
+        "{file} has backup format {found}, but this version reads only up to {FORMAT}; use a newer version"
+    )]
     Newer {
         /// The file.
         file: String,
@@ -116,7 +120,7 @@ pub enum BackupError {
         why: String,
     },
     /// A row can't be decoded.
-    #[error("{file} has a row that is not understood")]
+    #[error("{file} has a row that cannot be decoded")]
     Rows {
         /// The file.
         file: String,
@@ -125,7 +129,7 @@ pub enum BackupError {
         source: RowsError,
     },
     /// The rows decode, but violate the state's invariants.
-    #[error("{file} holds a state that breaks {} of its own rules, first: {}", .violations.len(), .violations[0])]
+    #[error("{file} holds a state that violates its invariants ({} in total); the first violation: {}", .violations.len(), .violations[0])]
     Violations {
         /// The file.
         file: String,
@@ -147,14 +151,14 @@ pub fn pieces(state: &Metadata, made_at: Time) -> Option<impl Iterator<Item = By
         revision: state.revision(),
         made_at,
     };
-    let head = serde_json::to_vec(&head).expect("a head is plain data with string keys");
+    let head = serde_json::to_vec(&head).expect("a header is plain data with string keys");
     let (encoder, first) = SnapshotEncoder::begin(state.revision().0, &head);
     let rows = Some(state.to_rows());
-    let rest = Pieces { rows, encoder: Some(encoder), hash: XxHash64::with_seed(0), count: 0 };
+    let rest = Chunks { rows, encoder: Some(encoder), hash: XxHash64::with_seed(0), count: 0 };
     Some(std::iter::once(first).chain(rest))
 }
 
-struct Pieces<I> {
+struct Chunks<I> {
     /// `None` once all rows are written.
     rows: Option<I>,
     /// `None` once the end of the file is written.
@@ -163,30 +167,30 @@ struct Pieces<I> {
     count: u64,
 }
 
-impl<I: Iterator<Item = (Vec<u8>, Vec<u8>)>> Iterator for Pieces<I> {
+impl<I: Iterator<Item = (Vec<u8>, Vec<u8>)>> Iterator for Chunks<I> {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
         let Some(rows) = &mut self.rows else {
             return self.encoder.take().map(SnapshotEncoder::end);
         };
-        let mut piece = BytesMut::new();
-        while piece.len() < PIECE_BYTES {
-            let begun = piece.len();
+        let mut chunk = BytesMut::new();
+        while chunk.len() < CHUNK_BYTES {
+            let begun = chunk.len();
             let Some((key, value)) = rows.next() else {
                 self.rows = None;
-                let end = End { rows: self.count, xxh64: format!("{:016x}", self.hash.finish()) };
-                let end = serde_json::to_vec(&end).expect("an end is plain data with string keys");
-                put(&mut piece, END_KEY);
-                put(&mut piece, &end);
+                let end = Trailer { rows: self.count, xxh64: format!("{:016x}", self.hash.finish()) };
+                let end = serde_json::to_vec(&end).expect("a trailer is plain data with string keys");
+                put(&mut chunk, TRAILER_KEY);
+                put(&mut chunk, &end);
                 break;
             };
-            put(&mut piece, &key);
-            put(&mut piece, &value);
-            self.hash.write(&piece[begun..]);
+            put(&mut chunk, &key);
+            put(&mut chunk, &value);
+            self.hash.write(&chunk[begun..]);
             self.count += 1;
         }
-        self.encoder.as_mut().map(|encoder| encoder.content(&piece))
+        self.encoder.as_mut().map(|encoder| encoder.content(&chunk))
     }
 }
 
@@ -231,7 +235,7 @@ pub fn read_from(file: &str, mut input: impl std::io::Read) -> Result<Backup, Ba
     let state = read_rows(&file, bytes.content)?;
     let founded = state.founded().map(|founded| (founded.cluster_id.as_str(), founded.generation));
     if founded != Some((head.cluster_id.as_str(), head.generation)) || state.revision() != head.revision {
-        let why = "its head speaks of another state than it holds".to_owned();
+        let why = "its header does not match the state that it contains".to_owned();
         return Err(BackupError::Damaged { file, why });
     }
     let violations = check(&state);
@@ -262,13 +266,13 @@ fn read_rows(file: &str, mut content: Bytes) -> Result<Metadata, BackupError> {
     loop {
         let begun = content.clone();
         let (key, value) =
-            take(&mut content).zip(take(&mut content)).ok_or_else(|| damaged("a row is cut"))?;
-        if key == END_KEY {
-            let end: End =
-                serde_json::from_slice(&value).map_err(|_| damaged("its end is not understood"))?;
-            let is_whole = end.rows == rows.len() as u64 && end.xxh64 == format!("{:016x}", hash.finish());
-            if !is_whole || !content.is_empty() {
-                return Err(damaged("its rows are not those that were written"));
+            take(&mut content).zip(take(&mut content)).ok_or_else(|| damaged("a row is truncated"))?;
+        if key == TRAILER_KEY {
+            let end: Trailer =
+                serde_json::from_slice(&value).map_err(|_| damaged("its trailer cannot be parsed"))?;
+            let is_complete = end.rows == rows.len() as u64 && end.xxh64 == format!("{:016x}", hash.finish());
+            if !is_complete || !content.is_empty() {
+                return Err(damaged("its rows do not match the count and hash in its trailer"));
             }
             break;
         }

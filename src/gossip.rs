@@ -1,10 +1,10 @@
 //! Runs a control node's gossip, and passes what it learns to Raft and the coordinator.
 //!
-//! Gossip uses the peer listener's port. Gossiped control nodes are additional seeds while this node has no cluster. Gossiped
-//! data nodes are a second opinion on nodes that are declared down (docs/internals/gossip.md). Neither Raft nor the coordinator
-//! depends on gossip itself.
+//! Gossip uses the peer listener's port. Until this node has joined a cluster, it uses the control nodes that gossip finds as
+//! additional seeds. The coordinator learns which data nodes gossip still sees, although they are declared down
+//! (docs/internals/gossip.md). Neither Raft nor the coordinator depends on gossip itself.
 //!
-//! Invariant: nothing learned from gossip is proposed. Each use of it documents what it delays or hints at.
+//! Invariant: nothing learned from gossip is proposed to Raft. It serves only as a hint, or to delay a decision.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::coordinator::{Coordinator, HeardOf};
 
 /// How often to check for a new cluster id or changed membership.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts gossip for a running control node.
 pub(crate) fn start(config: &Config, node: &Node, reach: Reach, credentials: Option<Credentials>) -> Gossip {
@@ -37,7 +37,7 @@ pub(crate) fn start(config: &Config, node: &Node, reach: Reach, credentials: Opt
 /// Passes gossip to the Raft node and the coordinator until `ending` is cancelled, then stops gossip.
 pub(crate) async fn pass_on(gossip: Gossip, node: Node, coordinator: Coordinator, ending: CancellationToken) {
     let mut seen = gossip.sightings();
-    let mut told: Option<HeardOf> = None;
+    let mut reported: Option<HeardOf> = None;
     loop {
         let own = node.cluster_id();
         if let Some(own) = &own {
@@ -50,15 +50,16 @@ pub(crate) async fn pass_on(gossip: Gossip, node: Node, coordinator: Coordinator
         let urls = sighting.control_urls(own.as_deref());
         node.set_more_seeds(urls.iter().filter_map(|url| host_port_of(url)).map(str::to_owned).collect());
         let stores = sighting.stores(own.as_deref());
-        let heard_of: HeardOf = stores.map(|(node, store_id)| (node.clone(), store_id.to_owned())).collect();
-        if told.as_ref() != Some(&heard_of) {
-            coordinator.observe_gossip(heard_of.clone());
-            told = Some(heard_of);
+        let seen_alive: HeardOf =
+            stores.map(|(node, store_id)| (node.clone(), store_id.to_owned())).collect();
+        if reported.as_ref() != Some(&seen_alive) {
+            coordinator.observe_gossip(seen_alive.clone());
+            reported = Some(seen_alive);
         }
         tokio::select! {
             () = ending.cancelled() => break,
             changed = seen.changed() => if changed.is_err() { break },
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
     gossip.stop();

@@ -44,7 +44,7 @@ struct Kind {
 }
 
 type Count = Gauge<u64, AtomicU64>;
-type CertificateEnds = Family<[(&'static str, String); 1], Gauge>;
+type CertificateExpiries = Family<[(&'static str, String); 1], Gauge>;
 
 /// The values that are read from the node at scrape time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -101,7 +101,7 @@ pub struct Metrics {
     gossip_members: Family<Kind, Count>,
     shards: Family<Status, Count>,
     migrations: Count,
-    certificate_ends: CertificateEnds,
+    certificate_expiries: CertificateExpiries,
     pub(crate) work: Work,
 }
 
@@ -127,20 +127,20 @@ impl Work {
             migrations_aborted: ending("aborted"),
             last_backup_s: Count::default(),
         };
-        let help = "Time to write and sync one frame of the log";
+        let help = "Time to write and sync one frame of the Raft log";
         registry.register_with_unit("raft_log_sync_duration", help, Unit::Seconds, work.sync_seconds.clone());
         let help = "Time from proposing a request's change until it is committed and applied";
         registry.register_with_unit("commit_duration", help, Unit::Seconds, work.commit_seconds.clone());
-        let help = "When this process last sent a whole backup; 0 if it has sent none";
+        let help = "When this process last sent a complete backup; 0 if it has sent none";
         registry.register_with_unit("last_backup_timestamp", help, Unit::Seconds, work.last_backup_s.clone());
         registry.register(
             "failovers",
-            "Shards that failed over while this control node led",
+            "Shards that failed over while this control node was the leader",
             work.failovers.clone(),
         );
         registry.register(
             "migrations_ended",
-            "Migrations that ended while this control node led, by end",
+            "Migrations that ended while this control node was the leader, by outcome",
             ended,
         );
         work
@@ -163,11 +163,11 @@ impl Troubles {
         Self {
             unreachable: gauge(
                 "data_nodes_unreachable",
-                "Data nodes that others can't reach though their heartbeats arrive; 0 where this control node does not lead",
+                "Data nodes that send heartbeats but that other nodes can't reach; 0 except on the leader",
             ),
             copies_failing: gauge(
                 "copies_failing",
-                "Copies whose store can't be read or written; 0 where this control node does not lead",
+                "Copies whose store can't be read or written; 0 except on the leader",
             ),
         }
     }
@@ -182,17 +182,16 @@ fn request_seconds(registry: &mut Registry) -> Family<Route, Histogram, fn() -> 
     let seconds: Family<Route, Histogram, fn() -> Histogram> = Family::new_with_constructor(latency_buckets);
     registry.register_with_unit(
         "http_request_duration",
-        "Time to the answer's head, by method and route; long polls and forwarding included",
+        "Time until the response headers, by method and route; includes long polls and forwarding",
         Unit::Seconds,
         seconds.clone(),
     );
     seconds
 }
 
-fn certificate_ends(registry: &mut Registry) -> CertificateEnds {
-    let ends = CertificateEnds::default();
-    let help =
-        "When a certificate ends, by kind: node, ca, own, and on the leader the earliest of the data_nodes";
+fn certificate_expiries(registry: &mut Registry) -> CertificateExpiries {
+    let ends = CertificateExpiries::default();
+    let help = "Certificate expiry time, by kind: node, ca, own (--tls-cert), and on the leader data_nodes (the earliest)";
     registry.register_with_unit("certificate_end_timestamp", help, Unit::Seconds, ends.clone());
     ends
 }
@@ -203,7 +202,7 @@ impl Default for Metrics {
         let requests = Family::default();
         registry.register(
             "http_requests",
-            "Requests answered, by method, route and status",
+            "HTTP requests completed, by method, route and status",
             requests.clone(),
         );
         let request_seconds = request_seconds(&mut registry);
@@ -212,31 +211,29 @@ impl Default for Metrics {
             registry.register(name, help, counter.clone());
             counter
         };
-        let log_syncs = counter("raft_log_syncs", "Syncs of the log's files");
+        let log_syncs = counter("raft_log_syncs", "Syncs of the Raft log to disk");
         let log_entries =
-            counter("raft_log_entries", "Log entries made durable, several by one sync under load");
-        let dropped_lines = counter(
-            "log_lines_dropped",
-            "Lines of this process's log that were dropped, since nobody read them",
-        );
+            counter("raft_log_entries", "Raft log entries made durable; one sync can cover several");
+        let dropped_lines =
+            counter("log_lines_dropped", "Log lines dropped because stderr was not read fast enough");
         let mut gauge = |name: &str, help: &str| {
             let gauge = Count::default();
             registry.register(name, help, gauge.clone());
             gauge
         };
-        let term = gauge("raft_term", "Raft's term");
-        let leads = gauge("raft_is_leader", "1 while this control node leads");
-        let committed = gauge("raft_committed_index", "Highest log index known here to be committed");
-        let applied = gauge("raft_applied_index", "Highest log index applied here");
-        let revision = gauge("state_revision", "Revision of the state published here");
+        let term = gauge("raft_term", "Current Raft term");
+        let leads = gauge("raft_is_leader", "1 if this control node is the leader");
+        let committed = gauge("raft_committed_index", "Highest log index known to be committed");
+        let applied = gauge("raft_applied_index", "Highest log index applied on this node");
+        let revision = gauge("state_revision", "Revision of the state that this node serves");
         let members = gauge("control_nodes", "Control nodes, learners included");
         let migrations = gauge("migrations_active", "Migrations that have not ended");
         let heard_by_others =
-            gauge("data_nodes_heard_by_others", "Data nodes committed down that gossip hears all the same");
+            gauge("data_nodes_heard_by_others", "Data nodes declared down that gossip still sees as alive");
         let gossip_members = Family::default();
         registry.register(
             "gossip_members",
-            "Members alive as gossip tells this control node, itself included, by kind; 0 while it does not run",
+            "Live nodes according to gossip, including this one, by kind; 0 if gossip is not running",
             gossip_members.clone(),
         );
         let troubles = Troubles::registered(&mut registry);
@@ -246,7 +243,7 @@ impl Default for Metrics {
         registry.register("shards", "Shards by status", shards.clone());
         Self {
             work: Work::registered(&mut registry),
-            certificate_ends: certificate_ends(&mut registry),
+            certificate_expiries: certificate_expiries(&mut registry),
             registry,
             requests,
             request_seconds,
@@ -306,9 +303,9 @@ impl Metrics {
 
     /// Sets the expiry of each kind of certificate, in seconds since the Unix epoch.
     pub(crate) fn observe_certificates(&self, ends: Vec<(String, i64)>) {
-        self.certificate_ends.clear();
+        self.certificate_expiries.clear();
         for (kind, at_s) in ends {
-            self.certificate_ends.get_or_create(&[("kind", kind)]).set(at_s);
+            self.certificate_expiries.get_or_create(&[("kind", kind)]).set(at_s);
         }
     }
 

@@ -38,13 +38,13 @@ pub enum RestoreError {
     #[error("the backup cannot be used")]
     Backup(#[from] BackupError),
     /// The new state could not be built, which is a bug.
-    #[error("the backup's state cannot be carried over")]
+    #[error("cannot build the new cluster's state from the backup")]
     State(#[from] RowsError),
     /// The backup predates its cluster's bootstrap. This is a bug, since no backup is made before then.
-    #[error("the backup holds no founded cluster")]
+    #[error("the backup is of a cluster that was not bootstrapped")]
     NotFounded,
     /// The new cluster's random id can't be generated.
-    #[error("the system has no random numbers: {0}")]
+    #[error("cannot generate a random cluster id: {0}")]
     Random(String),
     /// The data directory could not be restored.
     #[error("the data directory cannot be restored")]

@@ -1,8 +1,8 @@
-//! A control node's security state: its security directory, its certificate, and the replicated roster
-//! (docs/operating/security.md).
+//! A control node's security state: its security directory, its certificate, and the replicated roster of tokens and
+//! node keys (docs/operating/security.md).
 //!
-//! Invariants: the security directory is never written. The node's key exists only in memory. If the files are invalid, have
-//! another trust id or are of an earlier stage, the node reports that and keeps using the last good ones.
+//! Invariants: the security directory is never written. The node's key exists only in memory. If the files are invalid, belong to
+//! another cluster or go back to an earlier stage of a CA rotation, the node reports that and keeps using the last valid ones.
 
 pub(crate) mod enforcement;
 pub(crate) mod handshakes;
@@ -24,7 +24,7 @@ pub use crate::config::SecurityOptions;
 use crate::metadata::{FirstTokens, Metadata};
 
 /// How long a data node's report stays valid: three reporting intervals.
-const REPORT_COUNTS: Duration = Duration::from_secs(30);
+const REPORT_TTL: Duration = Duration::from_secs(30);
 
 /// The security state of one control node.
 pub struct Security {
@@ -36,10 +36,10 @@ pub struct Security {
     credentials: Credentials,
     /// Enforces security regardless of the replicated state, which may be stale ([`enforcement`]).
     is_strict: AtomicBool,
-    held: Mutex<Held>,
+    inner: Mutex<Inner>,
 }
 
-struct Held {
+struct Inner {
     dir: Arc<SecurityDir>,
     fault: Option<String>,
     /// The data nodes' reports. Only the leader receives them.
@@ -75,12 +75,12 @@ impl Security {
             dir.authority.issue(NodeKind::Control, name.as_str(), key.public_pem(), clock.wall_ms())?;
         let credentials = Credentials::of_node(&key, &issued)?;
         let (reports, refusals) = (BTreeMap::new(), BTreeMap::new());
-        let held = Mutex::new(Held { dir, fault: None, reports, refusals, is_on_network: false });
-        Ok(Self { name: name.clone(), options: None, clock, key, credentials, is_strict: true.into(), held })
+        let inner = Mutex::new(Inner { dir, fault: None, reports, refusals, is_on_network: false });
+        Ok(Self { name: name.clone(), options: None, clock, key, credentials, is_strict: true.into(), inner })
     }
 
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns this node's certificate and what it trusts.
@@ -90,7 +90,7 @@ impl Security {
 
     /// Returns the last good security directory.
     pub(crate) fn dir(&self) -> Arc<SecurityDir> {
-        self.held().dir.clone()
+        self.lock().dir.clone()
     }
 
     /// Returns the machine's wall-clock time. Log time is unsuitable here, since it may differ by hours.
@@ -121,7 +121,7 @@ impl Security {
         };
         current().unwrap_or_else(|| {
             // Update under the lock, so that an older roster never replaces a newer one.
-            let _held = self.held();
+            let _guard = self.lock();
             if current().is_none() {
                 let mut roster = roster_of(state);
                 roster.enforced = enforced();
@@ -140,42 +140,40 @@ impl Security {
             authority.sha256(),
             Some(authority.validity()),
         );
-        report.fault = self.other_trust(state).or_else(|| self.held().fault.clone());
+        report.fault = self.trust_mismatch(state).or_else(|| self.lock().fault.clone());
         report.clock_ms = Some(self.now_ms());
         report
     }
 
     /// Returns the control nodes with which a new TLS handshake fails, on either side, and why.
     pub(crate) fn refusals(&self) -> BTreeMap<NodeId, String> {
-        self.held().refusals.clone()
+        self.lock().refusals.clone()
     }
 
     /// Returns a fault if this node's security directory is not the one that the cluster enforces.
-    fn other_trust(&self, state: &Metadata) -> Option<String> {
+    fn trust_mismatch(&self, state: &Metadata) -> Option<String> {
         let (dir, theirs) = (self.dir(), state.security().trust()?);
         let ours = dir.authority.trust();
         (ours != theirs && state.security().is_enforced()).then(|| {
             format!(
-                "the security directory has the trust id {ours}, and the cluster {theirs}: give the cluster's own directory; if that \
-                 is lost, `ruvector-cluster security enforce --off --security-dir DIR` drops all tokens and keys for this one's"
+                "the security directory has the trust id {ours}, but the cluster has {theirs}: use the cluster's own directory; if that \
+                 is lost, `ruvector-cluster security enforce --off --security-dir DIR` switches to this one and drops all existing \
+                 tokens and keys"
             )
         })
     }
 
     pub(crate) fn observe_report(&self, node: NodeId, report: SecurityReport) {
-        let reports = &mut self.held().reports;
+        let reports = &mut self.lock().reports;
         if reports.insert(node, (Instant::now(), report)).is_none() {
-            reports.retain(|_, (at, _)| at.elapsed() < REPORT_COUNTS);
+            reports.retain(|_, (at, _)| at.elapsed() < REPORT_TTL);
         }
     }
 
     /// Returns a data node's report, if it is recent.
     pub(crate) fn report_of(&self, node: &NodeId) -> Option<SecurityReport> {
-        let held = self.held();
-        held.reports
-            .get(node)
-            .filter(|(at, _)| at.elapsed() < REPORT_COUNTS)
-            .map(|(_, report)| report.clone())
+        let inner = self.lock();
+        inner.reports.get(node).filter(|(at, _)| at.elapsed() < REPORT_TTL).map(|(_, report)| report.clone())
     }
 
     /// Reloads the files periodically, and renews the certificate. Never returns.
@@ -185,9 +183,9 @@ impl Security {
             let this = self.clone();
             let Ok(reloaded) = tokio::task::spawn_blocking(move || this.reload()).await else { continue };
             let fault = reloaded.err().map(|error| error.to_string());
-            let before = std::mem::replace(&mut self.held().fault, fault.clone());
+            let before = std::mem::replace(&mut self.lock().fault, fault.clone());
             if let Some(error) = fault.filter(|fault| Some(fault) != before.as_ref()) {
-                tracing::error!(error, "the last good security files stay in use");
+                tracing::error!(error, "cannot reload the security files; keeping the last valid ones");
             }
         }
     }
@@ -203,8 +201,8 @@ impl Security {
             let issued =
                 dir.authority.issue(NodeKind::Control, self.name.as_str(), self.key.public_pem(), now_ms)?;
             self.credentials.install(&self.key, &issued)?;
-            self.held().dir = dir.clone();
-            tracing::info!(ca = %issued.stage, "a new certificate is in use");
+            self.lock().dir = dir.clone();
+            tracing::info!(ca = %issued.stage, "installed a new certificate");
         }
         let mut own = self.options.iter().flat_map(|options| &options.own_certificate);
         read.and(own.try_for_each(|own| self.credentials.load_own(own)))
@@ -228,7 +226,7 @@ fn successor(
     Err(SecurityError::of_file(
         &options.dir,
         format!(
-            "{why}: put the present security directory back, or restart this node if the change is intended"
+            "{why}: put the current security directory back, or restart this node if the change is intended"
         ),
     ))
 }

@@ -57,7 +57,7 @@ fn backup_round_trips() {
     let backup = read_bytes(&bytes_of(&state)).unwrap();
     assert_eq!(rows_of(&backup.state), rows_of(&state));
     assert_eq!((backup.head.cluster_id.as_str(), backup.head.revision), ("c1", state.revision()));
-    assert!(pieces(&Metadata::new(), view::time(0)).is_none(), "there is nothing before the founding");
+    assert!(pieces(&Metadata::new(), view::time(0)).is_none(), "there is no backup before bootstrap");
 }
 
 #[test]
@@ -67,11 +67,14 @@ fn every_bit_flip_and_truncation_is_rejected() {
         let mut damaged = bytes.clone();
         damaged[at] ^= 1 << (at % 8);
         read_bytes(&damaged).expect_err("a flipped bit");
-        read_bytes(&bytes[..at]).expect_err("a cut");
+        read_bytes(&bytes[..at]).expect_err("a truncation");
     }
     let error = read_bytes(&bytes[..bytes.len() - 1]).unwrap_err().to_string();
-    assert!(error.contains(&format!("byte {}", bytes.len() - 1)), "which byte is not said: {error}");
-    read_bytes(&[&bytes[..], b"x"].concat()).expect_err("something follows");
+    assert!(
+        error.contains(&format!("byte {}", bytes.len() - 1)),
+        "the error does not name the byte: {error}"
+    );
+    read_bytes(&[&bytes[..], b"x"].concat()).expect_err("trailing bytes");
 }
 
 #[test]
@@ -109,16 +112,16 @@ fn reordered_or_missing_rows_are_rejected() {
             put(&mut content, &rows[*at].0);
             put(&mut content, &rows[*at].1);
         }
-        let end = End { rows: rows.len() as u64, xxh64: format!("{:016x}", hash.finish()) };
-        put(&mut content, END_KEY);
+        let end = Trailer { rows: rows.len() as u64, xxh64: format!("{:016x}", hash.finish()) };
+        put(&mut content, TRAILER_KEY);
         put(&mut content, &serde_json::to_vec(&end).unwrap());
         let content = encoder.content(&content);
         read_bytes(&[first, content, encoder.end()].concat())
     };
     let order: Vec<usize> = (0..rows.len()).collect();
     written(&order).unwrap();
-    let turned: Vec<usize> = order.iter().rev().copied().collect();
-    assert!(matches!(written(&turned), Err(BackupError::Damaged { .. })));
+    let reversed: Vec<usize> = order.iter().rev().copied().collect();
+    assert!(matches!(written(&reversed), Err(BackupError::Damaged { .. })));
     assert!(matches!(written(&order[1..]), Err(BackupError::Damaged { .. })));
 }
 

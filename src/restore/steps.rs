@@ -28,20 +28,20 @@ fn steps(server: &str, url: &str, security_dir: Option<&str>) -> String {
     let secure = security_dir.map(|dir| format!(" --security-dir {dir}")).unwrap_or_default();
     let security = match security_dir {
         Some(_) => format!(
-            "The cluster enforces security, also if the backup did not; `security enforce --off` ends that.\n\
-             All admin and operator tokens are void. Make a new admin token:\n  \
+            "The cluster enforces security, even if the backup did not; `security enforce --off` turns that off.\n\
+             All admin and operator tokens are revoked. Create a new admin token:\n  \
              ruvector-cluster tokens create admin --role admin{secure} --url {address} > restored-admin.json"
         ),
         None => "If the cluster became secure after the backup, add --security-dir DIR to every command here. Its admin and\n\
-                 operator tokens are void: `tokens create admin --role admin --security-dir DIR` makes a new one."
+                 operator tokens are revoked: `tokens create admin --role admin --security-dir DIR` creates a new one."
             .to_owned(),
     };
     format!(
         "Start this control node:\n  ruvector-cluster server{server}\n\
          Then start the others with empty directories, their own --node-id and --listen, and `--seeds {address}{secure}`.\n\
-         Without --seeds, a node starts a cluster of its own.\n\
+         Without --seeds, a node bootstraps a separate cluster.\n\
          {security}\n\
-         See which data nodes are back:\n  ruvector-cluster cluster resume --dry-run{secure} --url {address}"
+         See which data nodes have reconnected:\n  ruvector-cluster cluster resume --dry-run{secure} --url {address}"
     )
 }
 

@@ -28,7 +28,7 @@ use crate::proposer;
 
 const FILE: &str = "security-enforced";
 /// The polling interval for the state. A stream ends within this time after its token is revoked.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The marker file.
 pub(crate) struct Marker {
@@ -69,22 +69,24 @@ impl Marker {
 /// Returns the error for a node that has no security directory although its cluster enforces security.
 pub(crate) fn required() -> SecurityError {
     SecurityError::new(
-        "its cluster enforces security: start it with --security-dir; to do without, run `ruvector-cluster security enforce --off` \
-         while it runs with one",
+        "its cluster enforces security: start it with --security-dir; to disable security, run \
+         `ruvector-cluster security enforce --off` while the node is running with that directory",
     )
 }
 
 /// Checks whether a node with this `security` may serve a cluster with `state`. Runs at startup and again for each request, since
 /// the state may be stale at startup.
 pub(crate) fn check(security: Option<&Security>, state: &Metadata) -> Result<(), SecurityError> {
-    let held = state.security();
-    let Some(security) = security else { return if held.is_enforced() { Err(required()) } else { Ok(()) } };
+    let committed = state.security();
+    let Some(security) = security else {
+        return if committed.is_enforced() { Err(required()) } else { Ok(()) };
+    };
     let authority = &security.dir().authority;
-    if authority.stage().generation < held.oldest_ca() && held.trust() == Some(authority.trust()) {
+    if authority.stage().generation < committed.oldest_ca() && committed.trust() == Some(authority.trust()) {
         return Err(SecurityError::new(format!(
-            "its --security-dir has CA {}, which a rotation has replaced by CA {}: give it the present directory",
+            "its --security-dir has CA {}, which a rotation has replaced with CA {}: give it the current directory",
             authority.stage(),
-            held.oldest_ca()
+            committed.oldest_ca()
         )));
     }
     Ok(())
@@ -110,27 +112,27 @@ pub(crate) fn begin(
             if let Err(error) = marker.set(is_strict).await
                 && unsaved.came(SystemClock.boot_ms()).is_some()
             {
-                tracing::error!(%error, file = FILE, "whether security is enforced can't be recorded, trying again");
+                tracing::error!(%error, file = FILE, "cannot record whether security is enforced; retrying");
             }
             security.is_strict.store(is_strict, Ordering::Release);
             security.roster(&published());
             let unfit = check(Some(&security), &published())
                 .err()
-                .map(|why| format!("this node answers nobody, since {why}"));
+                .map(|why| format!("this node rejects all requests, because {why}"));
             // As the leader, this node would renew no leases and declare all data nodes down.
             if unfit.is_some()
                 && node.leads()
                 && let Err(error) = node.transfer(None).await
             {
-                tracing::debug!(%error, "handing over is repeated");
+                tracing::debug!(%error, "cannot transfer leadership; retrying");
             }
-            if let Some(fault) = unfit.or_else(|| security.other_trust(&published()))
+            if let Some(fault) = unfit.or_else(|| security.trust_mismatch(&published()))
                 && foreign.came(SystemClock.boot_ms()).is_some()
             {
                 tracing::error!("{fault}");
             }
             propose_due(&security, &node, &published()).await;
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -152,13 +154,13 @@ fn first_tokens(security: &Security, state: &Metadata) -> FirstTokens {
 
 /// Returns the change that brings the state up to date with the leader's security directory, if any.
 fn due_change(security: &Security, state: &Metadata) -> Option<SecurityChange> {
-    let (authority, held) = (&security.dir().authority, state.security());
-    if held.trust() != Some(authority.trust()) {
-        let is_due = !held.is_enforced() && state.command_version() >= KNOWS_SECURITY;
+    let (authority, committed) = (&security.dir().authority, state.security());
+    if committed.trust() != Some(authority.trust()) {
+        let is_due = !committed.is_enforced() && state.command_version() >= KNOWS_SECURITY;
         return is_due.then(|| SecurityChange::Begin(first_tokens(security, state)));
     }
     let stage = authority.stage();
-    (stage.finished && stage.generation > held.oldest_ca())
+    (stage.finished && stage.generation > committed.oldest_ca())
         .then_some(SecurityChange::RetireBefore(stage.generation))
 }
 
@@ -172,6 +174,6 @@ async fn propose_due(security: &Security, node: &Node, state: &Metadata) {
     };
     let entry = Entry::new(format!("control:{}", node.name()), None, operation);
     if let Err(error) = proposer::propose_entry(node, Some(leadership), &entry).await {
-        tracing::debug!(%error, "taking in the security directory is repeated");
+        tracing::debug!(%error, "cannot commit the changes from the security directory; retrying");
     }
 }

@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps [`Security::refusals`] current. Never returns.
 pub(crate) async fn run(security: Arc<Security>, node: Node) {
-    security.held().is_on_network = true;
+    security.lock().is_on_network = true;
     loop {
         tokio::time::sleep(PAUSE).await;
         let others = node.members().into_iter().map(|member| member.info);
@@ -35,7 +35,7 @@ pub(crate) async fn run(security: Arc<Security>, node: Node) {
             .filter(|other| other.raft_id != node.raft_id())
             .map(async |other| Some((NodeId::new(&other.name).ok()?, check(&security, &other).await?)));
         let refusals = join_all(refusals).await.into_iter().flatten().collect();
-        security.held().refusals = refusals;
+        security.lock().refusals = refusals;
     }
 }
 
@@ -44,7 +44,7 @@ pub(crate) async fn run(security: Arc<Security>, node: Node) {
 pub(crate) async fn check(security: &Security, other: &MemberInfo) -> Option<String> {
     let credentials = security.credentials();
     // Until security is enforced, some members may have no TLS at all.
-    if !security.held().is_on_network || !credentials.roster().enforced {
+    if !security.lock().is_on_network || !credentials.roster().enforced {
         return None;
     }
     tokio::time::timeout(TIMEOUT, refusal(credentials, other)).await.ok()?
