@@ -38,7 +38,7 @@ metadata:
 spec:
   serviceName: ruvector-cluster
   replicas: 3
-  # A pod may need the others to become ready, so an ordered start could wait for ever.
+  # A pod may need the others to become ready, so an ordered start could wait forever.
   podManagementPolicy: Parallel
   minReadySeconds: 30
   selector:
@@ -75,7 +75,7 @@ spec:
             - --seeds=ruvector-cluster-0.$(CONTROL),ruvector-cluster-1.$(CONTROL),ruvector-cluster-2.$(CONTROL)
             - --data-dir=/var/lib/ruvector-cluster/data
             - --security-dir=/run/secrets/ruvector-cluster
-            # Fixed when the cluster is founded.
+            # Fixed at bootstrap.
             - --bootstrap-expect=3
             - --num-shards=64
             - --replication-factor=3
@@ -92,7 +92,7 @@ spec:
             - {name: client, containerPort: 7000}
             - {name: peer, containerPort: 8000}
             - {name: gossip, containerPort: 8000, protocol: UDP}
-          # The probes need neither TLS nor a token. /livez needs no quorum, which a restart would not bring back.
+          # The probes need neither TLS nor a token. /livez ignores the quorum, since a restart would not restore it.
           startupProbe:
             httpGet: {path: /livez, port: client}
             periodSeconds: 2

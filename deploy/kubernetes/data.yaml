@@ -28,7 +28,7 @@ metadata:
 spec:
   serviceName: vector-node
   replicas: 3
-  # A pod may need the others to become ready, so an ordered start could wait for ever.
+  # A pod may need the others to become ready, so an ordered start could wait forever.
   podManagementPolicy: Parallel
   minReadySeconds: 30
   selector:
@@ -77,7 +77,7 @@ spec:
           ports:
             - {name: client, containerPort: 7100}
             - {name: gossip, containerPort: 7100, protocol: UDP}
-          # The probes need neither TLS nor a token. /livez needs no quorum, which a restart would not bring back.
+          # The probes need neither TLS nor a token. /livez ignores the quorum, since a restart would not restore it.
           startupProbe:
             httpGet: {path: /livez, port: client}
             periodSeconds: 2

@@ -11,5 +11,5 @@ images:
     newName: ruvector-cluster  # where you pushed the image
     newTag: 0.1.1
   - name: vector-node  # data nodes
-    newName: ruvector-cluster  # the same place
+    newName: ruvector-cluster  # the same image
     newTag: 0.1.1

@@ -1,5 +1,5 @@
 # promtool test rules alerts.test.yml
-# In each test the alert fires for the cluster `bad` alone, and not before its time. Series have a sample a minute.
+# In each test the alert fires only for the cluster `bad`, and only after its `for` period. Series have one sample per minute.
 rule_files:
   - alerts.yml
 

@@ -2,8 +2,8 @@
 groups:
   - name: ruvector-cluster
     rules:
-      # The remedy is looked up: as a label it would restart the alert whenever it names another node.
-      # The excluded codes may concern one control node alone. RuvectorNoLeader and RuvectorControlNodeCutOff cover them.
+      # The annotation queries the remedy. As an alert label, it would reset the alert whenever it names a different node.
+      # The excluded codes may affect only one control node. RuvectorNoLeader and RuvectorControlNodeCutOff cover them.
       - alert: RuvectorUnavailable
         expr: max by (cluster, code) (ruvector_cluster_health_reason{status="unavailable",code!~"no_leader|not_founded|removed"}) == 1
         for: 1m
@@ -98,7 +98,7 @@ groups:
           remedy: ruvector-cluster members list
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#slow-commits
 
-      # Before the default disk_watermark of 0.9.
+      # Fires before a disk reaches the default disk_watermark of 0.9.
       - alert: RuvectorDiskFilling
         expr: ruvector_cluster_disk_free_bytes / ruvector_cluster_disk_size_bytes < 0.15
         for: 10m
@@ -117,7 +117,7 @@ groups:
           remedy: systemctl edit {{ $labels.job }}
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#descriptors-low
 
-      # `for` exceeds the range, so that the aborts of one dead node don't fire it.
+      # `for` is longer than the range, so that the aborts caused by a single node failure don't fire the alert.
       - alert: RuvectorMigrationsFailing
         expr: sum by (cluster) (increase(ruvector_cluster_migrations_ended_total{end="aborted"}[15m])) > 0
         for: 30m
@@ -138,7 +138,7 @@ groups:
           remedy: ruvector-cluster status
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#requests-failing
 
-      # A control node forgets its last backup when it restarts. The range remembers it.
+      # A control node forgets its last backup when it restarts. The range covers such restarts.
       - alert: RuvectorBackupOld
         expr: time() - max by (cluster) (max_over_time(ruvector_cluster_last_backup_timestamp_seconds[36h])) > 36 * 3600
         for: 1h

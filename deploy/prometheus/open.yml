@@ -1,4 +1,4 @@
-# Scrapes an open cluster. Alerts and dashboard rely on the two job names and on the label `cluster`.
+# Scrapes a cluster without TLS. Alerts and dashboard rely on the two job names and on the label `cluster`.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

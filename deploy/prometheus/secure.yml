@@ -1,5 +1,5 @@
 # Scrapes a secure cluster. Alerts and dashboard rely on the two job names and on the label `cluster`.
-# docs/operating/monitoring.md#set-up makes the two files, and replaces TRUST.
+# docs/operating/monitoring.md#set-up shows how to create the two files and replace TRUST.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

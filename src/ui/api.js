@@ -6,9 +6,9 @@ const TOKEN_KEY = `token ${BASE.pathname}`;
 /** Well above the 3 s that a control node waits for a leader. */
 const TIMEOUT_MS = 10_000;
 
-/** An answer with an error status. */
+/** A response with an error status. */
 export class Refusal extends Error {
-  /** @param {number} status @param {{code?: string, detail?: string}} problem Empty if a proxy answered. */
+  /** @param {number} status @param {{code?: string, detail?: string}} problem Empty if a proxy sent the response. */
   constructor(status, problem) {
     super(problem.detail ?? `HTTP status ${status}`);
     this.status = status;
@@ -47,21 +47,21 @@ export function setToken(value) {
 export async function open(path, query, signal) {
   const url = new URL(path, BASE);
   for (const [name, value] of Object.entries(query)) url.searchParams.set(name, String(value));
-  const answer = await fetch(url, { signal, cache: "no-store", headers: token ? { Authorization: `Bearer ${token}` } : {} });
-  if (!answer.ok) throw new Refusal(answer.status, await answer.json().catch(() => ({})));
-  return answer;
+  const response = await fetch(url, { signal, cache: "no-store", headers: token ? { Authorization: `Bearer ${token}` } : {} });
+  if (!response.ok) throw new Refusal(response.status, await response.json().catch(() => ({})));
+  return response;
 }
 
 /** @param {string} path @param {Query} query @param {AbortSignal} signal @returns {Promise<any>} */
 export async function get(path, query, signal, timeoutMs = TIMEOUT_MS) {
-  const answer = await open(path, query, AbortSignal.any([signal, AbortSignal.timeout(timeoutMs)]));
-  return answer.json();
+  const response = await open(path, query, AbortSignal.any([signal, AbortSignal.timeout(timeoutMs)]));
+  return response.json();
 }
 
-/** Why a request failed, for people. @param {unknown} error */
+/** Describes why a request failed. @param {unknown} error */
 export function failure(error) {
   if (error instanceof Refusal) return error.message;
-  if (error instanceof SyntaxError) return "the answer is not JSON";
+  if (error instanceof SyntaxError) return "the response is not JSON";
   return error instanceof DOMException ? "the request timed out" : "the connection failed";
 }
 

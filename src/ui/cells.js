@@ -5,7 +5,7 @@
 import { h } from "./dom.js";
 
 /** @type {Record<string, string>} */
-const ROLES = { primary: "primary", replica: "replica", filling: "being filled", lost: "down or out of sync" };
+const ROLES = { primary: "primary", replica: "replica", filling: "receiving data", lost: "down or out of sync" };
 const WORST_FIRST = ["unavailable", "unassigned", "degraded", "migrating", "active"];
 
 /** @param {Model} model @param {DataNode} node @param {number} id */
@@ -27,7 +27,7 @@ function shardsOf(model, node) {
 }
 
 /**
- * At most `limit` cells; of more, those in the worst state. Tab reaches the first, and the arrow keys the others.
+ * Shows at most `limit` cells, preferring the worst states. Tab reaches the first, and the arrow keys the others.
  * @param {Model} model @param {DataNode} node @param {number} limit @param {number | null} found A shard to highlight.
  */
 export function cellsView(model, node, limit, found = null) {

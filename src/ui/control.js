@@ -1,4 +1,4 @@
-// The control nodes: who leads, who lags, and how many may fail.
+// The control nodes: their roles, their lag, and how many failures the quorum tolerates.
 
 /** @import {Model} from "./model.js" */
 /** @import {ControlNode, Status} from "./types.js" */
@@ -8,13 +8,13 @@ import { count, duration, option, UNKNOWN } from "./format.js";
 import { byName } from "./model.js";
 import { badge, command, heading, prose, table } from "./parts.js";
 
-/** As the health reason `certificate_ends`. */
+/** The same threshold as the health reason `certificate_ends`. */
 const CERTIFICATE_WARNING_MS = 14 * 86_400_000;
 
 /** @param {ControlNode} node */
 const address = (node) => node.client_url.replace(/^https?:\/\//, "");
 
-/** A link to this page on another control node. The scheme is never the answer's text. @param {ControlNode} node @param {string} text */
+/** A link to this page on another control node. The scheme is never copied from the response. @param {ControlNode} node @param {string} text */
 export function dashboardLink(node, text) {
   const scheme = hasToken() || node.client_url.startsWith("https:") ? "https" : "http";
   return h("a", { href: `${scheme}://${address(node)}/ui/` }, text);
@@ -33,23 +33,23 @@ export function urlOption(status) {
 
 const accessView = () => h("div", "row",
   h("p", "muted", prose("The commands on this page need an access file. Add `--access FILE`, save it as "
-    + "`~/.config/ruvector-cluster/access.json`, or name it once:")),
+    + "`~/.config/ruvector-cluster/access.json`, or set it in the environment:")),
   command("export RUVECTOR_CLUSTER_ACCESS=admin.json"));
 
 /** @param {ControlNode} node @param {Status} status */
 function state(node, status) {
-  if (!node.answers) return badge("bad", "does not answer");
+  if (!node.answers) return badge("bad", "not responding");
   if (!status.from_leader) return badge("warn", "has no leader");
   return node.leads ? badge("good", "leader") : badge("idle", node.role === "voter" ? "follower" : node.role);
 }
 
-/** The certificate that ends first. @param {ControlNode} node @param {number} now */
+/** The certificate that expires first. @param {ControlNode} node @param {number} now */
 function certificates(node, now) {
   const [first] = [...node.certificates].sort((a, b) => Date.parse(a.expires_at) - Date.parse(b.expires_at));
   if (!first) return node.answers ? "none" : UNKNOWN;
   const leftMs = Date.parse(first.expires_at) - now;
   if (leftMs <= 0) return badge("bad", `${first.kind} has expired`);
-  const text = `${first.kind} ends in ${duration(leftMs)}`;
+  const text = `${first.kind} expires in ${duration(leftMs)}`;
   return leftMs < CERTIFICATE_WARNING_MS ? badge("warn", text) : text;
 }
 
@@ -59,7 +59,7 @@ export function controlView(model, status) {
   const tolerated = status.from_leader ? `${status.health.failures_tolerated || "none"} may fail` : "no leader";
   const known = model.failures.has("status") ? "last known: " : "";
   return [
-    heading("Control nodes", `${known}${nodes.filter((node) => node.answers).length} of ${nodes.length} answer · ${tolerated}`),
+    heading("Control nodes", `${known}${nodes.filter((node) => node.answers).length} of ${nodes.length} responding · ${tolerated}`),
     h("div", "panel", table(["Node", "State", "Address", "Lag", "Version", "Certificates"], nodes.map((node) => [
       node.id,
       h("b", "", node.id),

@@ -18,9 +18,9 @@ class Subject {
   explanation = null;
   error = "";
   /** The shard's row and the revision at the last request. @type {{row?: object, revision?: number | null}} */
-  asked = {};
-  /** Infinite while a request is under way. */
-  answeredAt = -Infinity;
+  requested = {};
+  /** Infinite while a request is in flight. */
+  respondedAt = -Infinity;
 
   constructor() {
     const fragment = new URLSearchParams(this.hash.slice(1));
@@ -29,30 +29,30 @@ class Subject {
     this.node = fragment.get("node") ?? "";
   }
 
-  /** An explanation costs the leader a whole plan. Changes of other shards renew it once a minute at 100,000 shards. @param {Model} model */
+  /** An explanation costs the leader a whole plan. At 100,000 shards, changes to other shards refresh it once a minute. @param {Model} model */
   isDue(model) {
-    const ageMs = performance.now() - this.answeredAt;
+    const ageMs = performance.now() - this.respondedAt;
     if (ageMs < MIN_PERIOD_MS) return false;
     if (this.shard === null) return model.nodes.has(this.node);
-    if (this.error || model.shards[this.shard] !== this.asked.row) return true;
-    return model.revision !== this.asked.revision && ageMs > model.shards.length * 0.6;
+    if (this.error || model.shards[this.shard] !== this.requested.row) return true;
+    return model.revision !== this.requested.revision && ageMs > model.shards.length * 0.6;
   }
 
   /** @param {Model} model */
   async read(model) {
-    this.answeredAt = Infinity;
+    this.respondedAt = Infinity;
     try {
       if (this.shard === null) {
         model.refreshNode(await get(`nodes/${encodeURIComponent(this.node)}`, model.consistency, this.end.signal));
       } else {
-        this.asked = { row: model.shards[this.shard], revision: model.revision };
+        this.requested = { row: model.shards[this.shard], revision: model.revision };
         this.explanation = await get(`shards/${this.shard}/explain`, model.consistency, this.end.signal);
       }
       this.error = "";
     } catch (error) {
       this.error = failure(error);
     }
-    this.answeredAt = performance.now();
+    this.respondedAt = performance.now();
   }
 
   /** @param {Model} model */
@@ -62,14 +62,14 @@ class Subject {
       return node ? nodeDetail(model, node) : [h("p", "", "The cluster has no such data node.")];
     }
     if (this.explanation) return shardDetail(model, this.explanation, dialog.querySelector("input")?.value.trim() ?? "");
-    return [!this.error && h("p", "muted", "Asking for the explanation…")];
+    return [!this.error && h("p", "muted", "Loading the explanation…")];
   }
 }
 
 let subject = new Subject();
 
-/** Opens, updates or closes the panel. @param {Model} model @param {() => void} answered */
-export function drawDetail(model, answered) {
+/** Opens, updates or closes the panel. @param {Model} model @param {() => void} onResponse */
+export function drawDetail(model, onResponse) {
   const navigated = subject.hash !== location.hash;
   const hidden = model.shards.length === 0;
   if (navigated || hidden) {
@@ -78,11 +78,11 @@ export function drawDetail(model, answered) {
     draw("detail-body", null);
   }
   if (hidden || (subject.shard === null && !subject.node)) return dialog.close();
-  if (subject.isDue(model)) subject.read(model).then(answered);
+  if (subject.isDue(model)) subject.read(model).then(onResponse);
   draw("detail-title", subject.shard === null ? `Node ${subject.node}` : `Shard ${subject.shard}`);
   draw("detail-body", [
     subject.error && h("p", "banner bad", `The request failed: ${subject.error}.`),
-    !model.live && h("p", "banner warn", "No leader confirms this. It may be out of date."),
+    !model.live && h("p", "banner warn", "This data is not confirmed by a leader, and may be out of date."),
     ...subject.view(model),
   ]);
   if (!dialog.open) dialog.showModal();

@@ -1,5 +1,5 @@
-// Polls what the watch does not carry: health, soft fields, progress and events.
-// The leader answers these, so a larger cluster is asked less often. Each read has at most one request under way.
+// Polls what the watch does not carry: health, unreplicated node fields, progress and events.
+// The leader serves these, so a larger cluster is polled less often. Each poll has at most one request in flight.
 
 /** @import {Model} from "./model.js" */
 /** @import {Status} from "./types.js" */
@@ -28,7 +28,7 @@ export class Follower {
     this.page = page;
   }
 
-  /** The list of nodes names each copy: 2 s up to 10,000 copies and 33 nodes, a minute from 300,000 or 1,000 on. */
+  /** The node list grows with the copies. The period is 2 s up to 10,000 copies and 33 nodes, and 60 s from 300,000 or 1,000. */
   get #listPeriodMs() {
     const copies = this.model.shards.length * (this.model.status?.replication_factor ?? 1);
     return Math.min(60_000, Math.max(MIN_PERIOD_MS, copies / 5, this.model.nodes.size * 60));
@@ -60,7 +60,7 @@ export class Follower {
     const { failures } = this.model;
     for (let last = -Infinity; !this.signal.aborted; await sleep(TICK_MS)) {
       const ageMs = performance.now() - last;
-      // While the control node is away, the status alone probes it.
+      // While the control node is unreachable, only the status is polled.
       if (name !== "status" && failures.has("status")) continue;
       if (failures.has(name) ? ageMs < MIN_PERIOD_MS : !isDue(ageMs)) continue;
       try {

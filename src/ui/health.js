@@ -16,13 +16,13 @@ const LINKED_NODES = 8;
 /** A reason that leaves the cluster healthy is a notice. @param {Reason} reason @returns {Tone} */
 const toneOf = (reason) => (reason.status === "healthy" ? "note" : (TONES[reason.status ?? ""] ?? "warn"));
 
-/** The line in the header, which stays in sight. @param {Model} model */
+/** The line in the header, which is always visible. @param {Model} model */
 export function sourceView(model) {
   const { status } = model;
   if (!status) return null;
   const lost = model.failures.has("status");
   return [
-    h("span", "muted", `cluster ${status.cluster_id?.slice(0, 8) ?? "not founded"} · revision ${number(status.revision)} · via ${status.answered_by}`),
+    h("span", "muted", `cluster ${status.cluster_id?.slice(0, 8) ?? "not bootstrapped"} · revision ${number(status.revision)} · via ${status.answered_by}`),
     model.live ? badge("idle", "live") : badge("bad", lost ? "disconnected" : "stale data"),
   ];
 }
@@ -34,19 +34,19 @@ export function bannerView(model) {
   const when = (at) => `${time(at, now)} (${ago(at, now)})`;
   if (failures.has("status")) {
     const error = failures.get("status");
-    const verb = error instanceof Refusal && error.code ? "returns an error" : "does not answer";
+    const verb = error instanceof Refusal && error.code ? "returns an error" : "is not responding";
     const others = status?.control_nodes.filter((node) => node.id !== status.answered_by) ?? [];
     return h("p", "banner bad",
       h("b", { role: "alert" }, `${status ? `Control node ${status.answered_by}` : "The control node"} ${verb}: ${failure(error)}. `),
       status && `Nothing below was updated since ${when(status.now)}. `,
-      "The page keeps trying.",
+      "The page keeps retrying.",
       others.length > 0 && [" Open it on:", ...others.map((node) => [" ", dashboardLink(node, node.id)])]);
   }
-  if (!status) return empty("Asking the control node…");
-  if (model.outdated) return h("p", "banner warn", `This is from ${when(status.now)}. Asking the control node…`);
+  if (!status) return empty("Connecting to the control node…");
+  if (model.outdated) return h("p", "banner warn", `This data is from ${when(status.now)}. Refreshing…`);
   if (!status.from_leader && status.cluster_id) {
     return h("p", "banner warn",
-      h("b", { role: "alert" }, `No leader answers, so this is what ${status.answered_by} last knew. `),
+      h("b", { role: "alert" }, `No leader is reachable, so this is the last state known to ${status.answered_by}. `),
       model.confirmedAt && `A leader last confirmed it at ${when(model.confirmedAt)}. `,
       status.changed_at ? `Its last change is from ${when(status.changed_at)}.` : "The time of its last change is unknown.");
   }

@@ -1,4 +1,4 @@
-// Where the load lies: the busiest nodes, and the leader's hotspots.
+// The load section: the busiest nodes, and the hotspots that the leader reports.
 
 /** @import {Model} from "./model.js" */
 /** @import {DataNode, Heat} from "./types.js" */
@@ -8,7 +8,7 @@ import { badge, bar, command, empty, heading, nodeLink, prose, shardLink, table 
 
 const BUSIEST = 8;
 const HOTTEST = 2;
-/** Older figures say how old they are. */
+/** Figures older than this are shown with their age. */
 const FRESH_MS = 10_000;
 
 /** @param {DataNode} node */
@@ -23,7 +23,7 @@ function hotspot(link, { load, factor, advice }) {
 
 /** @param {Model} model */
 export function loadView(model) {
-  if (!model.status?.from_leader) return [heading("Load", ""), h("div", "panel", empty("Only a leader knows the load."))];
+  if (!model.status?.from_leader) return [heading("Load", ""), h("div", "panel", empty("Load figures are unavailable without a leader."))];
   const busy = model.sortedNodes().filter((node) => node.status !== "down" && rate(node) >= 0.5).sort((a, b) => rate(b) - rate(a));
   const { shards } = model.hotspots;
   const nodes = model.hotspots.nodes.filter(({ id }) => model.nodes.get(id)?.status !== "down");

@@ -17,7 +17,7 @@ import { nodeCount, nodesView, searchTarget } from "./nodes.js";
 import { aimCommands, copy } from "./parts.js";
 import { signIn } from "./sign-in.js";
 
-/** Changes of the cluster wait ten times as long as the last redraw took, within these bounds. */
+/** The gap between redraws is ten times the duration of the last one, within these bounds. */
 const MIN_GAP_MS = 250;
 const MAX_GAP_MS = 2_000;
 
@@ -33,7 +33,7 @@ function redraw() {
   timer = 0;
   const began = performance.now();
   const { status } = model;
-  // The title of a hidden tab would go on saying "healthy".
+  // The title of a hidden tab would keep saying "healthy".
   const state = !document.hidden && (model.failures.has("status") ? "disconnected" : status?.health.status);
   document.title = state ? `${state} · ruvector-cluster` : "ruvector-cluster";
   if (document.hidden) return;

@@ -1,7 +1,7 @@
 // What the page knows of the cluster. No requests and no DOM here.
 //
 // The map and the watch decide which nodes and shards exist. Polled rows only add to nodes that exist,
-// so that a late answer can't bring a removed node back.
+// so that a late response can't bring a removed node back.
 
 /** @import {Change, ClusterEvent, ClusterMap, DataNode, Hotspots, Migration, Shard, Status} from "./types.js" */
 
@@ -91,7 +91,7 @@ export class Model {
     if (change.type === "shard") this.#setShard(change.id, change);
     if (change.type === "node_removed") this.nodes.delete(change.id);
     if (change.type === "node") {
-      // A watch has no soft fields, so the polled ones stay.
+      // A watch carries only replicated fields, so the polled ones are preserved.
       const { id, addr, zone, rack, labels, capacity, status, intent, revision } = change;
       const known = this.nodes.get(id);
       if (known && known.revision > revision) return;

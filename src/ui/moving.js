@@ -25,7 +25,7 @@ function drainRow(model, node) {
     const text = model.live && node.status !== "down" ? "drained, safe to stop" : "drained";
     return h("div", { key: `node ${node.id}`, class: "row" },
       h("div", "line", nodeLink(node.id), badge("good", text)),
-      h("p", "muted", "Once it is stopped for good:"), command(nodeCommand("remove", node.id)));
+      h("p", "muted", "After you have stopped it permanently:"), command(nodeCommand("remove", node.id)));
   }
   return h("div", { key: `node ${node.id}`, class: "row" },
     h("div", "line", nodeLink(node.id), node.drain?.stalled ? badge("warn", "drain stalled") : badge("note", "draining")),
@@ -64,6 +64,6 @@ export function movingView(model, { moving, paused }) {
       migrations.slice(0, ROWS).map(migrationRow),
       moving.migrations > ROWS && h("div", "row", h("p", "muted", `To list all ${number(moving.migrations)}:`),
         command("ruvector-cluster migrations list --active")),
-      drains.length + migrations.length === 0 && empty("Nothing moves.")),
+      drains.length + migrations.length === 0 && empty("No active migrations.")),
   ];
 }

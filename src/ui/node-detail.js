@@ -14,12 +14,12 @@ const MAX_CELLS = 1_000;
 
 /** Pairs of a purpose and a command. @param {DataNode} node */
 function commands({ id, intent }) {
-  const undrain = ["To let it take copies again:", nodeCommand("undrain", id)];
-  if (intent === "drained") return [["Once it is stopped for good:", nodeCommand("remove", id)], undrain];
+  const undrain = ["To assign copies to it again:", nodeCommand("undrain", id)];
+  if (intent === "drained") return [["After you have stopped it permanently:", nodeCommand("remove", id)], undrain];
   if (intent === "maintenance") return [["To end the maintenance now:", `${nodeCommand("maintenance", id)} end`]];
   const drain = nodeCommand("drain --wait", id);
   if (intent === "draining") return [["To wait until it is empty:", drain], undrain];
-  return [["To move all copies off it:", drain], ["To take it away for a while, without a rebuild:", `${nodeCommand("maintenance", id)} 30m`]];
+  return [["To move all copies off it:", drain], ["To take it out of service temporarily, without rebuilding its copies:", `${nodeCommand("maintenance", id)} 30m`]];
 }
 
 /** @param {Model} model @param {DataNode} node */

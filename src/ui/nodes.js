@@ -1,5 +1,5 @@
-// The data nodes by zone and rack. A few nodes are cards with their shards as cells.
-// Many are chips, below cards of the troubled ones. So the size of the page does not grow with the number of shards.
+// The data nodes by zone and rack. A small cluster shows each node as a card, with its shards as cells.
+// A large one shows small chips, and cards only for nodes that need attention, so the page does not grow with the number of shards.
 
 /** @import {Model} from "./model.js" */
 /** @import {Tone} from "./parts.js" */
@@ -92,7 +92,7 @@ function grouped(nodes, level) {
 }
 
 /** @param {DataNode[]} nodes @param {(rack: DataNode[]) => import("./dom.js").View} rackView */
-function places(nodes, rackView) {
+function zonesView(nodes, rackView) {
   const zones = grouped(nodes, "zone");
   const hasRacks = nodes.some((node) => node.rack);
   return zones.map(([zone, members]) => h("div", { key: zone, class: "panel zone" },
@@ -121,7 +121,7 @@ export function nodeCount(model) {
 
 /** @param {Model} model @param {string} query */
 export function nodesView(model, query) {
-  if (model.shards.length === 0 && model.status?.cluster_id) return h("div", "panel", empty("Reading the map…"));
+  if (model.shards.length === 0 && model.status?.cluster_id) return h("div", "panel", empty("Loading the shard map…"));
   if (model.nodes.size === 0) return h("div", "panel", empty("No data node has registered yet."));
   const nodes = matching(model, query);
   const shard = shardOf(model, query);
@@ -130,7 +130,7 @@ export function nodesView(model, query) {
     : [shardLink(shard), ` is ${model.shardState(shard)}. Press Enter for its explanation.`]);
   if (nodes.length > MAX_CARDS) {
     const troubled = troubledView(model, nodes);
-    return [result, troubled, troubled && legend(), h("div", "panel many", places(nodes, (rack) => chips(model, rack)))];
+    return [result, troubled, troubled && legend(), h("div", "panel many", zonesView(nodes, (rack) => chips(model, rack)))];
   }
-  return [result, places(nodes, (rack) => h("div", "cards", rack.map((node) => card(model, node, shard)))), nodes.length > 0 && legend()];
+  return [result, zonesView(nodes, (rack) => h("div", "cards", rack.map((node) => card(model, node, shard)))), nodes.length > 0 && legend()];
 }

@@ -20,7 +20,7 @@ export const shardLink = (id) => h("a", { href: `#shard=${id}` }, `shard ${id}`)
 /** @param {string} title @param {Content} summary */
 export const heading = (title, summary) => h("header", "", h("h2", "", title), h("span", "muted", summary));
 
-/** A sentence of the server, which puts commands in backticks. */
+/** Renders a server message, in which backticks mark commands. */
 export const prose = (text = "") => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", "", part) : part));
 
 /** @param {string} text */
@@ -49,7 +49,7 @@ export function aimCommands(option) {
   clusterOption = option;
 }
 
-/** A command to copy. Unless it names a cluster or only asks for help, it is aimed at this one. @param {string} text */
+/** A command to copy. Unless it names a cluster or only asks for help, it gets this cluster's `--url`. @param {string} text */
 export function command(text) {
   const isAimed = clusterOption && !/ --(url|access) | --help$/.test(text);
   const line = isAimed ? text.replace(/^ruvector-cluster /, (program) => `${program}${clusterOption} `) : text;

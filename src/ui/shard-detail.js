@@ -27,7 +27,7 @@ function otherNodes({ shard, nodes, copies }, query) {
     .sort((a, b) => Number(b.node === query) - Number(a.node === query) || byName(a.node, b.node));
   return h("div", "others",
     matching.slice(0, ROWS).map(({ node, may_take, in_place_of: [from], detail }) => h("div", { key: node, class: "row" },
-      h("div", "line", h("b", "", nodeLink(node)), may_take ? badge("good", "may take a copy") : badge("idle", "may not take a copy")),
+      h("div", "line", h("b", "", nodeLink(node)), may_take ? badge("good", "eligible for a copy") : badge("idle", "not eligible for a copy")),
       h("p", "", detail),
       may_take && from && node === query && command(`ruvector-cluster migrations start ${shard} ${option("from", from)} ${option("to", node)}`))),
     matching.length === 0 && h("p", "muted", query ? `No node matches “${query}”.` : "There is no other node."),

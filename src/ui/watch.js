@@ -1,11 +1,11 @@
-// Keeps the map current: reads it once, then follows the watch. The page's own control node answers both, without the leader.
+// Keeps the map current: reads it once, then follows the watch. The page's own control node serves both, without the leader.
 // It streams with fetch, since EventSource can't send a token.
 
 /** @import {Model} from "./model.js" */
 import { get, open, Refusal, sleep } from "./api.js";
 
 /** Three bookmarks, which come every 5 s. */
-const SILENCE_MS = 15_000;
+const IDLE_TIMEOUT_MS = 15_000;
 const RETRY_MS = 2_000;
 /** The map of 100,000 shards is about 1 MB compressed, and the link may be slow. */
 const MAP_TIMEOUT_MS = 60_000;
@@ -23,7 +23,7 @@ export async function watch(model, signal, changed) {
       if (signal.aborted) return;
       const compacted = error instanceof Refusal && error.status === 410;
       if (!compacted) model.failures.set("map", error);
-      // A control node that was away may come back restored from a backup, or as another cluster.
+      // A control node that was unreachable may come back restored from a backup, or as another cluster.
       if (compacted || model.failures.has("status")) model.revision = null;
     }
     await sleep(RETRY_MS);
@@ -33,15 +33,15 @@ export async function watch(model, signal, changed) {
 /** @param {Model} model @param {AbortSignal} signal @param {() => void} changed */
 async function stream(model, signal, changed) {
   const end = new AbortController();
-  let timer = setTimeout(() => end.abort(), SILENCE_MS);
+  let timer = setTimeout(() => end.abort(), IDLE_TIMEOUT_MS);
   try {
-    const answer = await open("watch", { from: model.revision ?? 0 }, AbortSignal.any([signal, end.signal]));
+    const response = await open("watch", { from: model.revision ?? 0 }, AbortSignal.any([signal, end.signal]));
     model.failures.delete("map");
-    for await (const line of lines(answer)) {
+    for await (const line of lines(response)) {
       if (model.revision === null) return;
       if (!line.startsWith("data:")) continue;
       clearTimeout(timer);
-      timer = setTimeout(() => end.abort(), SILENCE_MS);
+      timer = setTimeout(() => end.abort(), IDLE_TIMEOUT_MS);
       const { revision, changes } = JSON.parse(line.slice("data:".length));
       for (const change of changes ?? []) model.apply(change);
       model.revision = revision;
@@ -53,10 +53,10 @@ async function stream(model, signal, changed) {
   }
 }
 
-/** @param {Response} answer */
-async function* lines(answer) {
-  if (!answer.body) return;
-  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+/** @param {Response} response */
+async function* lines(response) {
+  if (!response.body) return;
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
     const parts = chunk.value.split("\n");
