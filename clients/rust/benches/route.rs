@@ -1,9 +1,9 @@
-//! What routing by the cached map costs: one command prints every figure.
+//! Benchmarks routing with the cached shard map.
 //!
 //! `cargo bench -p ruvector-cluster-client --bench route` builds the map of 1,000,000 shards with 3 copies on 10,000 nodes and
 //! prints its memory (measured and computed), the time to build it, the time to apply a change, and the time of `route(key)`, alone
-//! and while another thread changes the map without pause. `-- --table` leaves criterion's own measurement out.
-//! `-- --shards N --nodes N` take other sizes.
+//! and while another thread updates the map continuously. `-- --table` skips criterion's own measurement.
+//! `-- --shards N --nodes N` sets other sizes.
 
 #![allow(
     clippy::unwrap_used,
@@ -26,13 +26,13 @@ use ruvector_cluster_client::wire::{
     MapNode, MapShard, NodeStatus, Shard, ShardMap, ShardStatus, WatchChange, WatchEvent,
 };
 
-/// Keys that are asked for in turn, so that rows and nodes are not in the nearest cache.
+/// Number of keys that are routed in turn, enough that rows and nodes miss the L1 cache.
 const KEYS: usize = 200_000;
 
-/// Keys whose rows and nodes stay in the processor's own cache.
+/// Number of keys whose rows and nodes fit into the CPU cache.
 const FEW_KEYS: usize = 2_048;
 
-/// Keys that are timed together: the clock itself takes some 25 ns.
+/// Keys per timed batch. Reading the clock takes about 25 ns.
 const BATCH: usize = 64;
 
 fn argument(name: &str, default: usize) -> usize {
@@ -87,7 +87,7 @@ fn keys() -> Vec<String> {
     (0..KEYS).map(|_| key()).collect()
 }
 
-/// Bytes of this process that are in memory.
+/// Returns the resident memory of this process, in bytes.
 fn resident() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
@@ -106,13 +106,13 @@ fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// Builds the map row by row from a small one, so that no wire form of it is ever in memory.
+/// Builds the map row by row from a small one, so that its wire form is never in memory.
 fn print_resident(shards: usize, nodes: usize) {
     let before = resident();
     let mut small = wire_map(1, nodes);
     small.num_shards = u32::try_from(shards).unwrap();
     let ids: Vec<NodeId> = small.nodes.keys().cloned().collect();
-    // Rows of no copies: what is freed of them is one large piece, which goes back to the kernel at once.
+    // Start with empty rows: they are one large allocation, which is returned to the kernel when it is freed.
     let empty = MapShard { epoch: Epoch(1), primary: None, replicas: vec![], in_sync: vec![] };
     small.shards = vec![empty; shards];
     let cache = MapCache::new();
@@ -150,14 +150,14 @@ fn change(shard: usize, ids: &[NodeId], random: &mut StdRng, revision: Revision)
     })
 }
 
-/// Whoever routes a key has just read it.
+/// A real caller has just read the key that it routes, so the key is in the CPU cache.
 fn warm(keys: &[String]) {
     for key in keys {
         black_box(key.bytes().fold(0_u8, u8::wrapping_add));
     }
 }
 
-/// Nanoseconds a call of `route`, by batches: p50 and p99 of the batches' means.
+/// Returns the p50 and p99 of the batches' mean time per `route` call, in nanoseconds.
 fn route_ns(cache: &MapCache, keys: &[String], rounds: usize) -> (f64, f64) {
     let mut means = Vec::new();
     for _ in 0..rounds {
@@ -213,7 +213,7 @@ fn main() {
     if std::env::args().any(|argument| argument == "--resident") {
         return print_resident(shards, nodes);
     }
-    // In a process of its own, whose memory nothing else has touched.
+    // Measure in a fresh process, so that earlier allocations don't distort the result.
     let own = std::env::current_exe().unwrap();
     let sizes = ["--shards", &shards.to_string(), "--nodes", &nodes.to_string()].map(str::to_owned);
     std::process::Command::new(own).arg("--resident").args(sizes).status().unwrap();

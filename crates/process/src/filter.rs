@@ -12,7 +12,7 @@ use crate::typo::nearest;
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
 /// The log targets of the two programs, which are valid as bare words.
-const PARTS: [&str; 23] = [
+const TARGETS: [&str; 23] = [
     "axum",
     "chitchat",
     "h2",
@@ -63,12 +63,12 @@ fn translate_client_target(directive: &str) -> Vec<String> {
 fn check(directive: &str) -> Result<(), String> {
     if !directive.contains(['=', '[']) {
         let part = directive.split("::").next().unwrap_or_default();
-        if LevelFilter::from_str(directive).is_ok() || PARTS.contains(&part) {
+        if LevelFilter::from_str(directive).is_ok() || TARGETS.contains(&part) {
             return Ok(());
         }
-        let meant = meant(directive, LEVELS.into_iter().chain(PARTS));
+        let meant = meant(directive, LEVELS.into_iter().chain(TARGETS));
         return Err(format!(
-            "{directive:?} is neither a level nor a part of the program{meant}; levels are {}; a part is given as \
+            "{directive:?} is not a log level or a known log target{meant}; levels are {}; write a target as \
              `{directive}=debug`",
             LEVELS.join(", ")
         ));

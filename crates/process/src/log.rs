@@ -22,8 +22,8 @@ use tracing_subscriber::fmt::MakeWriter;
 /// The queue's capacity in bytes, which holds about ten thousand lines.
 const MAX_QUEUED_BYTES: usize = 2 << 20;
 /// The number of lines retained for [`last_lines`], and the maximum bytes of each.
-const KEPT_LINES: usize = 500;
-const KEPT_LINE_BYTES: usize = 2_000;
+const RETAINED_LINES: usize = 500;
+const RETAINED_LINE_BYTES: usize = 2_000;
 /// How long a drain waits for the log's reader.
 const MAX_DRAIN: Duration = Duration::from_secs(1);
 /// The retry interval for a pipe that another process has made non-blocking.
@@ -64,7 +64,7 @@ static STDERR: OnceLock<Arc<Counts>> = OnceLock::new();
 
 thread_local! {
     /// Whether this is the writer thread, whose own lines bypass the queue limit.
-    static WRITES: Cell<bool> = const { Cell::new(false) };
+    static IS_WRITER_THREAD: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Returns how many lines this process's stderr log has dropped.
@@ -81,9 +81,10 @@ pub fn last_lines() -> Vec<String> {
 
 impl Counts {
     fn keep(&self, line: &[u8]) {
-        let line = String::from_utf8_lossy(&line[..line.len().min(KEPT_LINE_BYTES)]).trim_end().to_owned();
+        let line =
+            String::from_utf8_lossy(&line[..line.len().min(RETAINED_LINE_BYTES)]).trim_end().to_owned();
         let mut lines = self.last_lines.lock().unwrap_or_else(PoisonError::into_inner);
-        if lines.len() == KEPT_LINES {
+        if lines.len() == RETAINED_LINES {
             lines.pop_front();
         }
         lines.push_back(line);
@@ -144,8 +145,8 @@ impl Log {
     fn push(&self, line: Vec<u8>) {
         let bytes = line.len();
         let queued = self.counts.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let has_room = queued == 0 || queued + bytes <= MAX_QUEUED_BYTES || WRITES.get();
-        if !has_room || self.queue.send(Message::Line(line)).is_err() {
+        let has_capacity = queued == 0 || queued + bytes <= MAX_QUEUED_BYTES || IS_WRITER_THREAD.get();
+        if !has_capacity || self.queue.send(Message::Line(line)).is_err() {
             self.counts.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.counts.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -189,8 +190,8 @@ impl MakeWriter<'_> for Log {
 }
 
 fn write_all(mut writer: impl Write, messages: &Receiver<Message>, counts: &Counts) {
-    WRITES.set(true);
-    let mut told = 0;
+    IS_WRITER_THREAD.set(true);
+    let mut reported = 0;
     for message in messages {
         let line = match message {
             Message::Line(line) => line,
@@ -208,11 +209,11 @@ fn write_all(mut writer: impl Write, messages: &Receiver<Message>, counts: &Coun
             continue;
         }
         let dropped = counts.dropped.load(Ordering::Relaxed);
-        if dropped > told {
-            told = dropped;
+        if dropped > reported {
+            reported = dropped;
             tracing::warn!(
                 dropped,
-                "lines of this log were dropped since the start, because nobody read them"
+                "dropped log lines because stderr is blocked or closed; `dropped` is the total since startup"
             );
         }
     }

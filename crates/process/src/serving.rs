@@ -58,7 +58,7 @@ const UNREAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// `UNREAD_TIMEOUT`.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 /// One in this many connections is evicted at a time, which amortizes the search for them.
-const EVICTED_PART: usize = 16;
+const EVICTION_DIVISOR: usize = 16;
 /// How long a new connection waits for the slot of an evicted one.
 const EVICTION_TIMEOUT: Duration = Duration::from_millis(200);
 /// The maximum number of refusals in flight. Further connections are closed without a response.
@@ -137,7 +137,7 @@ impl Connections {
         let idle = open.values().filter(|activity| activity.is_idle());
         let mut idle: Vec<_> =
             idle.map(|activity| (activity.idle_since_ms.load(Ordering::Acquire), activity)).collect();
-        let evicted = idle.len().min(self.max / EVICTED_PART + 1);
+        let evicted = idle.len().min(self.max / EVICTION_DIVISOR + 1);
         if evicted < idle.len() {
             idle.select_nth_unstable_by_key(evicted, |(since_ms, _)| *since_ms);
         }
@@ -324,7 +324,7 @@ async fn accept_failed(error: &io::Error, connections: &Connections, failures: &
     failures.count += 1;
     if failures.last_logged.is_none_or(|logged| logged.elapsed() >= ACCEPT_LOG_EVERY) {
         let times = failures.count;
-        tracing::warn!(%error, evicted, times, "a connection cannot be accepted; idle ones are closed");
+        tracing::warn!(%error, evicted, times, "failed to accept a connection; closing idle connections");
         *failures = AcceptFailures { last_logged: Some(Instant::now()), count: 0 };
     }
     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -339,7 +339,7 @@ fn configure(stream: &TcpStream) {
     #[cfg(target_os = "linux")]
     let configured = configured.and_then(|()| socket.set_tcp_user_timeout(Some(UNREAD_TIMEOUT)));
     if let Err(error) = configured {
-        tracing::debug!(%error, "a connection keeps the system's settings");
+        tracing::debug!(%error, "failed to set socket options; using the system defaults");
     }
 }
 
@@ -358,12 +358,12 @@ async fn run(
             // Boxed, or every connection's future would stay as large as the handshake state.
             accepted = Box::pin(accept(stream, credentials)) => match accepted {
                 Ok((stream, peer)) => (stream, Some(peer)),
-                Err(error) => return tracing::trace!(%error, "a connection ended before its first request"),
+                Err(error) => return tracing::trace!(%error, "connection closed before its first request"),
             },
             () = connection.activity.evict.notified() => return,
         },
     };
-    let mut unwelcome = pin!(async {
+    let mut unauthorized = pin!(async {
         match (&tls, &peer) {
             (Some(Tls::ForControlNodes(_)), Some(peer)) => Box::pin(peer.until_no_control_node()).await,
             _ => std::future::pending().await,
@@ -393,10 +393,10 @@ async fn run(
     loop {
         tokio::select! {
             biased;
-            () = unwelcome.as_mut() => return,
+            () = unauthorized.as_mut() => return,
             ended = serving.as_mut() => {
                 if let Err(error) = ended {
-                    tracing::trace!(%error, "a connection broke");
+                    tracing::trace!(%error, "connection failed");
                 }
                 return;
             }

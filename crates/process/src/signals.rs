@@ -21,7 +21,7 @@ pub fn watch(shutdown: CancellationToken) -> io::Result<()> {
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
                 _ = hangup.recv() => {
-                    tracing::info!("SIGHUP does nothing here; SIGTERM stops this process");
+                    tracing::info!("ignoring SIGHUP; send SIGTERM to stop this process");
                     continue;
                 }
             }

@@ -55,7 +55,7 @@ impl StartingListener {
                         self.waiting.push_back((stream, true));
                     }
                     Err(error) => {
-                        tracing::debug!(%error, "a connection cannot be accepted");
+                        tracing::debug!(%error, "failed to accept a connection");
                         tokio::time::sleep(INSPECT_EVERY).await;
                     }
                 },

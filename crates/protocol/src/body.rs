@@ -34,7 +34,9 @@ pub enum BodyError {
     )]
     UnsupportedCoding(String),
     /// `Content-Encoding` names too many codings, or an inner layer is too large.
-    #[error("the body has more than {MAX_CODINGS} codings, or a large inner one: compress it only once")]
+    #[error(
+        "the body has more than {MAX_CODINGS} compression layers, or an inner layer is too large: compress it only once"
+    )]
     TooManyCodings,
     /// The body is truncated, damaged, or not compressed as its header says.
     #[error("the body is not valid {coding} ({cause}): check the body and its `Content-Encoding`")]
@@ -58,7 +60,7 @@ pub enum BodyError {
     #[error("the decoded body is larger than the limit of {0} bytes")]
     TooLarge(usize),
     /// The caller could not reserve more memory.
-    #[error("too many long bodies are in flight")]
+    #[error("too many large request bodies are in flight")]
     Overloaded,
 }
 

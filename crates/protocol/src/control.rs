@@ -19,17 +19,17 @@
 //! Caveats: a call that fails with [`ControlError::Unavailable`] or [`ControlError::RetriesExhausted`] may have taken effect. The
 //! index of a control node may change with the membership; it only selects the node to try first.
 
-mod allegiance;
 mod attempt;
 mod backoff;
+mod binding;
 mod budget;
 mod call;
 mod calls;
 mod endpoints;
 mod exchange;
+mod gzip;
 mod history;
 mod http_client;
-mod packed;
 #[cfg(any(test, feature = "mock"))]
 #[doc(hidden)]
 pub mod scripted;
@@ -47,10 +47,10 @@ use tokio::time::Instant;
 use crate::ids::NodeId;
 use crate::wire::Problem;
 
-use allegiance::Allegiance;
-pub use allegiance::{CLUSTER_ID, NODE_ID, RESTORED_FROM, Stranger};
 use attempt::{Attempt, Raw, classify};
 pub use backoff::Backoff;
+use binding::ClusterBinding;
+pub use binding::{CLUSTER_ID, NODE_ID, RESTORED_FROM, Stranger};
 pub use budget::RetryBudget;
 use budget::Tokens;
 pub use call::Call;
@@ -63,7 +63,7 @@ pub use history::CONTROL_NODES;
 pub use http_client::Http;
 
 /// Maximum size of a response, in bytes after decompression. A map of a million shards takes about 90 MB.
-const MAX_ANSWER_BYTES: u64 = 256 << 20;
+const MAX_RESPONSE_BYTES: u64 = 256 << 20;
 
 /// The control nodes of a [`ControlClient`], and its timeouts and retries.
 #[derive(Clone, Debug)]
@@ -90,16 +90,16 @@ impl ControlOptions {
 #[derive(thiserror::Error)]
 pub enum ControlError {
     /// No control node was configured.
-    #[error("no address of a control node is known")]
+    #[error("no control node address is configured")]
     NoCoordinators,
     /// The HTTP client could not be set up.
-    #[error("the HTTP client could not be set up")]
+    #[error("failed to set up the HTTP client")]
     Setup(#[source] reqwest::Error),
     /// A control node rejected the request. A retry would be rejected too.
     #[error("refused with {} {}: {}", .0.status, .0.code, .0.detail)]
     Refused(Box<Problem>),
     /// A response could not be parsed.
-    #[error("{url} sent an answer that could not be read: {why}")]
+    #[error("cannot parse the response from {url}: {why}")]
     Malformed {
         /// The control node that sent it.
         url: String,
@@ -107,7 +107,7 @@ pub enum ControlError {
         why: String,
     },
     /// No control node responded in time. The request may have taken effect.
-    #[error("no control node answered within {waited_ms} ms; the last attempt: {last}")]
+    #[error("no control node answered within {waited_ms} ms; last attempt: {last}")]
     Unavailable {
         /// How long the client tried, in milliseconds.
         waited_ms: u64,
@@ -115,9 +115,7 @@ pub enum ControlError {
         last: String,
     },
     /// The retry budget is exhausted. The request may have taken effect.
-    #[error(
-        "not tried again after {tries} attempts, as the budget for repeating is used up; the last attempt: {last}"
-    )]
+    #[error("the retry budget is exhausted (attempts made: {tries}); last attempt: {last}")]
     RetriesExhausted {
         /// Attempts made.
         tries: u32,
@@ -171,7 +169,7 @@ struct Inner {
     http: Arc<dyn Exchange>,
     options: ControlOptions,
     endpoints: Endpoints,
-    allegiance: Allegiance,
+    binding: ClusterBinding,
     retries: Tokens,
 }
 
@@ -211,8 +209,8 @@ impl ControlClient {
         let endpoints = Endpoints::new(&options.coordinators).ok_or(ControlError::NoCoordinators)?;
         let endpoints = if http.is_tls() { endpoints.over_tls() } else { endpoints };
         let retries = Tokens::new(options.retries);
-        let allegiance = Allegiance::default();
-        Ok(Self { inner: Arc::new(Inner { http, options, endpoints, allegiance, retries }) })
+        let binding = ClusterBinding::default();
+        Ok(Self { inner: Arc::new(Inner { http, options, endpoints, binding, retries }) })
     }
 
     /// Returns the base URL of the control node at this index, modulo the number of known nodes.
@@ -232,7 +230,7 @@ impl ControlClient {
 
     /// Makes the next calls start with the control node at this index, instead of a random one.
     pub fn prefer(&self, coordinator: usize) {
-        self.inner.endpoints.note_answer(coordinator % self.coordinators());
+        self.inner.endpoints.note_response(coordinator % self.coordinators());
     }
 
     /// Sets the base URLs of control nodes from an unauthenticated source, such as gossip, replacing the previous list. They are
@@ -248,29 +246,29 @@ impl ControlClient {
 
     /// Returns the cluster that this client is [bound](ControlClient::bind) to, or else the cluster of the first response.
     pub fn cluster_id(&self) -> Option<Arc<str>> {
-        self.inner.allegiance.cluster()
+        self.inner.binding.cluster()
     }
 
     /// Binds the client to a cluster, so that it accepts responses only from that cluster. Returns false if the client is already
     /// bound to another cluster.
     pub fn bind(&self, cluster_id: &str) -> bool {
-        self.inner.allegiance.bind(cluster_id)
+        self.inner.binding.bind(cluster_id)
     }
 
     /// Binds the client to the cluster of a data node's copies, even if earlier requests have bound it to another one.
     #[doc(hidden)]
     pub fn rebind(&self, cluster_id: &str) {
-        self.inner.allegiance.rebind(cluster_id);
+        self.inner.binding.rebind(cluster_id);
     }
 
     /// Adds the data node's id to all further requests, so that a control node that rejects them can report the sender.
     pub fn introduce(&self, node: &NodeId) {
-        self.inner.allegiance.introduce(node);
+        self.inner.binding.set_node_id(node);
     }
 
     /// Returns the last foreign control node that responded, unless a node of the client's own cluster has responded since.
     pub fn stranger(&self) -> Option<Stranger> {
-        self.inner.allegiance.stranger()
+        self.inner.binding.foreign_node()
     }
 
     /// Sends `call`, retrying until a control node returns a final response, and parses that response as JSON.
@@ -300,18 +298,20 @@ impl ControlClient {
             let (mut retry_after_ms, mut responsive) = (0_u64, None);
             let mut round = inner.endpoints.round(call);
             while let Some(by) = round.next().filter(|_| Instant::now() < deadline) {
-                if !call.urgent && !if tries == 0 { inner.retries.first() } else { inner.retries.again() } {
+                if !call.urgent
+                    && !if tries == 0 { inner.retries.record_call() } else { inner.retries.try_retry() }
+                {
                     return Err(ControlError::RetriesExhausted { tries, last });
                 }
                 tries += 1;
                 let until = deadline.min(Instant::now() + Duration::from_millis(attempt_ms));
                 match self.attempt(call, by, until).await {
                     Attempt::Answer(raw) => {
-                        inner.endpoints.note_answer(by);
+                        inner.endpoints.note_response(by);
                         return Ok((raw, by));
                     }
                     Attempt::Refused(problem) => return Err(ControlError::Refused(problem)),
-                    Attempt::Elsewhere { why, retry_after_ms: wait, leader_url } => {
+                    Attempt::Retryable { why, retry_after_ms: wait, leader_url } => {
                         last = format!("{}: {why}", self.url_of(by));
                         tracing::debug!(last, path = call.path, "trying the next control node");
                         retry_after_ms = retry_after_ms.max(wait);
@@ -321,7 +321,7 @@ impl ControlClient {
                         }
                         responsive = responsive.or(Some(by));
                     }
-                    Attempt::Silent { why } => {
+                    Attempt::NoResponse { why } => {
                         // An attempt that the deadline cut short must not hide why the one before it failed.
                         let is_cut_short = tries > 1 && Instant::now() >= deadline;
                         let failure = format!("{}: {why}", self.url_of(by));
@@ -355,12 +355,12 @@ impl ControlClient {
         match tokio::time::timeout_at(until, exchange).await {
             Ok(Ok(attempt)) => attempt,
             Ok(Err(error)) => {
-                self.inner.allegiance.drop_proof(&url);
-                Attempt::Silent { why: error.to_string() }
+                self.inner.binding.drop_proof(&url);
+                Attempt::NoResponse { why: error.to_string() }
             }
             Err(_) => {
-                self.inner.allegiance.drop_proof_of_older_build(&url);
-                Attempt::Silent { why: "no answer in time".to_owned() }
+                self.inner.binding.drop_proof_of_older_build(&url);
+                Attempt::NoResponse { why: "timed out waiting for a response".to_owned() }
             }
         }
     }
@@ -369,20 +369,20 @@ impl ControlClient {
     /// verified.
     async fn verify_cluster(&self, url: &str) -> Result<(), ExchangeError> {
         // Every version that supports TLS rejects requests for another cluster on its own.
-        if self.inner.http.is_tls() || !self.inner.allegiance.is_unverified(url) {
+        if self.inner.http.is_tls() || !self.inner.binding.is_unverified(url) {
             return Ok(());
         }
-        let question = Call::get("/v1/cluster").query("consistency", "stale");
-        match self.exchange(&question, url).await? {
+        let request = Call::get("/v1/cluster").query("consistency", "stale");
+        match self.exchange(&request, url).await? {
             Attempt::Answer(raw) => {
                 let view: ClusterName =
                     serde_json::from_slice(&raw.body).map_err(|error| ExchangeError(error.to_string()))?;
-                let checked = self.inner.allegiance.check_cluster_id(url, &view.cluster_id);
-                checked.map_err(|stranger| ExchangeError(stranger.to_string()))
+                let checked = self.inner.binding.check_cluster_id(url, &view.cluster_id);
+                checked.map_err(|foreign| ExchangeError(foreign.to_string()))
             }
-            Attempt::Elsewhere { why, .. } | Attempt::Silent { why } => Err(ExchangeError(why)),
+            Attempt::Retryable { why, .. } | Attempt::NoResponse { why } => Err(ExchangeError(why)),
             // The client lacks permission, but the error response still named the cluster.
-            Attempt::Refused(_) if !self.inner.allegiance.is_unverified(url) => Ok(()),
+            Attempt::Refused(_) if !self.inner.binding.is_unverified(url) => Ok(()),
             Attempt::Refused(problem) => Err(ExchangeError(problem.detail)),
         }
     }
@@ -408,7 +408,7 @@ impl ControlClient {
         request = request.header(header::ACCEPT, "application/json");
         let (parts, body) =
             self.open(url, request, call.body.clone().unwrap_or_default()).await?.into_parts();
-        let body = read_body(body, MAX_ANSWER_BYTES).await?;
+        let body = read_body(body, MAX_RESPONSE_BYTES).await?;
         if parts.status.is_success() || parts.status == StatusCode::NOT_MODIFIED {
             return Ok(Attempt::Answer(Raw::new(&parts, body)));
         }
@@ -424,17 +424,17 @@ impl ControlClient {
     ) -> Result<http::Response<Body>, ExchangeError> {
         let request = self
             .inner
-            .allegiance
+            .binding
             .add_headers(request)
             .body(body)
             .map_err(|error| ExchangeError(error.to_string()))?;
-        let answer = self.inner.http.exchange(request).await?;
-        let checked = self.inner.allegiance.check(url, answer.status(), answer.headers());
-        checked.map_err(|stranger| ExchangeError(stranger.to_string()))?;
-        if let Some(members) = answer.headers().get(CONTROL_NODES) {
+        let response = self.inner.http.exchange(request).await?;
+        let checked = self.inner.binding.check(url, response.status(), response.headers());
+        checked.map_err(|foreign| ExchangeError(foreign.to_string()))?;
+        if let Some(members) = response.headers().get(CONTROL_NODES) {
             self.inner.endpoints.note_header(members);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Opens a stream to the control node that [`Call::at`] selects, or else to the preferred one. Does not retry, since the
@@ -454,18 +454,18 @@ impl ControlClient {
             self.open(&base, request, bytes::Bytes::new()).await
         };
         let (parts, body) = match tokio::time::timeout(wait, opening).await {
-            Err(_) => return Err(unavailable(format!("{url}: no answer in time"))),
+            Err(_) => return Err(unavailable(format!("{url}: timed out waiting for a response"))),
             Ok(Err(error)) => return Err(unavailable(format!("{url}: {error}"))),
-            Ok(Ok(answer)) => answer.into_parts(),
+            Ok(Ok(response)) => response.into_parts(),
         };
         if parts.status.is_success() {
             return Ok(Answered { body, by });
         }
-        let reading = tokio::time::timeout(wait, read_body(body, MAX_ANSWER_BYTES));
+        let reading = tokio::time::timeout(wait, read_body(body, MAX_RESPONSE_BYTES));
         let body = reading.await.ok().and_then(Result::ok).unwrap_or_default();
         match classify(parts.status, &parts.headers, &body) {
             Attempt::Refused(problem) => Err(ControlError::Refused(problem)),
-            Attempt::Elsewhere { why, .. } | Attempt::Silent { why } => {
+            Attempt::Retryable { why, .. } | Attempt::NoResponse { why } => {
                 Err(unavailable(format!("{url}: {why}")))
             }
             Attempt::Answer(..) => Err(unavailable(format!("{url}: {}", parts.status))),

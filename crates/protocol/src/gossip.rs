@@ -12,7 +12,7 @@
 //! the wall clock. The old generation counts as alive until the failure detector notices its silence, which takes a few seconds.
 
 mod datagram;
-mod finding;
+mod discovery;
 mod reach;
 mod running;
 mod sighting;
@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::control::Backoff;
 
-pub use finding::find_control_nodes;
+pub use discovery::find_control_nodes;
 pub use reach::Reach;
 pub use sighting::{ControlSeen, DataSeen, Me, Sighting, host_port_of};
 
@@ -171,11 +171,11 @@ async fn run(
         publish.send_replace(Arc::default());
         let wait = match ended {
             Ok(why) => {
-                tracing::info!(?why, "gossip begins anew");
+                tracing::info!(?why, "restarting gossip with a new generation");
                 Duration::ZERO
             }
             Err(error) => {
-                tracing::warn!(error = format!("{error:#}"), "gossip does not run; it is tried again");
+                tracing::warn!(error = format!("{error:#}"), "gossip failed; retrying");
                 Duration::from_millis(backoff.next_ms())
             }
         };

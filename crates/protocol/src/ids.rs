@@ -22,7 +22,7 @@ pub struct NodeId(Arc<str>);
 
 /// The error for a string that is not a valid [`NodeId`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a node id has 1 to 64 characters of A-Z a-z 0-9 . _ - and {0:?} is none")]
+#[error("{0:?} is not a valid node id: use 1 to 64 characters of A-Z a-z 0-9 . _ -")]
 pub struct InvalidNodeId(String);
 
 impl NodeId {
@@ -135,7 +135,7 @@ pub fn check_host_port(text: &str) -> Result<(), String> {
         return Err(format!("{text} is {kind}: {remedy}"));
     }
     if port == 0 {
-        return Err(format!("{text} has port 0, which stands for any free one: {remedy}"));
+        return Err(format!("{text} has port 0, which means any free port: {remedy}"));
     }
     Ok(())
 }
@@ -143,7 +143,7 @@ pub fn check_host_port(text: &str) -> Result<(), String> {
 /// Describes `ip` if it does not identify a single machine.
 fn kind_without_machine(ip: IpAddr) -> Option<&'static str> {
     match ip.to_canonical() {
-        ip if ip.is_unspecified() => Some("where to listen on every address of a machine"),
+        ip if ip.is_unspecified() => Some("a wildcard that means every address of a machine"),
         ip if ip.is_multicast() => Some("a multicast address"),
         IpAddr::V4(Ipv4Addr::BROADCAST) => Some("the broadcast address"),
         _ => None,
@@ -226,7 +226,8 @@ impl Thousandths {
     /// # Errors
     /// A message if the number is negative, has more than three decimal places, or is 10^12 or more.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let refuse = || format!("{text} is not a decimal from 0 to below 10^12 with at most three places");
+        let refuse =
+            || format!("{text} is not a decimal from 0 to below 10^12 with at most three decimal places");
         let value: f64 = text.parse().map_err(|_| refuse())?;
         if !(0.0..1e12).contains(&value) {
             return Err(refuse());
@@ -282,7 +283,7 @@ mod tests {
         {
             assert!(check_host_port(bad).unwrap_err().ends_with("is not HOST:PORT"), "{bad}");
         }
-        for (nobody, named) in [
+        for (unreachable, named) in [
             ("0.0.0.0:7101", "every address"),
             ("[::]:7101", "every address"),
             ("[::ffff:0.0.0.0]:7101", "every address"),
@@ -291,8 +292,8 @@ mod tests {
             ("255.255.255.255:7101", "broadcast"),
             ("10.0.0.1:0", "port 0"),
         ] {
-            let refused = check_host_port(nobody).unwrap_err();
-            assert!(refused.starts_with(nobody) && refused.contains(named), "{refused}");
+            let refused = check_host_port(unreachable).unwrap_err();
+            assert!(refused.starts_with(unreachable) && refused.contains(named), "{refused}");
             assert!(refused.ends_with("give the address and port at which others reach it"), "{refused}");
         }
     }

@@ -10,7 +10,7 @@
 
 mod compact;
 mod freshness;
-mod places;
+mod node_table;
 mod routed;
 mod row;
 #[cfg(test)]
@@ -26,7 +26,7 @@ use crate::ids::{Revision, ShardId};
 use crate::wire::{ShardMap, WatchEvent};
 
 pub use compact::{CompactMap, MapVersion};
-use freshness::Noted;
+use freshness::FreshnessState;
 pub use freshness::{Freshness, Way};
 pub use routed::{MapGuard, Routed};
 pub use view::{NodeView, ShardView};
@@ -40,20 +40,20 @@ pub struct MapCache {
 #[derive(Debug)]
 struct Inner {
     /// [`CompactMap::empty`] until the first map is installed.
-    held: ArcSwap<CompactMap>,
+    cached: ArcSwap<CompactMap>,
     version: watch::Sender<Option<MapVersion>>,
     /// Serializes updates. Readers never take it.
-    changing: Mutex<()>,
-    noted: Mutex<Noted>,
+    update_lock: Mutex<()>,
+    freshness_state: Mutex<FreshnessState>,
 }
 
 impl Default for MapCache {
     fn default() -> Self {
         let inner = Inner {
-            held: ArcSwap::from_pointee(CompactMap::empty()),
+            cached: ArcSwap::from_pointee(CompactMap::empty()),
             version: watch::channel(None).0,
-            changing: Mutex::default(),
-            noted: Mutex::default(),
+            update_lock: Mutex::default(),
+            freshness_state: Mutex::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -67,15 +67,15 @@ impl MapCache {
 
     /// Returns the current map, if one has been loaded. The caller may hold on to it.
     pub fn get(&self) -> Option<Arc<CompactMap>> {
-        let map = self.inner.held.load_full();
-        map.is_read().then_some(map)
+        let map = self.inner.cached.load_full();
+        map.is_loaded().then_some(map)
     }
 
     /// Borrows the current map for a short lookup, if one has been loaded. Cheaper than [`MapCache::get`].
     #[inline]
     pub fn load(&self) -> Option<MapGuard> {
-        let map = self.inner.held.load();
-        map.is_read().then_some(MapGuard(map))
+        let map = self.inner.cached.load();
+        map.is_loaded().then_some(MapGuard(map))
     }
 
     /// Returns the version of the cached map.
@@ -91,7 +91,7 @@ impl MapCache {
     /// Installs `map` if it is newer than the cached one. Returns whether it did.
     pub fn install(&self, map: ShardMap) -> bool {
         let version = MapVersion { generation: map.generation, revision: map.revision };
-        if self.version().is_some_and(|held| held >= version) {
+        if self.version().is_some_and(|cached| cached >= version) {
             return false;
         }
         self.install_compact(CompactMap::from_wire(map))
@@ -99,8 +99,8 @@ impl MapCache {
 
     /// Like [`MapCache::install`], for a map that is already in compact form.
     pub fn install_compact(&self, map: CompactMap) -> bool {
-        let _changing = self.changing();
-        let newer = self.version().is_none_or(|held| held < map.version());
+        let _guard = self.update_lock();
+        let newer = self.version().is_none_or(|cached| cached < map.version());
         if newer {
             self.publish(map);
         }
@@ -115,10 +115,10 @@ impl MapCache {
     /// Applies `events` in order and advances the map to `revision`. They must be all changes up to that revision. Readers see
     /// only the final result. Returns false if there is no cached map, or if it already has that revision.
     pub fn apply_all(&self, events: &[WatchEvent], revision: Revision) -> bool {
-        let _changing = self.changing();
-        let Some(held) = self.get().filter(|held| held.revision < revision) else { return false };
-        let mut map = CompactMap::clone(&held);
-        drop(held);
+        let _guard = self.update_lock();
+        let Some(cached) = self.get().filter(|cached| cached.revision < revision) else { return false };
+        let mut map = CompactMap::clone(&cached);
+        drop(cached);
         for event in events {
             if event.revision > map.revision {
                 map.apply(event);
@@ -142,32 +142,33 @@ impl MapCache {
 
     /// Returns how stale the map may be, and why.
     pub fn freshness(&self) -> Freshness {
-        self.noted().freshness(self.version())
+        self.freshness_state().freshness(self.version())
     }
 
     /// Records that a control node has just confirmed that the cached map is current.
     pub(crate) fn note_current(&self, way: Way) {
-        *self.noted() = Noted { current: Some((tokio::time::Instant::now(), way)), last_error: None };
+        *self.freshness_state() =
+            FreshnessState { current: Some((tokio::time::Instant::now(), way)), last_error: None };
     }
 
     /// Records why the map could not be confirmed.
     pub(crate) fn note_error(&self, error: String) {
-        self.noted().last_error = Some(error);
+        self.freshness_state().last_error = Some(error);
     }
 
     fn publish(&self, map: CompactMap) {
         let version = map.version();
-        self.inner.held.store(Arc::new(map));
+        self.inner.cached.store(Arc::new(map));
         // Notify after storing the map, so that woken tasks see it.
         self.inner.version.send_replace(Some(version));
     }
 
-    fn changing(&self) -> MutexGuard<'_, ()> {
-        self.inner.changing.lock().unwrap_or_else(PoisonError::into_inner)
+    fn update_lock(&self) -> MutexGuard<'_, ()> {
+        self.inner.update_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn noted(&self) -> MutexGuard<'_, Noted> {
-        self.inner.noted.lock().unwrap_or_else(PoisonError::into_inner)
+    fn freshness_state(&self) -> MutexGuard<'_, FreshnessState> {
+        self.inner.freshness_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

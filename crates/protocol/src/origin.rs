@@ -28,8 +28,9 @@ impl AllowedOrigins {
     pub fn parse(text: &str) -> Result<Self, String> {
         let origins = text.split(',').map(str::trim).filter(|origin| !origin.is_empty());
         let parse = |origin: &str| {
-            let refuse =
-                || format!("{origin:?} is no origin such as https://ui.example.com or http://10.0.0.9:8080");
+            let refuse = || {
+                format!("{origin:?} is not an origin such as https://ui.example.com or http://10.0.0.9:8080")
+            };
             normal(origin.strip_suffix('/').unwrap_or(origin)).ok_or_else(refuse)
         };
         origins.map(parse).collect::<Result<_, _>>().map(Self)
@@ -42,14 +43,14 @@ impl AllowedOrigins {
 
 /// The error for a state-changing request from a page of another origin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a web page {}asked for this, and only pages of this cluster may change anything", of(.origin.as_deref()))]
+#[error("rejected a request from a web page {}: only pages of this cluster may make changes", of(.origin.as_deref()))]
 pub struct ForeignPage {
     /// The page's origin, or `None` if the browser did not send one, as for sandboxed pages.
     pub origin: Option<String>,
 }
 
 fn of(origin: Option<&str>) -> String {
-    origin.map_or_else(|| "of an unknown origin ".to_owned(), |origin| format!("of {origin} "))
+    origin.map_or_else(|| "of unknown origin".to_owned(), |origin| format!("at {origin}"))
 }
 
 /// Rejects a state-changing request from a page of another origin. `is_own_host` returns whether the cluster publishes the given
@@ -86,9 +87,10 @@ pub fn check(
 
 fn is_own(host: &str, headers: &HeaderMap, is_own_host: impl FnOnce(&str) -> bool) -> bool {
     let Ok(ip) = host.parse::<IpAddr>() else { return host == "localhost" || is_own_host(host) };
-    let asked = headers.get(header::HOST).and_then(|asked| asked.to_str().ok()?.parse::<Authority>().ok());
-    let is_asked = || asked.is_some_and(|asked| bare(asked.host()).parse() == Ok(ip));
-    ip.to_canonical().is_loopback() || is_asked() || is_own_host(host)
+    let requested =
+        headers.get(header::HOST).and_then(|requested| requested.to_str().ok()?.parse::<Authority>().ok());
+    let is_requested = || requested.is_some_and(|requested| bare(requested.host()).parse() == Ok(ip));
+    ip.to_canonical().is_loopback() || is_requested() || is_own_host(host)
 }
 
 /// Returns the host of a URL or origin, in lower case and without port or brackets.
@@ -145,8 +147,8 @@ mod tests {
         assert!(!passes(&[("origin", "http://n1.db"), ("sec-fetch-site", "cross-site")]));
         assert!(!passes(&[("origin", "http://n1.db.elsewhere.example")]));
         assert!(!passes(&[("origin", "http://n1.db@elsewhere.example")]));
-        for nobody in ["null", "", "n1.db", "file://"] {
-            assert!(!passes(&[("origin", nobody)]), "{nobody:?}");
+        for invalid in ["null", "", "n1.db", "file://"] {
+            assert!(!passes(&[("origin", invalid)]), "{invalid:?}");
         }
         assert!(!passes(&[("origin", "http://n1.db"), elsewhere]));
     }
@@ -181,7 +183,7 @@ mod tests {
         }
         for method in [Method::POST, Method::PUT, Method::PATCH, Method::DELETE] {
             let refused = check(method).unwrap_err().to_string();
-            assert!(refused.contains("a web page of http://elsewhere.example asked"), "{refused}");
+            assert!(refused.contains("a web page at http://elsewhere.example:"), "{refused}");
         }
     }
 

@@ -144,7 +144,7 @@ impl Follower {
     }
 
     fn fail(&mut self, error: String) {
-        tracing::debug!(error, way = ?self.way, "following the map begins again");
+        tracing::debug!(error, way = ?self.way, "shard map watch failed; retrying");
         self.cache.note_error(error);
         self.turn = self.turn.wrapping_add(1);
     }
@@ -177,12 +177,12 @@ impl Follower {
         };
         self.failures += 1;
         if self.failures >= self.options.stream_failures {
-            self.give_up_streams(found);
+            self.fall_back_to_polling(found);
         }
         Ok(Next::AfterPause)
     }
 
-    fn give_up_streams(&mut self, found: Found) {
+    fn fall_back_to_polling(&mut self, found: Found) {
         self.way = match found {
             Found::Changes => Way::LongPoll,
             Found::Map => Way::Poll,
@@ -193,7 +193,7 @@ impl Follower {
         // Add jitter, so that clients that lost their streams together don't reconnect together.
         let jittered = chance::in_range(wait_ms.div_ceil(2)..=wait_ms);
         self.retry_streams = Some((Instant::now() + Duration::from_millis(jittered), wait_ms));
-        tracing::info!(way = ?self.way, "event streams of the map do not work here");
+        tracing::info!(way = ?self.way, "shard map event streams keep failing; falling back to polling");
     }
 
     fn return_to_streams(&mut self) {
@@ -212,8 +212,9 @@ impl Follower {
             Found::Map => self.way = Way::Poll,
         }
         // Back off if the control node responded immediately without a change, to avoid a busy loop.
-        let in_vain = self.cache.version() == before && begun.elapsed() < Duration::from_millis(100);
-        Ok(if in_vain { Next::AfterPause } else { Next::Now })
+        let is_immediate_and_empty =
+            self.cache.version() == before && begun.elapsed() < Duration::from_millis(100);
+        Ok(if is_immediate_and_empty { Next::AfterPause } else { Next::Now })
     }
 
     async fn poll(&mut self) -> Result<Next, ControlError> {

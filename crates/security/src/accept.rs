@@ -67,7 +67,7 @@ pub async fn accept(stream: TcpStream, credentials: &Credentials) -> io::Result<
         // Other errors come from probes and from clients that disconnected.
         if error.kind() == io::ErrorKind::InvalidData {
             let why = format!(
-                "{error}: the client needs TLS 1.3, a right clock, and this cluster's present access file"
+                "{error}: the client needs TLS 1.3, a correct clock, and this cluster's current access file"
             );
             credentials.audit().record(address.to_string(), "a TLS handshake", why, "failed");
         }
@@ -79,14 +79,14 @@ fn server_config(credentials: &Credentials, name: Option<&str>) -> Result<Arc<Se
     let is_named = |kind| name == Some(&state.roots.trust.server_name(kind));
     let builder = ServerConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])?;
-    let (builder, shown) = match is_named(NodeKind::Control) || is_named(NodeKind::Data) {
+    let (builder, presented) = match is_named(NodeKind::Control) || is_named(NodeKind::Data) {
         true => (builder.with_client_cert_verifier(Arc::new(KeyHolder)), state.node.as_ref()),
         // Request no client certificate here, or a browser would prompt its user for one.
         false => (builder.with_no_client_auth(), state.own.as_ref().or(state.node.as_ref())),
     };
-    let (shown, _) =
-        shown.ok_or_else(|| rustls::Error::General("this node has no certificate".to_owned()))?;
-    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(shown.clone())));
+    let (presented, _) =
+        presented.ok_or_else(|| rustls::Error::General("this node has no certificate".to_owned()))?;
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(presented.clone())));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // Without session resumption, every connection proves possession of its key. Connections are long-lived, so handshakes are
     // rare.

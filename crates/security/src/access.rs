@@ -53,8 +53,9 @@ impl Access {
     pub fn read(path: impl AsRef<Path>) -> Result<Self, SecurityError> {
         let mut access = Self::read_file(path.as_ref())?;
         if let Some(text) = std::env::var_os(TOKEN_VARIABLE).filter(|text| !text.is_empty()) {
-            let no_token =
-                || SecurityError::new(format!("{TOKEN_VARIABLE}: is no token: correct it, or unset it"));
+            let no_token = || {
+                SecurityError::new(format!("{TOKEN_VARIABLE} is not a valid token: correct it, or unset it"))
+            };
             access.token = Some(text.to_str().and_then(Token::parse).ok_or_else(no_token)?);
             access.source = access.source.take().map(|source| Source {
                 digest: access.digest(),
@@ -72,12 +73,12 @@ impl Access {
     pub fn read_file(path: &Path) -> Result<Self, SecurityError> {
         if path.to_str().is_some_and(|text| text.starts_with(PREFIX)) && !path.exists() {
             return Err(SecurityError::new(format!(
-                "a token is given in place of an access file: put it into {TOKEN_VARIABLE}"
+                "expected the path of an access file, but got a token: pass the token in {TOKEN_VARIABLE}"
             )));
         }
         let text = files::read(path)?;
         let access = Self::parse(&text).map_err(|why| {
-            let remedy = "copy the access file again, or make one with `ruvector-cluster tokens create`";
+            let remedy = "copy the access file again, or create one with `ruvector-cluster tokens create`";
             SecurityError::of_file(path, format!("{why}: {remedy}"))
         })?;
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
@@ -86,9 +87,11 @@ impl Access {
 
     /// Parses field by field, because serde's errors would quote the values.
     fn parse(text: &str) -> Result<Self, String> {
-        let file: Value = serde_json::from_str(text).map_err(|error| format!("is no JSON ({error})"))?;
-        let field =
-            |name: &str| file[name].as_str().map(str::to_owned).ok_or(format!("has no text in `{name}`"));
+        let file: Value =
+            serde_json::from_str(text).map_err(|error| format!("is not valid JSON ({error})"))?;
+        let field = |name: &str| {
+            file[name].as_str().map(str::to_owned).ok_or(format!("has no string field `{name}`"))
+        };
         let urls = serde_json::from_value::<Vec<String>>(file["urls"].clone()).unwrap_or_default();
         if urls.is_empty() {
             return Err("has no list of control nodes in `urls`".to_owned());
@@ -96,11 +99,11 @@ impl Access {
         let trust = Trust::try_from(field("trust")?).map_err(|why| format!("`trust` {why}"))?;
         let token = match file["token"] {
             Value::Null => None,
-            _ => Some(Token::parse(&field("token")?).ok_or("`token` is no token")?),
+            _ => Some(Token::parse(&field("token")?).ok_or("`token` is not a valid token")?),
         };
         let access = Self::new(&urls, field("ca_pem")?, trust, token);
         Certificate::all_of(&access.ca_pem).map_err(|why| format!("`ca_pem` {why}"))?;
-        access.generation().ok_or(format!("`ca_pem` holds no CA of trust {}", access.trust))?;
+        access.generation().ok_or(format!("`ca_pem` contains no CA for trust id {}", access.trust))?;
         Ok(access)
     }
 

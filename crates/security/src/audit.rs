@@ -24,9 +24,9 @@ const MAX_ENTRIES: usize = 256;
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Refused {
-    /// Its name, if it is known, and its address.
+    /// The caller's name, if known, and address.
     pub who: String,
-    /// Its last request.
+    /// The caller's last denied request.
     pub request: String,
     /// The violated rule and the remedy.
     pub why: String,
@@ -63,7 +63,7 @@ impl Audit {
         if !entries.contains_key(&key) {
             entries.retain(|_, entry| seen - entry.seen < WINDOW);
             if entries.len() >= MAX_ENTRIES {
-                key = ("further callers".to_owned(), "any".to_owned());
+                key = ("other callers".to_owned(), "any".to_owned());
             }
         }
         let entry = entries.entry(key.clone()).or_insert(Entry {

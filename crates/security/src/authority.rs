@@ -217,7 +217,7 @@ impl Authority {
         now_ms: u64,
     ) -> Result<Issued, SecurityError> {
         let key = SubjectPublicKeyInfo::from_pem(public_pem)
-            .map_err(|_| SecurityError::new("is no public key in PEM"))?;
+            .map_err(|_| SecurityError::new("is not a PEM public key"))?;
         let mut params = params(format!("{kind} node {name}"))?;
         // Backdate by a day to tolerate clock skew.
         params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(now_ms) - DAY;
@@ -281,6 +281,7 @@ pub(crate) fn ca_params(
 }
 
 fn parsed(signed: Result<rcgen::Certificate, rcgen::Error>) -> Result<Certificate, SecurityError> {
-    let signed = signed.map_err(|error| SecurityError::new(format!("can't be signed: {error}")))?;
-    Certificate::parse(signed.der()).ok_or_else(|| SecurityError::new("gives no readable certificate"))
+    let signed =
+        signed.map_err(|error| SecurityError::new(format!("cannot sign the certificate: {error}")))?;
+    Certificate::parse(signed.der()).ok_or_else(|| SecurityError::new("cannot parse the signed certificate"))
 }

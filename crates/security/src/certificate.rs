@@ -48,15 +48,15 @@ impl Validity {
     pub(crate) fn check(self, now_ms: u64) -> Result<(), String> {
         let (rule, at_ms, remedy) = match now_ms {
             _ if now_ms < self.from_ms => {
-                ("is not valid before", self.from_ms, "set the clock that is wrong")
+                ("is not valid before", self.from_ms, "set the clock of the machine whose time is wrong")
             }
             _ if now_ms > self.until_ms => {
-                ("expired at", self.until_ms, "set the clock, or have the certificate renewed")
+                ("expired at", self.until_ms, "set the clock if it is wrong, or renew the certificate")
             }
             _ => return Ok(()),
         };
         Err(format!(
-            "{rule} {}, and the clock of the side that checks it says {}: {remedy}",
+            "{rule} {}, and the verifying machine's clock says {}: {remedy}",
             time_text(at_ms),
             time_text(now_ms)
         ))
@@ -106,10 +106,10 @@ impl Certificate {
     pub(crate) fn all_of(pem: &str) -> Result<Vec<Self>, &'static str> {
         let all = CertificateDer::pem_slice_iter(pem.as_bytes()).map(|der| Self::parse(&der.ok()?));
         match all.collect::<Option<Vec<Self>>>() {
-            None => Err("holds a truncated or damaged certificate"),
+            None => Err("contains a truncated or damaged certificate"),
             Some(all) if !all.is_empty() => Ok(all),
-            Some(_) if pem.contains("PRIVATE KEY") => Err("holds a key in place of a certificate"),
-            Some(_) => Err("holds no certificate in PEM"),
+            Some(_) if pem.contains("PRIVATE KEY") => Err("contains a key instead of a certificate"),
+            Some(_) => Err("contains no PEM certificate"),
         }
     }
 
@@ -144,11 +144,11 @@ pub(crate) fn ca_name(trust: &Trust, generation: impl fmt::Display) -> String {
 /// Parses all private keys in a PEM text. Fails if there are none.
 pub(crate) fn keys_of(pem: &str) -> Result<Vec<PrivateKeyDer<'static>>, &'static str> {
     match PrivateKeyDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
-        _ if pem.contains("ENCRYPTED") => Err("holds an encrypted key (`openssl pkey` decrypts it)"),
-        Err(_) => Err("holds a truncated or damaged key"),
+        _ if pem.contains("ENCRYPTED") => Err("contains an encrypted key (`openssl pkey` decrypts it)"),
+        Err(_) => Err("contains a truncated or damaged key"),
         Ok(all) if !all.is_empty() => Ok(all),
-        Ok(_) if pem.contains("CERTIFICATE") => Err("holds a certificate in place of a key"),
-        Ok(_) => Err("holds no private key in PEM"),
+        Ok(_) if pem.contains("CERTIFICATE") => Err("contains a certificate instead of a key"),
+        Ok(_) => Err("contains no PEM private key"),
     }
 }
 
@@ -158,8 +158,8 @@ pub(crate) fn certified(chain: &[Certificate], key_pem: &str) -> Result<Arc<Cert
     match CertifiedKey::from_der(chain, keys_of(key_pem)?.swap_remove(0), &PROVIDER) {
         Ok(certified) => Ok(Arc::new(certified)),
         Err(rustls::Error::InconsistentKeys(_)) => {
-            Err("is not the key of the first certificate, which has to be the node's and not its CA's")
+            Err("does not match the first certificate, which must be the node's and not its CA's")
         }
-        Err(_) => Err("is no RSA, P-256, P-384 or Ed25519 key for an X.509 v3 certificate"),
+        Err(_) => Err("is not an RSA, P-256, P-384 or Ed25519 key for an X.509 v3 certificate"),
     }
 }

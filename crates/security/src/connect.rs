@@ -41,8 +41,8 @@ type Connecting<T> = BoxFuture<'static, Result<T, BoxError>>;
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// Replaces rustls's error message about `close_notify`.
-const CLOSED: &str = "the node closed the connection; a peer port does so for all but control nodes with a valid certificate and a \
-                      clock within a day, and its log says why";
+const CLOSED: &str = "the node closed the connection; a peer port accepts only control nodes with a valid certificate and less \
+                      than a day of clock skew; see that node's log for the reason";
 
 /// Opens the connections of one pool.
 #[derive(Clone)]
@@ -74,13 +74,15 @@ impl Connector {
         }
         let why = match (of_tls, self.kind) {
             (Some(rustls::Error::General(why)), _) => why.clone(),
-            (_, NodeKind::Control) if is_plain => "speaks no TLS: start it with --security-dir".to_owned(),
-            (_, NodeKind::Data) if is_plain => "speaks no TLS: start it with --access join.json".to_owned(),
+            (_, NodeKind::Control) if is_plain => "does not use TLS: start it with --security-dir".to_owned(),
+            (_, NodeKind::Data) if is_plain => {
+                "does not use TLS: start it with --access join.json".to_owned()
+            }
             (Some(error), _) => format!("the TLS handshake failed: {error}"),
-            (None, _) => return Err(format!("the TLS handshake broke off: {error}").into()),
+            (None, _) => return Err(format!("the TLS handshake was interrupted: {error}").into()),
         };
         let server = uri.authority().map_or("", |authority| authority.as_str());
-        self.credentials.audit().record(server.to_owned(), "a connection to it", why.clone(), "refused");
+        self.credentials.audit().record(server.to_owned(), "an outgoing connection", why.clone(), "refused");
         Err(SecurityError::new(format!("{server}: {why}")).into())
     }
 

@@ -132,8 +132,8 @@ impl Credentials {
     pub fn set_roster(&self, roster: Arc<Roster>) {
         self.0.state.send_modify(|state| {
             let mut keys = state.roster.iter().flat_map(|old| &old.keys);
-            let voids_a_key = keys.any(|(node, key)| roster.keys.get(node) != Some(key));
-            state.version += u64::from(voids_a_key || state.is_enforced() != roster.enforced);
+            let revokes_a_key = keys.any(|(node, key)| roster.keys.get(node) != Some(key));
+            state.version += u64::from(revokes_a_key || state.is_enforced() != roster.enforced);
             state.roster = Some(roster);
         });
     }
@@ -210,7 +210,9 @@ impl Credentials {
                 (state.roots, state.token) = (Arc::new(roots), token.as_ref().map(Token::header));
                 state.version += 1;
             }),
-            Err(error) => tracing::warn!(%error, "the last good access file stays in use"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to reload the access file; using the last valid version")
+            }
         }
     }
 }

@@ -50,13 +50,13 @@ impl SecurityDir {
         if let Some(path) = paths.iter().find(|path| path.symlink_metadata().is_ok()) {
             return Err(SecurityError::of_file(
                 path,
-                "exists, and is not overwritten: choose another directory",
+                "already exists and will not be overwritten: choose another directory",
             ));
         }
         let [control, join, admin] = paths;
         let made = DirBuilder::new().recursive(true).mode(0o700).create(out);
         made.and_then(|()| DirBuilder::new().mode(0o700).create(&control))
-            .map_err(|error| SecurityError::of_file(&control, format!("can't be made: {error}")))?;
+            .map_err(|error| SecurityError::of_file(&control, format!("cannot be created: {error}")))?;
         let (authority, mut tokens) = (Authority::generate(now_ms)?, Vec::new());
         for (path, role, expires_ms) in
             [(admin, Role::Admin, None), (join, Role::Join, Some(now_ms + JOIN_MS))]
@@ -81,13 +81,13 @@ impl SecurityDir {
         if !dir.join(TRUST).exists() && dir.join("control").join(TRUST).exists() {
             return Err(SecurityError::of_file(
                 dir,
-                "is not the security directory: name its folder `control`",
+                "is not the security directory: use its subdirectory `control`",
             ));
         }
         let trust =
             Trust::try_from(files::read(&dir.join(TRUST))?).map_err(|why| damaged(dir, TRUST, why))?;
         let tokens = serde_json::from_str(&files::read(&dir.join(TOKENS))?);
-        let tokens = tokens.map_err(|_| damaged(dir, TOKENS, "is no list of tokens' hashes"))?;
+        let tokens = tokens.map_err(|_| damaged(dir, TOKENS, "is not a list of token hashes"))?;
         Ok(Self { authority: read_authority(dir, trust)?.repaired(now_ms)?, tokens })
     }
 
@@ -126,7 +126,7 @@ fn lock(dir: &Path) -> Option<File> {
 }
 
 fn damaged(dir: &Path, file: &str, why: &str) -> SecurityError {
-    let remedy = "copy the whole security directory again; if no intact copy is left, begin again with `ruvector-cluster security \
+    let remedy = "copy the whole security directory again; if no intact copy is left, start over with `ruvector-cluster security \
                   init` (docs/operating/security.md, \"When something leaks or is lost\")";
     SecurityError::of_file(&dir.join(file), format!("{why}: {remedy}"))
 }
@@ -146,7 +146,7 @@ fn read_authority(dir: &Path, trust: Trust) -> Result<Authority, SecurityError> 
         damaged(
             dir,
             CERTIFICATES,
-            &format!("holds {first}, which is no CA of trust {trust} in the file `{TRUST}`"),
+            &format!("contains {first}, which is not a CA for the trust id {trust} in the file `{TRUST}`"),
         )
     };
     let generation = first.generation(&trust).ok_or_else(foreign)?;

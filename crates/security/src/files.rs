@@ -37,7 +37,7 @@ pub fn read_private(path: &Path) -> Result<String, SecurityError> {
     let mode = fs::metadata(path).map_err(|error| SecurityError::of_file(path, error))?.mode() & 0o777;
     if mode & 0o006 != 0 {
         let why = format!(
-            "holds a private key, and all users have access to it (mode {mode:o}): run `chmod o-rw` on it, and replace the key if \
+            "contains a private key, but all users can access it (mode {mode:o}): run `chmod o-rw` on it, and replace the key if \
              somebody may have read it"
         );
         return Err(SecurityError::of_file(path, why));

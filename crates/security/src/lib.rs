@@ -1,12 +1,12 @@
 //! Certificates, tokens, roles and TLS for the nodes and clients of a cluster (docs/operating/security.md).
 //!
-//! | question | answered by |
+//! | topic | types |
 //! |---|---|
-//! | what is on disk | [`Access`], [`SecurityDir`], [`OwnCertificate`] |
-//! | who signs | [`Authority`] |
-//! | what this process presents and trusts now | [`Credentials`] |
-//! | how a connection begins | [`accept`], [`Https`] |
-//! | who sent a request, and whether it is authorized | [`Peer::proof`], then [`Roster::judge`], which is pure |
+//! | files on disk | [`Access`], [`SecurityDir`], [`OwnCertificate`] |
+//! | certificate authority | [`Authority`] |
+//! | this process's certificates and trusted CAs | [`Credentials`] |
+//! | server and client handshakes | [`accept`], [`Https`] |
+//! | authentication and authorization | [`Peer::proof`], then [`Roster::judge`], which is pure |
 //!
 //! Invariants:
 //! - No `Debug`, `Display` or error reveals a secret.

@@ -23,12 +23,12 @@ impl OwnCertificate {
         let chain = Certificate::all_of(&files::read(&self.certificate)?).map_err(|why| {
             SecurityError::of_file(
                 &self.certificate,
-                format!("{why}: give the whole certificate as --tls-cert"),
+                format!("{why}: pass the complete certificate as --tls-cert"),
             )
         })?;
         let certified = certified(&chain, &files::read_private(&self.key)?).map_err(|why| {
             let certificate = self.certificate.display();
-            SecurityError::of_file(&self.key, format!("{why}: give the key of {certificate} as --tls-key"))
+            SecurityError::of_file(&self.key, format!("{why}: pass the key of {certificate} as --tls-key"))
         })?;
         Ok((certified, chain[0].validity))
     }

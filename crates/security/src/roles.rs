@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Role {
-    /// May have the key of a new data node signed.
+    /// May request a certificate for a new data node.
     Join,
     /// May read from control nodes, and read and search on data nodes.
     Reader,

@@ -39,7 +39,7 @@ impl Proof {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Roster {
-    /// The revision of its last change.
+    /// The revision of the last change to the roster.
     pub revision: u64,
     /// Whether denied requests are refused. Otherwise they are only logged.
     pub enforced: bool,
@@ -61,9 +61,9 @@ pub struct Denied {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
-    Unproved,
+    Unauthenticated,
     NotListed,
-    NotAllowed,
+    Forbidden,
     Undecided,
 }
 
@@ -72,8 +72,8 @@ impl Denied {
     /// [undecided](Self::undecided).
     pub fn status(&self) -> StatusCode {
         match self.cause {
-            Cause::Unproved | Cause::NotListed => StatusCode::UNAUTHORIZED,
-            Cause::NotAllowed => StatusCode::FORBIDDEN,
+            Cause::Unauthenticated | Cause::NotListed => StatusCode::UNAUTHORIZED,
+            Cause::Forbidden => StatusCode::FORBIDDEN,
             Cause::Undecided => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
@@ -82,7 +82,7 @@ impl Denied {
     #[must_use]
     pub fn undecided(self) -> Self {
         let detail =
-            "the token or key is not known here, and the leader can't be asked now; nothing was done"
+            "this node does not know the token or key, and cannot reach the leader to check it; nothing was done"
                 .to_owned();
         if self.may_be_outdated() { Self { cause: Cause::Undecided, detail, ..self } } else { self }
     }
@@ -112,7 +112,7 @@ impl Roster {
             return Ok(Identity::Node(node.to_owned()));
         }
         let with_remedy = |denied: Denied| Denied {
-            detail: format!("{}; this needs {}", denied.detail, need.remedy()),
+            detail: format!("{}; this request requires {}", denied.detail, need.remedy()),
             ..denied
         };
         // A certificate error already includes its own remedy.
@@ -125,9 +125,9 @@ impl Roster {
         }
         let detail = match &identity {
             Identity::Token(name, role) => format!("token {name} has the role {role}"),
-            other => format!("the certificate is that of {other}"),
+            other => format!("the certificate belongs to {other}"),
         };
-        Err(with_remedy(Denied { who: Some(identity), cause: Cause::NotAllowed, detail }))
+        Err(with_remedy(Denied { who: Some(identity), cause: Cause::Forbidden, detail }))
     }
 
     /// Authenticates the caller that presented `proof`.
@@ -135,22 +135,23 @@ impl Roster {
     /// # Errors
     /// [`Denied`] if authentication fails.
     pub fn identify(&self, proof: &Proof, now_ms: u64) -> Result<Identity, Denied> {
-        let unproved =
-            |detail: &str| Err(Denied { who: None, cause: Cause::Unproved, detail: detail.to_owned() });
+        let unauthenticated = |detail: &str| {
+            Err(Denied { who: None, cause: Cause::Unauthenticated, detail: detail.to_owned() })
+        };
         if !proof.is_tls {
-            return unproved("the request came without TLS: use an access file");
+            return unauthenticated("the request came without TLS: use an access file");
         }
         match (&proof.token, &proof.certificate) {
             (Some(hash), _) => self.holder_of(hash, now_ms),
             (None, None) => {
-                unproved("the request has neither a token (`Authorization: Bearer`) nor a certificate")
+                unauthenticated("the request has neither a token (`Authorization: Bearer`) nor a certificate")
             }
-            (None, Some(Err(why))) => unproved(why),
+            (None, Some(Err(why))) => unauthenticated(why),
             (None, Some(Ok(who @ Identity::Node(name))))
                 if proof.key.is_none_or(|key| self.keys.get(name) != Some(&key)) =>
             {
                 let detail = format!(
-                    "the certificate of {who} is for a key that is not recorded, as after the node was removed or rekeyed"
+                    "the certificate of {who} is for a key that is not recorded; the node may have been removed or rekeyed"
                 );
                 Err(Denied { who: Some(who.clone()), cause: Cause::NotListed, detail })
             }
@@ -160,7 +161,7 @@ impl Roster {
 
     fn holder_of(&self, hash: &Digest, now_ms: u64) -> Result<Identity, Denied> {
         let Some(token) = self.tokens.iter().find(|token| token.sha256 == *hash) else {
-            let detail = "the token is not known: it was revoked, or belongs to another cluster".to_owned();
+            let detail = "unknown token: it was revoked, or belongs to another cluster".to_owned();
             return Err(Denied { who: None, cause: Cause::NotListed, detail });
         };
         let who = Identity::Token(token.name.clone(), token.role);
@@ -169,9 +170,9 @@ impl Roster {
             Some(expires_ms) => {
                 let (name, end, now) = (&token.name, time_text(expires_ms), time_text(now_ms));
                 let detail = format!(
-                    "token {name} expired at {end}, and this node's clock says {now}: replace the token, or set the clock"
+                    "token {name} expired at {end}, and this node's clock says {now}: replace the token, or set the clock if it is wrong"
                 );
-                Err(Denied { who: Some(who), cause: Cause::Unproved, detail })
+                Err(Denied { who: Some(who), cause: Cause::Unauthenticated, detail })
             }
         }
     }

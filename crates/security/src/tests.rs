@@ -102,18 +102,19 @@ fn truncated_directory_files_are_rejected() {
 fn swapped_foreign_and_readable_files_are_named() {
     let (_other, other) = init();
     for (from, to, says) in [
-        ("ca.key", "ca.pem", "ca.pem: holds a key in place of a certificate"),
-        ("ca.pem", "ca.key", "ca.key: holds a certificate in place of a key"),
+        ("ca.key", "ca.pem", "ca.pem: contains a key instead of a certificate"),
+        ("ca.pem", "ca.key", "ca.key: contains a certificate instead of a key"),
         ("ca.key", "ca.key", "ca.key: lacks the key of"),
-        ("ca.pem", "ca.pem", "which is no CA of trust"),
+        ("ca.pem", "ca.pem", "which is not a CA for the trust id"),
     ] {
         let (_out, dir) = init();
         fs::copy(other.join(from), dir.join(to)).unwrap();
         assert!(refusal(&dir).contains(says), "{}", refusal(&dir));
     }
-    assert!(refusal(other.parent().unwrap()).contains("name its folder `control`"));
+    assert!(refusal(other.parent().unwrap()).contains("use its subdirectory `control`"));
     fs::set_permissions(other.join("ca.key"), Permissions::from_mode(0o644)).unwrap();
-    assert!(refusal(&other).contains("ca.key: holds a private key") && refusal(&other).contains("chmod"));
+    let why = refusal(&other);
+    assert!(why.contains("ca.key: contains a private key") && why.contains("chmod"), "{why}");
 }
 
 #[test]

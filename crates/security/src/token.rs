@@ -19,7 +19,7 @@ pub(crate) fn random<const N: usize>() -> Result<[u8; N], SecurityError> {
     let mut bytes = [0; N];
     SystemRandom::new()
         .fill(&mut bytes)
-        .map_err(|_| SecurityError::new("the system gives no random bytes"))?;
+        .map_err(|_| SecurityError::new("the system's random source failed"))?;
     Ok(bytes)
 }
 
@@ -104,7 +104,7 @@ impl TryFrom<String> for Digest {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let bytes = HEX.decode(text.as_bytes()).ok().and_then(|bytes| bytes.try_into().ok());
-        bytes.map(Self).ok_or("a SHA-256 has 64 hexadecimal digits")
+        bytes.map(Self).ok_or("a SHA-256 hash must have 64 hexadecimal digits")
     }
 }
 
@@ -112,12 +112,12 @@ impl TryFrom<String> for Digest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TokenRecord {
-    /// Its name in events and logs.
+    /// The token's name, as shown in events and logs.
     pub name: String,
-    /// What its holder may do.
+    /// The role that the token grants.
     pub role: Role,
     /// The hash of the secret.
     pub sha256: Digest,
-    /// Its expiry, in milliseconds since the Unix epoch.
+    /// When the token expires, in milliseconds since the Unix epoch.
     pub expires_ms: Option<u64>,
 }

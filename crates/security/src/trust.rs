@@ -55,7 +55,7 @@ impl TryFrom<String> for Trust {
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let text = text.trim().to_ascii_lowercase();
         let is_label = text.len() < 64 && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        if is_label && text.starts_with('t') { Ok(Self(text)) } else { Err("is no trust id") }
+        if is_label && text.starts_with('t') { Ok(Self(text)) } else { Err("is not a valid trust id") }
     }
 }
 

@@ -43,10 +43,10 @@ impl Roots {
         chain: &[CertificateDer<'_>],
         now_ms: u64,
     ) -> Result<(Identity, Validity), String> {
-        let leaf = chain.first().and_then(Certificate::parse).ok_or("the certificate can't be read")?;
+        let leaf = chain.first().and_then(Certificate::parse).ok_or("the certificate cannot be parsed")?;
         let Some(holder) = leaf.holder(&self.trust) else {
             return Err(format!(
-                "{leaf} belongs to another cluster than that of trust {}: check the address, and use the files of one \
+                "{leaf} belongs to another cluster (expected trust id {}): check the address, and use files from the same \
                  `security init` on both sides",
                 self.trust
             ));
@@ -60,13 +60,13 @@ impl Roots {
         match verified {
             Ok(()) => Ok((holder, leaf.validity)),
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Err(format!(
-                "{leaf} is not signed by {}: the side with the older CA has missed a rotation; give it the present security \
+                "{leaf} is not signed by {}: the side with the older CA has missed a rotation; give it the current security \
                  directory, or run `ruvector-cluster security refresh` on its access file",
                 self.names
             )),
             Err(error) => Err(format!(
-                "{leaf} is not accepted under {} ({error}): the two sides may have different CAs of one name; give all control nodes \
-                 the same security directory, and run `ruvector-cluster security refresh` with it on the access files",
+                "{leaf} failed verification against {} ({error}): the two sides may have different CAs with the same name; give all \
+                 control nodes the same security directory, and run `ruvector-cluster security refresh` with it on the access files",
                 self.names
             )),
         }
@@ -116,7 +116,7 @@ impl ServerCertVerifier for ServerOfKind {
                 Ok(ServerCertVerified::assertion())
             }
             (holder, kind) => Err(Error::General(format!(
-                "the certificate is that of {holder}, and a {kind} node is wanted: check the address"
+                "the certificate belongs to {holder}, but a {kind} node was expected: check the address"
             ))),
         }
     }

@@ -77,7 +77,7 @@ fn errors_name_the_cause() {
     let whole = gzip(JSON.as_bytes());
     let cases: [(&[&str], &[u8], &str); 7] = [
         (&["br"], b"x", r#""br" is not supported"#),
-        (&["gzip, gzip", "gzip, gzip"], b"x", "more than 3 codings"),
+        (&["gzip, gzip", "gzip, gzip"], b"x", "more than 3 compression layers"),
         (&["gzip"], b"other bytes", "not valid gzip"),
         (&["gzip"], &whole[..whole.len() - 1], "not valid gzip"),
         (&[], b"{\"Z\xfcrich\": 1}", "not valid UTF-8 at byte 3"),

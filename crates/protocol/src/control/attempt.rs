@@ -30,13 +30,13 @@ impl Raw {
 pub(super) enum Attempt {
     Answer(Raw),
     /// A retryable error response. Another control node may succeed.
-    Elsewhere {
+    Retryable {
         why: String,
         retry_after_ms: u64,
         leader_url: Option<String>,
     },
     /// There was no response, or the server is not a control node. Another control node may succeed.
-    Silent {
+    NoResponse {
         why: String,
     },
     /// A rejection that every control node would repeat.
@@ -49,7 +49,7 @@ pub(super) fn classify(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> 
     let is_refusal = !matches!(status.as_u16(), 408 | 421 | 425 | 429 | 500 | 502..=599);
     if is_refusal && problem.is_err() && !headers.contains_key(CLUSTER_REVISION) {
         // Another server, for example a data node whose address was configured as a control node's.
-        return Attempt::Silent { why: format!("{status}, and it is no control node") };
+        return Attempt::NoResponse { why: format!("{status}: the server is not a control node") };
     }
     let problem = problem.unwrap_or_else(|_| Problem {
         r#type: "about:blank".to_owned(),
@@ -67,7 +67,7 @@ pub(super) fn classify(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> 
     // Capped, so that one bad response can't keep a data node from renewing its lease.
     let retry_after_ms = retry_after_ms(headers).unwrap_or(0).min(MAX_RETRY_AFTER_MS);
     let why = format!("{status} {}: {}", problem.code, problem.detail);
-    Attempt::Elsewhere { why, retry_after_ms, leader_url: problem.leader_url }
+    Attempt::Retryable { why, retry_after_ms, leader_url: problem.leader_url }
 }
 
 /// Parses `Retry-After`, which is either seconds or a date (RFC 9110, section 10.2.3). A date is taken relative to the response's
@@ -105,8 +105,8 @@ mod tests {
         let now = Some("Sun, 06 Nov 1994 08:49:37 GMT");
         assert_eq!(after("3", now), Some(3_000));
         assert_eq!(after("Sun, 06 Nov 1994 08:49:41 GMT", now), Some(4_000));
-        assert_eq!(after("Sun, 06 Nov 1994 08:49:31 GMT", now), Some(0), "it is past");
-        assert_eq!(after("Sun, 06 Nov 1994 08:49:41 GMT", None), Some(0), "by our own clock too");
+        assert_eq!(after("Sun, 06 Nov 1994 08:49:31 GMT", now), Some(0), "the date is in the past");
+        assert_eq!(after("Sun, 06 Nov 1994 08:49:41 GMT", None), Some(0), "also by the local clock");
         assert_eq!(after("soon", now), None);
         assert_eq!(after("-1", now), None);
     }
@@ -131,8 +131,8 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(header::RETRY_AFTER, odd.parse().unwrap());
             match classify(StatusCode::SERVICE_UNAVAILABLE, &headers, b"{}") {
-                Attempt::Elsewhere { retry_after_ms, .. } => assert!(retry_after_ms <= MAX_RETRY_AFTER_MS),
-                Attempt::Answer(_) | Attempt::Refused(_) | Attempt::Silent { .. } => panic!("{odd}"),
+                Attempt::Retryable { retry_after_ms, .. } => assert!(retry_after_ms <= MAX_RETRY_AFTER_MS),
+                Attempt::Answer(_) | Attempt::Refused(_) | Attempt::NoResponse { .. } => panic!("{odd}"),
             }
         }
     }

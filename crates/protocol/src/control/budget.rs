@@ -31,7 +31,7 @@ const TOKEN: u64 = 1_000;
 #[derive(Debug)]
 struct Bucket {
     /// The balance, in thousandths of a token.
-    held: u64,
+    balance: u64,
     filled: Instant,
 }
 
@@ -47,16 +47,16 @@ impl Tokens {
     }
 
     /// Counts the first attempt of a call, which is always allowed.
-    pub(super) fn first(&self) -> bool {
-        self.change(|held| *held += u64::from(self.budget.percent) * TOKEN / 100);
+    pub(super) fn record_call(&self) -> bool {
+        self.change(|balance| *balance += u64::from(self.budget.percent) * TOKEN / 100);
         true
     }
 
     /// Takes a token for a retry. Returns false if there is none.
-    pub(super) fn again(&self) -> bool {
-        self.change(|held| match held.checked_sub(TOKEN) {
+    pub(super) fn try_retry(&self) -> bool {
+        self.change(|balance| match balance.checked_sub(TOKEN) {
             Some(left) => {
-                *held = left;
+                *balance = left;
                 true
             }
             None => false,
@@ -66,14 +66,14 @@ impl Tokens {
     fn change<T>(&self, change: impl FnOnce(&mut u64) -> T) -> T {
         let mut bucket = self.bucket.lock().unwrap_or_else(PoisonError::into_inner);
         let (now, most) = (Instant::now(), u64::from(self.budget.most) * TOKEN);
-        let bucket = bucket.get_or_insert(Bucket { held: most, filled: now });
+        let bucket = bucket.get_or_insert(Bucket { balance: most, filled: now });
         let passed_ms = super::millis(now - bucket.filled);
         // One token per second is a thousandth per millisecond.
         let more = passed_ms.saturating_mul(u64::from(self.budget.per_s));
         bucket.filled = now;
-        bucket.held = bucket.held.saturating_add(more).min(most);
-        let changed = change(&mut bucket.held);
-        bucket.held = bucket.held.min(most);
+        bucket.balance = bucket.balance.saturating_add(more).min(most);
+        let changed = change(&mut bucket.balance);
+        bucket.balance = bucket.balance.min(most);
         changed
     }
 }
@@ -87,15 +87,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn budget_refills_per_call_and_per_second() {
         let tokens = Tokens::new(RetryBudget { percent: 20, per_s: 2, most: 10 });
-        let taken = || std::iter::from_fn(|| tokens.again().then_some(())).take(1_000).count();
-        assert_eq!(taken(), 10, "what is saved up at the start");
+        let taken = || std::iter::from_fn(|| tokens.try_retry().then_some(())).take(1_000).count();
+        assert_eq!(taken(), 10, "the bucket starts full");
         for _ in 0..25 {
-            assert!(tokens.first());
+            assert!(tokens.record_call());
         }
         assert_eq!(taken(), 5, "a fifth of the calls");
         tokio::time::advance(Duration::from_secs(3)).await;
         assert_eq!(taken(), 6, "two a second");
         tokio::time::advance(Duration::from_secs(3_600)).await;
-        assert_eq!(taken(), 10, "no more than may be saved up");
+        assert_eq!(taken(), 10, "limited by the capacity");
     }
 }

@@ -116,7 +116,7 @@ impl Endpoints {
     }
 
     /// Records that the control node at index `by` responded.
-    pub(super) fn note_answer(&self, by: usize) {
+    pub(super) fn note_response(&self, by: usize) {
         let mut state = self.state();
         state.preferred = by % state.count();
     }
@@ -345,12 +345,12 @@ mod tests {
         drop(endpoints.begin_refresh().unwrap());
         assert!(!endpoints.is_refresh_due(60_000) && endpoints.begin_refresh().is_none());
         endpoints.note_failure(1);
-        assert!(!endpoints.is_refresh_due(60_000), "it was just asked");
+        assert!(!endpoints.is_refresh_due(60_000), "a refresh has just run");
         tokio::time::advance(Duration::from_secs(1)).await;
         assert!(endpoints.is_refresh_due(60_000));
         let refreshing = endpoints.begin_refresh().unwrap();
         tokio::time::advance(Duration::from_secs(5)).await;
-        assert!(endpoints.begin_refresh().is_none(), "one call reads at a time");
+        assert!(endpoints.begin_refresh().is_none(), "only one refresh is in flight");
         drop(refreshing);
         assert!(endpoints.begin_refresh().is_some());
     }
@@ -364,7 +364,7 @@ mod tests {
         round.redirect(2);
         assert_eq!((round.next(), round.next()), (Some(2), Some(2)));
         round.redirect(1);
-        assert_eq!((round.next(), round.next()), (Some(0), None), "no second detour");
+        assert_eq!((round.next(), round.next()), (Some(0), None), "no second redirect");
     }
 
     fn order(endpoints: &Endpoints, call: &Call) -> Vec<String> {
@@ -387,14 +387,14 @@ mod tests {
             order(&endpoints, &second),
             ["http://h:2", "http://h:3", "http://h:1", "http://h:8", "http://h:9"]
         );
-        endpoints.note_answer(4);
+        endpoints.note_response(4);
         let any = Call::get("/v1/x");
         let after = ["http://h:9", "http://h:1", "http://h:2", "http://h:3", "http://h:8"];
-        assert_eq!(order(&endpoints, &any), after, "one that answered is asked first");
+        assert_eq!(order(&endpoints, &any), after, "the last node that responded is tried first");
         endpoints.set_leader("http://h:4");
         assert_eq!(endpoints.url_of(endpoints.preferred()), "http://h:9");
         endpoints.set_from_gossip(&["http://h:7".to_owned()]);
-        assert_eq!(endpoints.url_of(endpoints.preferred()), "http://h:9", "it answers");
+        assert_eq!(endpoints.url_of(endpoints.preferred()), "http://h:9", "a responsive node is retained");
         assert_eq!(order(&endpoints, &any).len(), 6);
         endpoints.set_from_gossip(&[]);
         assert_eq!(order(&endpoints, &any).len(), 6, "an empty list changes nothing");

@@ -31,16 +31,13 @@ pub trait Exchange: Send + Sync + 'static {
 /// Reads a whole body.
 ///
 /// # Errors
-/// If it ends early, or is longer than `max_bytes`.
-///
-/// # Errors
-/// [`ExchangeError`] if the body is too large or the connection fails.
+/// [`ExchangeError`] if the body ends early or is longer than `max_bytes`.
 pub async fn read_body(mut body: Body, max_bytes: u64) -> Result<Bytes, ExchangeError> {
     let mut whole = BytesMut::new();
     while let Some(piece) = body.next().await {
         whole.extend_from_slice(&piece?);
         if whole.len() as u64 > max_bytes {
-            return Err(ExchangeError("an answer beyond all bounds".to_owned()));
+            return Err(ExchangeError(format!("the response is larger than {max_bytes} bytes")));
         }
     }
     Ok(whole.freeze())

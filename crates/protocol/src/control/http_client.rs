@@ -9,7 +9,7 @@ use http::{HeaderValue, header};
 use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
 
 use super::exchange::{Body, Exchange, ExchangeError};
-use super::{ControlError, packed};
+use super::{ControlError, gzip};
 
 /// An HTTP/1.1 and HTTP/2 client. It requests gzip compression for JSON responses.
 pub struct Http {
@@ -53,15 +53,16 @@ impl Exchange for Http {
         }
         let url = parts.uri.to_string();
         let request = self.plain.request(parts.method, url).headers(parts.headers).body(body);
-        let answer = send(self.tls.as_ref(), request).await.map_err(|error| ExchangeError(chain(&error)))?;
-        let mut response = http::Response::builder().status(answer.status());
-        let encoding = answer.headers().get(header::CONTENT_ENCODING).cloned();
+        let received =
+            send(self.tls.as_ref(), request).await.map_err(|error| ExchangeError(chain(&error)))?;
+        let mut response = http::Response::builder().status(received.status());
+        let encoding = received.headers().get(header::CONTENT_ENCODING).cloned();
         if let Some(headers) = response.headers_mut() {
-            headers.clone_from(answer.headers());
+            headers.clone_from(received.headers());
         }
-        let body: Body = answer.bytes_stream().map(move |piece| piece.map_err(failed)).boxed();
+        let body: Body = received.bytes_stream().map(move |chunk| chunk.map_err(failed)).boxed();
         let body = match encoding {
-            Some(encoding) if encoding == "gzip" => packed::unpack(body),
+            Some(encoding) if encoding == "gzip" => gzip::decompress(body),
             Some(_) | None => body,
         };
         response.body(body).map_err(|error| ExchangeError(error.to_string()))

@@ -2,9 +2,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::scripted::{Response, Scripted, problem};
 use super::*;
-use crate::ids::{Incarnation, NodeId, Revision};
+use crate::ids::{NodeId, Revision};
 use crate::watch::tests::map_at;
-use crate::wire::{ClusterView, HeartbeatRequest, LeaderInfo, Member, MemberRole, RegisterRequest};
+use crate::wire::{ClusterView, FullHeartbeat, LeaderInfo, Member, MemberRole, RegisterRequest};
 use http::Method;
 use tokio::sync::watch;
 
@@ -79,7 +79,7 @@ async fn deadline_error_reports_the_last_attempt() {
         matches!(&error, ControlError::Unavailable { last, .. } if last.contains("no_leader")),
         "{error}"
     );
-    assert!(node.requests().len() >= 2, "it was tried again before");
+    assert!(node.requests().len() >= 2, "the call was retried before the deadline");
 }
 
 #[tokio::test]
@@ -88,7 +88,7 @@ async fn attempt_cut_short_by_the_deadline_does_not_hide_the_cause() {
     let silent = Scripted::start(|_| Response::Silence).await;
     let call = Call::get("/v1/x").at(0).within(10_000, 2_000);
     let error = client_of(&[&without_leader, &silent]).send::<u64>(&call).await.unwrap_err().to_string();
-    assert!(error.contains("no_leader") && error.contains("no answer in time"), "{error}");
+    assert!(error.contains("no_leader") && error.contains("timed out waiting for a response"), "{error}");
 }
 
 #[tokio::test]
@@ -154,9 +154,13 @@ async fn members_are_learned_and_seeds_stay() {
     let client = client_of(&[&seed]);
     client.keep_members().await;
     let known: Vec<String> = (0..client.coordinators()).map(|at| client.url_of(at)).collect();
-    assert_eq!(known, [seed.url(), other.url(), third.url()], "the seed is kept though it is no member");
+    assert_eq!(
+        known,
+        [seed.url(), other.url(), third.url()],
+        "a seed is retained even if it is not a member"
+    );
     client.keep_members().await;
-    assert_eq!(seed.requests_for("/v1/cluster").len(), 1, "it was just asked");
+    assert_eq!(seed.requests_for("/v1/cluster").len(), 1, "a refresh has just run");
     assert!(client.send::<u64>(&Call::get("/v1/x")).await.unwrap().by > 0);
 }
 
@@ -194,14 +198,18 @@ async fn writes_try_the_leader_first() {
     let client = client_of(&[&seed]);
     client.keep_members().await;
     client.send::<u64>(&Call::get("/v1/x").at(0)).await.unwrap();
-    assert_eq!((seed.requests_for("/v1/x").len(), leader.requests().len()), (1, 0), "a read goes to anybody");
+    assert_eq!(
+        (seed.requests_for("/v1/x").len(), leader.requests().len()),
+        (1, 0),
+        "a read may go to any node"
+    );
     client.send::<u64>(&write()).await.unwrap();
     assert_eq!((seed.requests_for("/v1/x").len(), leader.requests().len()), (1, 1));
     leads.store(false, Ordering::Relaxed);
     client.send::<u64>(&write()).await.unwrap();
     client.send::<u64>(&write().at(0)).await.unwrap();
     assert_eq!((seed.requests_for("/v1/x").len(), leader.requests().len()), (3, 2));
-    assert_eq!(client.leader(), None, "until it is learned anew");
+    assert_eq!(client.leader(), None, "the leader is unknown until a node reports it again");
 }
 
 #[tokio::test]
@@ -218,7 +226,7 @@ async fn redirect_to_leader_is_followed() {
     let others = [Scripted::start(|_| ok()).await, Scripted::start(|_| ok()).await];
     let client = client_of(&[&follower, &others[0], &others[1]]);
     client.send::<u64>(&write().at(0)).await.unwrap();
-    assert_eq!((follower.requests().len(), leader.requests().len()), (1, 1), "though it is no seed");
+    assert_eq!((follower.requests().len(), leader.requests().len()), (1, 1), "the leader need not be a seed");
     assert!(others.iter().all(|other| other.requests().is_empty()));
     client.send::<u64>(&write()).await.unwrap();
     assert_eq!(leader.requests().len(), 2);
@@ -237,18 +245,16 @@ async fn exhausted_budget_does_not_block_lease_calls() {
     );
     assert!(error.to_string().contains("budget"), "{error}");
     let error = client.send::<u64>(&Call::get("/v1/x")).await.unwrap_err();
-    assert!(matches!(error, ControlError::RetriesExhausted { tries: 1, .. }), "but each is tried once");
+    assert!(
+        matches!(error, ControlError::RetriesExhausted { tries: 1, .. }),
+        "the first attempt is always allowed"
+    );
     assert_eq!(node.requests_for("/v1/x").len(), 4);
 
     let id = NodeId::new("d1").unwrap();
-    let beat = HeartbeatRequest {
-        incarnation: Incarnation(1),
-        installed_revision: Revision(0),
-        partial: true,
-        shards: vec![],
-        disk_free_bytes: None,
-    };
-    let error = client.heartbeat(&id, &beat, 2_000, 2_000).await.unwrap_err();
+    let beat = r#"{"incarnation":1,"installed_revision":0,"partial":true,"shards":[]}"#;
+    let beat: FullHeartbeat = serde_json::from_str(beat).unwrap();
+    let error = client.send_heartbeat(&id, &beat, 2_000, 2_000).await.unwrap_err();
     assert!(matches!(error, ControlError::Unavailable { .. }), "{error}");
     assert!(node.requests_for("/v1/nodes/d1/heartbeat").len() >= 2);
     let error = client.assignments(&id, Revision(0), 0, None).await;
@@ -301,6 +307,6 @@ async fn map_timeout_grows_with_each_round() {
     let refused = client.send::<u64>(&Call::get("/v1/x")).await.unwrap_err();
     assert!(
         matches!(refused, ControlError::Unavailable { .. }),
-        "others are given up in their time: {refused}"
+        "other calls keep their fixed timeout: {refused}"
     );
 }

@@ -20,7 +20,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 /// datagram; a test checks that it does.
 pub(super) const MAX_MEMBERS: usize = 2_048;
 /// Maximum size of a datagram after decompression, in bytes: twice the size of [`MAX_MEMBERS`] members with the longest names.
-const MAX_UNPACKED_BYTES: usize = 512 << 10;
+const MAX_DECOMPRESSED_BYTES: usize = 512 << 10;
 /// Maximum length of a member's name, in bytes: its kind, plus a node id of at most 64.
 const MAX_NAME_BYTES: usize = 80;
 /// Maximum length of a key, in bytes.
@@ -98,16 +98,16 @@ fn read(bytes: &[u8]) -> Option<Message> {
     let (mut named, mut updated) = (BTreeMap::new(), BTreeSet::new());
     match rest.u8()? {
         0 => {
-            named = digest(&rest.unpack()?)?;
+            named = digest(&rest.decompress()?)?;
             if rest.text(MAX_NAME_BYTES)? != PROTOCOL {
                 return None;
             }
         }
         1 => {
-            named = digest(&rest.unpack()?)?;
-            updated = delta(&rest.unpack()?)?;
+            named = digest(&rest.decompress()?)?;
+            updated = delta(&rest.decompress()?)?;
         }
-        2 => updated = delta(&rest.unpack()?)?,
+        2 => updated = delta(&rest.decompress()?)?,
         3 => {}
         _ => return None,
     }
@@ -204,21 +204,21 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads and decompresses blocks up to the end marker.
-    fn unpack(&mut self) -> Option<Vec<u8>> {
-        let mut unpacked = Vec::new();
+    fn decompress(&mut self) -> Option<Vec<u8>> {
+        let mut decompressed = Vec::new();
         loop {
             let kind = self.u8()?;
             if kind == 0 {
-                return Some(unpacked);
+                return Some(decompressed);
             }
             let length = usize::from(self.u16()?);
             let block = self.take(length)?;
             match kind {
-                1 => unpacked.extend(zstd::bulk::decompress(block, usize::from(u16::MAX)).ok()?),
-                2 => unpacked.extend_from_slice(block),
+                1 => decompressed.extend(zstd::bulk::decompress(block, usize::from(u16::MAX)).ok()?),
+                2 => decompressed.extend_from_slice(block),
                 _ => return None,
             }
-            if unpacked.len() > MAX_UNPACKED_BYTES {
+            if decompressed.len() > MAX_DECOMPRESSED_BYTES {
                 return None;
             }
         }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::datagram::{MAX_VERSION, MemberId, PROTOCOL};
 use super::sighting::{CLUSTER_ID, Sighting};
-use super::socket::{Gate, Gated};
+use super::socket::{Filter, FilteredTransport};
 use super::{GossipConfig, Shared};
 use crate::chance;
 use crate::clock::{Clock, SystemClock};
@@ -40,7 +40,7 @@ const MAX_SAMPLE: Duration = Duration::from_secs(5);
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 
 /// The interval at which a suggested address is contacted, and the datagram filter's member list is updated.
-const TURN: Duration = Duration::from_secs(2);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval at which the advertised address is resolved again.
 const RESOLVE_EVERY: Duration = Duration::from_secs(60);
 /// Minimum lifetime of a generation that is being impersonated, so that an attacker can't force constant restarts.
@@ -48,13 +48,13 @@ const MIN_GENERATION: Duration = Duration::from_secs(10);
 
 /// Why gossip must restart with a new generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Anew {
+pub(super) enum RestartReason {
     /// The advertised host name resolves to a different address.
-    Moved,
+    AddressChanged,
     /// Another sender has published values for this member.
     Impersonated,
     /// The generation has reached the maximum number of value changes.
-    WornOut,
+    VersionLimit,
 }
 
 /// Aborts chitchat when dropped.
@@ -71,13 +71,16 @@ pub(super) async fn run(
     config: &GossipConfig,
     shared: &Shared,
     publish: &watch::Sender<Arc<Sighting>>,
-) -> anyhow::Result<Anew> {
+) -> anyhow::Result<RestartReason> {
     let names = Names { resolver: Resolver::of_this_process(), listen: config.listen };
     let addr = names.first_of(&config.advertise).await?;
     let own = ChitchatId::new(config.me.member_name(), SystemClock.wall_ms(), addr);
-    let gate = Arc::new(Gate::new(member_of(&own)));
-    let transport =
-        Gated { gate: gate.clone(), reach: config.reach.clone(), credentials: shared.credentials.clone() };
+    let filter = Arc::new(Filter::new(member_of(&own)));
+    let transport = FilteredTransport {
+        filter: filter.clone(),
+        reach: config.reach.clone(),
+        credentials: shared.credentials.clone(),
+    };
     let mut cluster_id = shared.cluster_id.subscribe();
     let mut values = config.me.values();
     values.extend(cluster_id.borrow_and_update().clone().map(|id| (CLUSTER_ID.to_owned(), id)));
@@ -85,43 +88,44 @@ pub(super) async fn run(
     let running = Running(handle);
     let mut seen = running.0.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
     let (began, mut resolved) = (Instant::now(), Instant::now());
-    let (mut turn, mut knock) = (tokio::time::interval(TURN), tokio::time::interval(INTERVAL));
-    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    knock.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut maintenance_tick, mut seed_tick) =
+        (tokio::time::interval(MAINTENANCE_INTERVAL), tokio::time::interval(INTERVAL));
+    maintenance_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    seed_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let is_alone = seen.borrow().len() < 2;
         tokio::select! {
             ended = running.0.termination_watcher() => {
                 ended?;
-                bail!("it ended");
+                bail!("the gossip task ended unexpectedly");
             }
             changed = seen.changed() => {
                 changed?;
-                show(&seen.borrow_and_update(), publish);
+                publish_sighting(&seen.borrow_and_update(), publish);
             }
             changed = cluster_id.changed() => {
                 changed?;
                 let id = cluster_id.borrow_and_update().clone().unwrap_or_default();
                 if publish_cluster_id(&running.0, &id).await >= MAX_VERSION {
-                    return Ok(Anew::WornOut);
+                    return Ok(RestartReason::VersionLimit);
                 }
             }
-            _ = knock.tick(), if is_alone => {
+            _ = seed_tick.tick(), if is_alone => {
                 for seed in named_seeds(config) {
                     names.contact(seed, &running.0).await?;
                 }
             }
-            _ = turn.tick() => {
+            _ = maintenance_tick.tick() => {
                 contact_suggested(&running.0, config, shared, &names).await?;
-                remember(&running.0, &gate).await;
-                if gate.is_impersonated() && began.elapsed() >= MIN_GENERATION {
-                    return Ok(Anew::Impersonated);
+                remember(&running.0, &filter).await;
+                if filter.is_impersonated() && began.elapsed() >= MIN_GENERATION {
+                    return Ok(RestartReason::Impersonated);
                 }
                 if resolved.elapsed() >= RESOLVE_EVERY {
                     resolved = Instant::now();
                     // A failed lookup doesn't mean that the address has changed.
                     if names.all_of(&config.advertise).await.is_ok_and(|now| !now.contains(&addr)) {
-                        return Ok(Anew::Moved);
+                        return Ok(RestartReason::AddressChanged);
                     }
                 }
             }
@@ -161,7 +165,7 @@ fn member_of(id: &ChitchatId) -> MemberId {
     MemberId { name, generation: id.generation_id, addr: id.gossip_advertise_addr }
 }
 
-fn show(live: &BTreeMap<ChitchatId, NodeState>, publish: &watch::Sender<Arc<Sighting>>) {
+fn publish_sighting(live: &BTreeMap<ChitchatId, NodeState>, publish: &watch::Sender<Arc<Sighting>>) {
     let seen = Sighting::of(live.values().map(|state| state.key_values().collect()));
     publish.send_if_modified(|held| {
         let is_new = **held != seen;
@@ -172,14 +176,14 @@ fn show(live: &BTreeMap<ChitchatId, NodeState>, publish: &watch::Sender<Arc<Sigh
     });
 }
 
-async fn remember(handle: &ChitchatHandle, gate: &Gate) {
+async fn remember(handle: &ChitchatHandle, filter: &Filter) {
     let (members, heartbeat) = handle
         .with_chitchat(|chitchat| {
             let members: BTreeSet<MemberId> = chitchat.node_states().keys().map(member_of).collect();
             (members, u64::from(chitchat.self_node_state().heartbeat()))
         })
         .await;
-    gate.remember(members, heartbeat);
+    filter.remember(members, heartbeat);
 }
 
 fn is_address(seed: &str) -> bool {
@@ -214,13 +218,13 @@ impl Names {
     /// Resolves `addr` to the addresses in a family that the socket supports.
     async fn all_of(&self, addr: &str) -> anyhow::Result<Vec<SocketAddr>> {
         let found = self.resolver.socket_addrs(addr).await;
-        let found = found.with_context(|| format!("{addr} can't be resolved"))?;
+        let found = found.with_context(|| format!("cannot resolve {addr}"))?;
         Ok(found.into_iter().filter(|found| is_reached_from(self.listen, *found)).collect())
     }
 
     async fn first_of(&self, addr: &str) -> anyhow::Result<SocketAddr> {
         let found = self.all_of(addr).await?;
-        let none = || format!("{addr} stands for no address of the family of {}", self.listen);
+        let none = || format!("{addr} has no address in the same IP family as {}", self.listen);
         found.first().copied().with_context(none)
     }
 

@@ -24,11 +24,11 @@ use super::reach::Reach;
 /// The largest payload of a UDP datagram over IPv4, in bytes.
 const MAX_DATAGRAM_BYTES: usize = 65_507;
 /// Timeout for relaying a datagram within this process. It is many times the usual delay.
-const WITHIN: Duration = Duration::from_millis(500);
+const RELAY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The datagram filter and its state.
 #[derive(Debug)]
-pub(super) struct Gate {
+pub(super) struct Filter {
     remembered: Mutex<Remembered>,
     /// Another sender has published values for this member.
     is_impersonated: AtomicBool,
@@ -41,7 +41,7 @@ struct Remembered {
     known: BTreeSet<MemberId>,
 }
 
-impl Gate {
+impl Filter {
     pub(super) fn new(own: MemberId) -> Self {
         let remembered = Remembered { own: Own { id: own, heartbeat: 0 }, known: BTreeSet::new() };
         Self { remembered: Mutex::new(remembered), is_impersonated: AtomicBool::new(false) }
@@ -59,7 +59,7 @@ impl Gate {
         self.is_impersonated.load(Ordering::Relaxed)
     }
 
-    fn lets_in(&self, bytes: &[u8], from: SocketAddr) -> bool {
+    fn accepts(&self, bytes: &[u8], from: SocketAddr) -> bool {
         let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         match admit(bytes, &remembered.own, &remembered.known) {
             Ok(named) => {
@@ -70,7 +70,7 @@ impl Gate {
                 if refusal == Refusal::Impersonates {
                     self.is_impersonated.store(true, Ordering::Relaxed);
                 }
-                tracing::debug!(%from, ?refusal, bytes = bytes.len(), "a gossip datagram is dropped");
+                tracing::debug!(%from, ?refusal, bytes = bytes.len(), "dropped a gossip datagram");
                 false
             }
         }
@@ -78,53 +78,54 @@ impl Gate {
 }
 
 /// The transport for chitchat, which opens filtered sockets.
-pub(super) struct Gated {
-    pub(super) gate: Arc<Gate>,
+pub(super) struct FilteredTransport {
+    pub(super) filter: Arc<Filter>,
     pub(super) reach: Reach,
     pub(super) credentials: Option<Credentials>,
 }
 
 #[async_trait]
-impl Transport for Gated {
+impl Transport for FilteredTransport {
     async fn open(&self, listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let outside = tokio::net::UdpSocket::bind(listen).await;
-        let outside = outside.with_context(|| format!("can't listen for gossip on {listen}/UDP"))?;
+        let outside = outside.with_context(|| format!("cannot listen for gossip on {listen}/UDP"))?;
         let inner = UdpSocket::open(loopback).await?;
         let relay = tokio::net::UdpSocket::bind(loopback).await?;
         relay.connect(inner.local_addr()?).await?;
         let relay_addr = relay.local_addr()?;
-        let (gate, reach, credentials) = (self.gate.clone(), self.reach.clone(), self.credentials.clone());
+        let (filter, reach, credentials) =
+            (self.filter.clone(), self.reach.clone(), self.credentials.clone());
         let buffer = vec![0; MAX_DATAGRAM_BYTES];
-        Ok(Box::new(GatedSocket {
+        Ok(Box::new(FilteredSocket {
             outside,
             inner,
             relay,
             relay_addr,
-            gate,
+            filter,
             reach,
             credentials,
             buffer,
-            under_way: None,
+            in_flight: None,
         }))
     }
 }
 
-struct GatedSocket {
+struct FilteredSocket {
     outside: tokio::net::UdpSocket,
     inner: UdpSocket,
     /// Connected to `inner`.
     relay: tokio::net::UdpSocket,
     relay_addr: SocketAddr,
-    gate: Arc<Gate>,
+    filter: Arc<Filter>,
     reach: Reach,
     credentials: Option<Credentials>,
     buffer: Vec<u8>,
     /// The sender of the datagram in flight to `inner`, and the deadline for its arrival.
-    under_way: Option<(SocketAddr, Instant)>,
+    in_flight: Option<(SocketAddr, Instant)>,
 }
 
-impl GatedSocket {
+impl FilteredSocket {
     /// Converts an IPv4 address to its IPv4-mapped form if the socket is IPv6.
     fn mapped(&self, to: SocketAddr) -> SocketAddr {
         match (self.outside.local_addr(), to) {
@@ -136,26 +137,26 @@ impl GatedSocket {
     }
 
     /// Forwards the next accepted datagram to `inner`.
-    async fn pass_in(&mut self) -> anyhow::Result<(SocketAddr, Instant)> {
+    async fn relay_inbound(&mut self) -> anyhow::Result<(SocketAddr, Instant)> {
         loop {
             let (length, from) = match self.outside.recv_from(&mut self.buffer).await {
                 Ok(received) => received,
-                Err(error) if is_passing(&error) => continue,
-                Err(error) => return Err(error).context("gossip can't be received"),
+                Err(error) if is_transient(&error) => continue,
+                Err(error) => return Err(error).context("failed to receive a gossip datagram"),
             };
             let received = &self.buffer[..length];
             let opened =
                 self.credentials.as_ref().map_or(Some(received.into()), |keys| keys.unseal(received));
-            if let Some(datagram) = opened.filter(|datagram| self.gate.lets_in(datagram, from)) {
+            if let Some(datagram) = opened.filter(|datagram| self.filter.accepts(datagram, from)) {
                 self.relay.send(&datagram).await?;
-                return Ok((from, Instant::now() + WITHIN));
+                return Ok((from, Instant::now() + RELAY_TIMEOUT));
             }
         }
     }
 }
 
 /// Whether an error is transient: caused by another process, or by a brief lack of memory.
-fn is_passing(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionReset
@@ -166,7 +167,7 @@ fn is_passing(error: &io::Error) -> bool {
 }
 
 #[async_trait]
-impl Socket for GatedSocket {
+impl Socket for FilteredSocket {
     fn local_addr(&self) -> anyhow::Result<SocketAddr> {
         Ok(self.outside.local_addr()?)
     }
@@ -175,8 +176,8 @@ impl Socket for GatedSocket {
         // Discard datagrams left over from abandoned sends, so that none is sent in place of this one.
         while self.relay.try_recv(&mut self.buffer).is_ok() {}
         self.inner.send(self.relay_addr, envelope).await?;
-        let length = tokio::time::timeout(WITHIN, self.relay.recv(&mut self.buffer)).await;
-        let length = length.context("a datagram was lost within this process")??;
+        let length = tokio::time::timeout(RELAY_TIMEOUT, self.relay.recv(&mut self.buffer)).await;
+        let length = length.context("a datagram was lost in the loopback relay")??;
         let plain = &self.buffer[..length];
         if self.reach.reaches(to)
             && let Some(datagram) =
@@ -184,7 +185,7 @@ impl Socket for GatedSocket {
             && let Err(error) = self.outside.send_to(&datagram, self.mapped(to)).await
         {
             // No route, a firewall, or another address family. The other node will count as dead if it stays unreachable.
-            tracing::debug!(%to, %error, "a gossip datagram can't be sent");
+            tracing::debug!(%to, %error, "failed to send a gossip datagram");
         }
         Ok(SendOutcome { num_bytes_sent: length })
     }
@@ -192,20 +193,20 @@ impl Socket for GatedSocket {
     /// Cancel safe: the next call picks up a datagram that is in flight.
     async fn recv(&mut self) -> anyhow::Result<RecvOutcome> {
         loop {
-            let (from, until) = match self.under_way {
-                Some(under_way) => under_way,
-                None => self.pass_in().await?,
+            let (from, until) = match self.in_flight {
+                Some(in_flight) => in_flight,
+                None => self.relay_inbound().await?,
             };
-            self.under_way = Some((from, until));
+            self.in_flight = Some((from, until));
             match tokio::time::timeout_at(until, self.inner.recv()).await {
                 Ok(Ok(outcome)) if outcome.from_addr == self.relay_addr => {
-                    self.under_way = None;
+                    self.in_flight = None;
                     return Ok(RecvOutcome { from_addr: from, ..outcome });
                 }
                 // Another local process sent this directly to `inner`, bypassing the filter.
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => return Err(error),
-                Err(_) => self.under_way = None,
+                Err(_) => self.in_flight = None,
             }
         }
     }

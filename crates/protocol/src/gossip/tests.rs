@@ -48,7 +48,7 @@ async fn nodes_are_discovered_and_a_stop_is_detected() {
     let second = Gossip::start(data("b", b, &[a]));
     let third = Gossip::start(data("c", c, &[b]));
     for gossip in [&first, &second, &third] {
-        until(gossip, "all see all", |seen| names(seen) == ["a", "b", "c"]).await;
+        until(gossip, "every node sees all nodes", |seen| names(seen) == ["a", "b", "c"]).await;
     }
     first.set_cluster_id("k");
     until(&third, "a change reaches the others", |seen| {
@@ -56,8 +56,8 @@ async fn nodes_are_discovered_and_a_stop_is_detected() {
     })
     .await;
     second.stop();
-    until(&second, "who has stopped sees nobody", |seen| seen.data.is_empty()).await;
-    until(&third, "who stopped is missed", |seen| names(seen) == ["a", "c"]).await;
+    until(&second, "a stopped node sees no members", |seen| seen.data.is_empty()).await;
+    until(&third, "the stopped node is detected", |seen| names(seen) == ["a", "c"]).await;
 }
 
 /// A host name's first address may be in a family that the socket can't send to.
@@ -77,7 +77,7 @@ async fn names_resolve_to_the_sockets_address_family() {
     let second = GossipConfig { advertise: named(b.port()), seeds, ..data("b", b, &[]) };
     let second = Gossip::start(second);
     for gossip in [&first, &second] {
-        until(gossip, "they meet by their names", |seen| names(seen) == ["a", "b"]).await;
+        until(gossip, "nodes discover each other by host name", |seen| names(seen) == ["a", "b"]).await;
     }
 }
 
@@ -92,7 +92,7 @@ async fn node_is_discovered_through_a_third_node() {
     let _third = Gossip::start(data("c", c, &[a]));
     until(&first, "b is known through c", |seen| names(seen) == ["a", "b", "c"]).await;
     is_mute.store(true, Ordering::Relaxed);
-    until(&first, "one that reaches nobody counts as dead", |seen| names(seen) == ["a", "c"]).await;
+    until(&first, "an isolated node counts as dead", |seen| names(seen) == ["a", "c"]).await;
     is_mute.store(false, Ordering::Relaxed);
     until(&first, "and comes back", |seen| names(seen) == ["a", "b", "c"]).await;
 }
@@ -114,7 +114,7 @@ async fn forged_packets_neither_end_gossip_nor_hide_members() {
     forger.send_to(b"noise", a).await.unwrap();
     let second = Gossip::start(data("b", b, &[a]));
     for gossip in [&first, &second] {
-        until(gossip, "it goes on", |seen| names(seen) == ["a", "b"]).await;
+        until(gossip, "gossip keeps running", |seen| names(seen) == ["a", "b"]).await;
     }
 }
 
@@ -177,7 +177,7 @@ async fn a_data_nodes_address_is_enough_to_find_the_control_nodes() {
     let finding = tokio::spawn(finding);
     let answered = client.send::<u64>(&Call::get("/v1/x")).await.unwrap();
     assert_eq!((answered.body, client.url_of(answered.by)), (7, control.url()));
-    assert!(!other.requests().is_empty(), "the configured one is asked first");
+    assert!(!other.requests().is_empty(), "the configured seed is tried first");
     stop.cancel();
     finding.await.unwrap();
 }

@@ -49,15 +49,15 @@ impl Ring {
     /// the following ones take the replicas.
     pub fn nodes_from(&self, key: &str) -> Vec<&NodeId> {
         let mut seen = vec![false; self.nodes.len()];
-        let news = |place: &usize| !std::mem::replace(&mut seen[*place], true);
-        self.places_from(key).filter(news).take(self.nodes.len()).map(|place| &self.nodes[place]).collect()
+        let is_new = |index: &usize| !std::mem::replace(&mut seen[*index], true);
+        self.places_from(key).filter(is_new).take(self.nodes.len()).map(|index| &self.nodes[index]).collect()
     }
 
     /// Walks the ring lazily from the position of `key`, and yields indices into the sorted nodes. A node appears once for each
     /// of its points, and once more at the end. The caller can stop as soon as it has enough nodes.
     pub fn places_from<'a>(&'a self, key: &str) -> impl Iterator<Item = usize> + use<'a> {
-        let [place, ..] = words(key);
-        let start = self.points.partition_point(|(point, _)| *point < place);
+        let [position, ..] = words(key);
+        let start = self.points.partition_point(|(point, _)| *point < position);
         let points = self.points[start..].iter().chain(&self.points[..start]);
         points.map(|(_, index)| *index).chain(0..self.nodes.len())
     }
@@ -93,8 +93,8 @@ mod tests {
     fn key_maps_to_next_point_and_wraps() {
         let ring = Ring::new(&nodes(5));
         for key in (0..500).map(|i| format!("key-{i}")) {
-            let [place, ..] = words(&key);
-            let above = ring.points.iter().find(|(point, _)| *point >= place);
+            let [position, ..] = words(&key);
+            let above = ring.points.iter().find(|(point, _)| *point >= position);
             let first = above.or(ring.points.first()).unwrap().1;
             let order = ring.nodes_from(&key);
             assert_eq!(order[0], &ring.nodes[first]);

@@ -6,15 +6,15 @@
 
 use std::sync::Arc;
 
-use super::places::Places;
-use super::row::{Head, MAX_COPIES, Rows, Seat};
+use super::node_table::NodeTable;
+use super::row::{CopyEntry, Head, MAX_COPIES, Rows};
 use super::view::{NodeView, ShardView};
 use crate::hashing;
 use crate::ids::{Epoch, NodeId, Revision, ShardId};
 use crate::wire::{MapNode, MapShard, Node, NodeStatus, ShardMap, WatchChange, WatchEvent};
 
 /// The map is rebuilt when the empty slots in its node table outnumber the registered nodes by more than this.
-const MAX_EMPTY_PLACES: usize = 1_024;
+const MAX_EMPTY_SLOTS: usize = 1_024;
 
 /// Version of a map, ordered by generation, then revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,10 +37,10 @@ pub struct CompactMap {
     /// The desired number of copies of each shard.
     pub replication_factor: u32,
     named: Arc<Named>,
-    places: Places,
+    node_table: NodeTable,
     rows: Rows,
     row_count: usize,
-    is_read: bool,
+    is_loaded: bool,
 }
 
 /// The cluster-wide strings of the map.
@@ -60,31 +60,31 @@ impl CompactMap {
             num_shards: 0,
             replication_factor: 0,
             named: Arc::default(),
-            places: Places::default(),
+            node_table: NodeTable::default(),
             rows: Rows::new(0),
             row_count: 0,
-            is_read: false,
+            is_loaded: false,
         }
     }
 
     /// Converts a map from its wire form.
     pub fn from_wire(map: ShardMap) -> Self {
         let named = Named { cluster_id: map.cluster_id, key_hash: map.key_hash, shard_hash: map.shard_hash };
-        let mut packed = Self {
+        let mut compact = Self {
             generation: map.generation,
             revision: map.revision,
             num_shards: map.num_shards,
             replication_factor: map.replication_factor,
             named: Arc::new(named),
-            places: Places::new(map.nodes),
+            node_table: NodeTable::new(map.nodes),
             rows: Rows::new(map.shards.len()),
             row_count: map.shards.len(),
-            is_read: true,
+            is_loaded: true,
         };
         for (shard, at) in map.shards.iter().zip(0..) {
-            packed.set_row(at, shard.epoch, shard.primary.as_ref(), &shard.replicas, &shard.in_sync);
+            compact.set_row(at, shard.epoch, shard.primary.as_ref(), &shard.replicas, &shard.in_sync);
         }
-        packed
+        compact
     }
 
     /// Converts the map to its wire form, with in-sync sets sorted by node id.
@@ -128,8 +128,8 @@ impl CompactMap {
     /// Looks up a shard.
     #[inline]
     pub fn shard(&self, shard: ShardId) -> Option<ShardView<'_>> {
-        let (head, seats) = self.rows.get(shard.0 as usize)?;
-        Some(ShardView::new(&self.places, shard, head, seats))
+        let (head, copies) = self.rows.get(shard.0 as usize)?;
+        Some(ShardView::new(&self.node_table, shard, head, copies))
     }
 
     /// Iterates over all shards in order of id.
@@ -139,28 +139,28 @@ impl CompactMap {
 
     /// Looks up a registered data node.
     pub fn node(&self, id: &NodeId) -> Option<NodeView<'_>> {
-        let place = self.places.get(self.places.of(id)?)?;
-        place.addr.is_some().then(|| NodeView::new(place))
+        let slot = self.node_table.get(self.node_table.of(id)?)?;
+        slot.addr.is_some().then(|| NodeView::new(slot))
     }
 
     /// Iterates over all registered data nodes in order of id.
     pub fn nodes(&self) -> impl Iterator<Item = NodeView<'_>> {
-        self.places.known().map(NodeView::new)
+        self.node_table.known().map(NodeView::new)
     }
 
     /// Returns the number of registered data nodes.
     pub fn node_count(&self) -> usize {
-        self.places.known_count()
+        self.node_table.known_count()
     }
 
     /// Returns the map's size in bytes, excluding allocator overhead.
     pub fn bytes(&self) -> usize {
-        size_of::<Self>() + self.rows.bytes() + self.places.bytes()
+        size_of::<Self>() + self.rows.bytes() + self.node_table.bytes()
     }
 
     /// Whether the map came from a control node, rather than being the empty placeholder.
-    pub(super) fn is_read(&self) -> bool {
-        self.is_read
+    pub(super) fn is_loaded(&self) -> bool {
+        self.is_loaded
     }
 
     /// Applies the event's changes and advances the map to its revision.
@@ -174,13 +174,13 @@ impl CompactMap {
                     &shard.replicas,
                     &shard.in_sync,
                 ),
-                WatchChange::Node(node) => self.places.set(&node.id, Some(map_node(node))),
-                WatchChange::NodeRemoved { id } => self.places.set(id, None),
+                WatchChange::Node(node) => self.node_table.set(&node.id, Some(map_node(node))),
+                WatchChange::NodeRemoved { id } => self.node_table.set(id, None),
                 WatchChange::Migration(_) | WatchChange::Policy { .. } | WatchChange::Other => {}
             }
         }
         self.revision = event.revision;
-        if self.places.empty_count() > self.places.known_count() + MAX_EMPTY_PLACES {
+        if self.node_table.empty_count() > self.node_table.known_count() + MAX_EMPTY_SLOTS {
             *self = Self::from_wire(self.to_wire());
         }
     }
@@ -198,15 +198,15 @@ impl CompactMap {
         }
         let full: Vec<&NodeId> = primary.into_iter().chain(replicas).take(MAX_COPIES).collect();
         let others = in_sync.iter().filter(|id| !full.contains(id)).take(MAX_COPIES - full.len());
-        let mut seats = Vec::with_capacity(full.len());
+        let mut copies = Vec::with_capacity(full.len());
         for id in full.iter().copied().chain(others) {
-            seats.push(Seat::new(self.places.intern(id), in_sync.contains(id)));
+            copies.push(CopyEntry::new(self.node_table.intern(id), in_sync.contains(id)));
         }
         // Neither is above MAX_COPIES.
         let count = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
         let (full, has_primary) = (count(full.len()), primary.is_some());
-        let head = Head { epoch, seats: count(seats.len()), full, has_primary };
-        self.rows.set(shard, head, &seats);
+        let head = Head { epoch, copies: count(copies.len()), full, has_primary };
+        self.rows.set(shard, head, &copies);
     }
 
     /// Counts the chunks of rows that are not shared with `other`.

@@ -29,12 +29,12 @@ pub struct Freshness {
 
 /// The recorded state from which [`Freshness`] is computed.
 #[derive(Debug, Default)]
-pub(super) struct Noted {
+pub(super) struct FreshnessState {
     pub(super) current: Option<(Instant, Way)>,
     pub(super) last_error: Option<String>,
 }
 
-impl Noted {
+impl FreshnessState {
     pub(super) fn freshness(&self, version: Option<MapVersion>) -> Freshness {
         let ago = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         Freshness {

@@ -1,6 +1,6 @@
 //! The shard table of a map: one 32-byte row per shard, stored in copy-on-write chunks.
 //!
-//! A row refers to a node by its index in the [node table](super::places). A change to a row copies its chunk of [`CHUNK`] rows.
+//! A row refers to a node by its index in the [node table](super::node_table). A change to a row copies its chunk of [`CHUNK`] rows.
 //! All other chunks stay shared with the previous map.
 
 use std::collections::BTreeMap;
@@ -19,15 +19,15 @@ pub(super) const MAX_COPIES: usize = 255;
 
 /// One copy of a shard: its node's index and its in-sync flag, packed into one integer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Seat(u32);
+pub(super) struct CopyEntry(u32);
 
-impl Seat {
-    pub(super) fn new(place: u32, in_sync: bool) -> Self {
-        Self(place << 1 | u32::from(in_sync))
+impl CopyEntry {
+    pub(super) fn new(node_index: u32, in_sync: bool) -> Self {
+        Self(node_index << 1 | u32::from(in_sync))
     }
 
     /// Returns the node's index in the node table.
-    pub(super) fn place(self) -> u32 {
+    pub(super) fn node_index(self) -> u32 {
         self.0 >> 1
     }
 
@@ -41,7 +41,7 @@ impl Seat {
 pub(super) struct Head {
     pub(super) epoch: Epoch,
     /// Number of copies. They are ordered: primary, replicas, then other in-sync nodes (the target of a move that is finishing).
-    pub(super) seats: u8,
+    pub(super) copies: u8,
     /// Number of copies that are the primary or a replica.
     pub(super) full: u8,
     pub(super) has_primary: bool,
@@ -50,21 +50,21 @@ pub(super) struct Head {
 #[derive(Clone, Copy, Debug, Default)]
 struct Row {
     epoch: Epoch,
-    inline: [Seat; INLINE],
-    seats: u8,
+    inline: [CopyEntry; INLINE],
+    copies: u8,
     full: u8,
     has_primary: bool,
 }
 
 impl Row {
     fn new(head: Head) -> Self {
-        let Head { epoch, seats, full, has_primary } = head;
-        Self { epoch, inline: [Seat::default(); INLINE], seats, full, has_primary }
+        let Head { epoch, copies, full, has_primary } = head;
+        Self { epoch, inline: [CopyEntry::default(); INLINE], copies, full, has_primary }
     }
 
     fn head(&self) -> Head {
-        let Self { epoch, seats, full, has_primary, inline: _ } = *self;
-        Head { epoch, seats, full, has_primary }
+        let Self { epoch, copies, full, has_primary, inline: _ } = *self;
+        Head { epoch, copies, full, has_primary }
     }
 }
 
@@ -74,7 +74,7 @@ pub(super) struct Rows {
     /// A lookup risks one cache miss, for the row. The table of chunks takes only 16 KB for 1,000,000 shards.
     chunks: Arc<[Arc<[Row]>]>,
     /// Overflow storage for the rare rows with more than [`INLINE`] copies.
-    wide: Arc<BTreeMap<usize, Box<[Seat]>>>,
+    wide: Arc<BTreeMap<usize, Box<[CopyEntry]>>>,
 }
 
 impl Rows {
@@ -86,28 +86,28 @@ impl Rows {
 
     /// Returns a shard's row.
     #[inline]
-    pub(super) fn get(&self, shard: usize) -> Option<(Head, &[Seat])> {
+    pub(super) fn get(&self, shard: usize) -> Option<(Head, &[CopyEntry])> {
         let row = self.chunks.get(shard / CHUNK)?.get(shard % CHUNK)?;
-        match row.inline.get(..usize::from(row.seats)) {
-            Some(seats) => Some((row.head(), seats)),
+        match row.inline.get(..usize::from(row.copies)) {
+            Some(copies) => Some((row.head(), copies)),
             None => Some((row.head(), self.wide.get(&shard)?)),
         }
     }
 
     /// Replaces a row, first copying its chunk if that is shared. Ignores a shard that does not exist.
-    pub(super) fn set(&mut self, shard: usize, head: Head, seats: &[Seat]) {
+    pub(super) fn set(&mut self, shard: usize, head: Head, copies: &[CopyEntry]) {
         let chunk = Arc::make_mut(&mut self.chunks).get_mut(shard / CHUNK);
         let Some(row) = chunk.and_then(|chunk| Arc::make_mut(chunk).get_mut(shard % CHUNK)) else { return };
         *row = Row::new(head);
-        match row.inline.get_mut(..seats.len()) {
+        match row.inline.get_mut(..copies.len()) {
             Some(inline) => {
-                inline.copy_from_slice(seats);
+                inline.copy_from_slice(copies);
                 if self.wide.contains_key(&shard) {
                     Arc::make_mut(&mut self.wide).remove(&shard);
                 }
             }
             None => {
-                Arc::make_mut(&mut self.wide).insert(shard, seats.into());
+                Arc::make_mut(&mut self.wide).insert(shard, copies.into());
             }
         }
     }
@@ -116,8 +116,8 @@ impl Rows {
     pub(super) fn bytes(&self) -> usize {
         let counts = 2 * size_of::<usize>();
         let chunks: usize = self.chunks.iter().map(|chunk| size_of_val::<[Row]>(chunk) + counts).sum();
-        let wide: usize = self.wide.values().map(|seats| size_of_val::<[Seat]>(seats)).sum();
-        let nodes = self.wide.len() * size_of::<(usize, Box<[Seat]>)>() * 3 / 2;
+        let wide: usize = self.wide.values().map(|copies| size_of_val::<[CopyEntry]>(copies)).sum();
+        let nodes = self.wide.len() * size_of::<(usize, Box<[CopyEntry]>)>() * 3 / 2;
         self.chunks.len() * size_of::<Arc<[Row]>>() + chunks + wide + nodes
     }
 
@@ -140,15 +140,16 @@ mod tests {
     #[test]
     fn overflow_storage_is_freed_when_row_shrinks() {
         let mut rows = Rows::new(CHUNK + 1);
-        let seats: Vec<Seat> = (0..9).map(|place| Seat::new(place, place % 2 == 0)).collect();
-        let head = |count: usize| Head { seats: u8::try_from(count).unwrap(), ..Head::default() };
+        let copies: Vec<CopyEntry> =
+            (0..9).map(|node_index| CopyEntry::new(node_index, node_index % 2 == 0)).collect();
+        let head = |count: usize| Head { copies: u8::try_from(count).unwrap(), ..Head::default() };
         for at in [3, CHUNK] {
-            rows.set(at, head(9), &seats);
-            assert_eq!(rows.get(at), Some((head(9), &seats[..])));
-            rows.set(at, head(7), &seats[..7]);
-            assert_eq!(rows.get(at), Some((head(7), &seats[..7])));
-            rows.set(at, head(2), &seats[..2]);
-            assert_eq!(rows.get(at), Some((head(2), &seats[..2])));
+            rows.set(at, head(9), &copies);
+            assert_eq!(rows.get(at), Some((head(9), &copies[..])));
+            rows.set(at, head(7), &copies[..7]);
+            assert_eq!(rows.get(at), Some((head(7), &copies[..7])));
+            rows.set(at, head(2), &copies[..2]);
+            assert_eq!(rows.get(at), Some((head(2), &copies[..2])));
         }
         assert!(rows.wide.is_empty());
         assert_eq!(rows.get(CHUNK + 1), None);

@@ -144,7 +144,7 @@ fn unknown_change_type_is_ignored() {
     cache.apply(&event);
     assert_eq!(cache.get().unwrap().node_count(), 1);
     let routed = cache.route("k").unwrap();
-    assert_eq!(routed.replicas().count(), 0, "nobody can be sent to a node without an address");
+    assert_eq!(routed.replicas().count(), 0, "a route omits a node without an address");
     let row = cache.get().unwrap().to_wire().shards.remove(0);
     assert_eq!(row.replicas, [node("d2")], "but it stays in the row until that changes");
     cache.bookmark(Revision(15));
@@ -191,8 +191,8 @@ fn node_churn_does_not_grow_the_map() {
 fn reader_is_not_blocked_by_writer_locks() {
     let cache = MapCache::new();
     cache.install(map(1, 10));
-    let changing = cache.inner.changing.lock().unwrap();
-    let noting = cache.inner.noted.lock().unwrap();
+    let update_guard = cache.inner.update_lock.lock().unwrap();
+    let freshness_guard = cache.inner.freshness_state.lock().unwrap();
     let reader = cache.clone();
     let read = std::thread::spawn(move || {
         (reader.route("k").unwrap().shard(), reader.get().unwrap().revision, reader.version().unwrap())
@@ -200,7 +200,7 @@ fn reader_is_not_blocked_by_writer_locks() {
     // The join would hang if the reader needed either lock.
     let (_, revision, version) = read.join().unwrap();
     assert_eq!((revision, version.revision), (Revision(10), Revision(10)));
-    drop((changing, noting));
+    drop((update_guard, freshness_guard));
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn concurrent_readers_see_consistent_maps() {
         let mut last = Revision(0);
         while !done.load(std::sync::atomic::Ordering::Acquire) {
             let map = cache.load().unwrap();
-            assert!(map.revision >= last, "never an older one");
+            assert!(map.revision >= last, "the revision never decreases");
             last = map.revision;
             if map.revision > Revision(10) {
                 let expected = if map.revision.0 % 2 == 1 { "d2" } else { "d1" };

@@ -1,7 +1,7 @@
 //! Views of a shard and a node. They borrow from the map, so reading neither copies nor allocates.
 
-use super::places::{Place, Places};
-use super::row::{Head, Seat};
+use super::node_table::{NodeTable, Slot};
+use super::row::{CopyEntry, Head};
 use crate::ids::{Epoch, NodeId, ShardId};
 use crate::wire::{MapNode, NodeStatus, RouteNode};
 
@@ -12,41 +12,41 @@ pub struct ShardView<'a> {
     pub id: ShardId,
     /// The shard's epoch.
     pub epoch: Epoch,
-    places: &'a Places,
+    node_table: &'a NodeTable,
     head: Head,
-    seats: &'a [Seat],
+    copies: &'a [CopyEntry],
 }
 
 impl<'a> ShardView<'a> {
     #[inline]
-    pub(super) fn new(places: &'a Places, id: ShardId, head: Head, seats: &'a [Seat]) -> Self {
-        Self { id, epoch: head.epoch, places, head, seats }
+    pub(super) fn new(node_table: &'a NodeTable, id: ShardId, head: Head, copies: &'a [CopyEntry]) -> Self {
+        Self { id, epoch: head.epoch, node_table, head, copies }
     }
 
     /// Returns the primary, which accepts the shard's writes.
     #[inline]
     pub fn primary(&self) -> Option<NodeView<'a>> {
-        let seat = self.seats.first().filter(|_| self.head.has_primary)?;
-        self.node(*seat)
+        let copy = self.copies.first().filter(|_| self.head.has_primary)?;
+        self.node(*copy)
     }
 
     /// Iterates in order over the full copies other than the primary.
     pub fn replicas(&self) -> impl Iterator<Item = NodeView<'a>> + use<'a> {
         let (shard, full) = (*self, usize::from(self.head.full));
-        let seats = &self.seats[usize::from(self.head.has_primary)..full];
-        seats.iter().filter_map(move |seat| shard.node(*seat))
+        let copies = &self.copies[usize::from(self.head.has_primary)..full];
+        copies.iter().filter_map(move |copy| shard.node(*copy))
     }
 
     /// Iterates over the in-sync set, starting with the primary.
     pub fn in_sync(&self) -> impl Iterator<Item = NodeView<'a>> + use<'a> {
         let shard = *self;
-        let seats = self.seats.iter().filter(|seat| seat.is_in_sync());
-        seats.filter_map(move |seat| shard.node(*seat))
+        let copies = self.copies.iter().filter(|copy| copy.is_in_sync());
+        copies.filter_map(move |copy| shard.node(*copy))
     }
 
     #[inline]
-    fn node(&self, seat: Seat) -> Option<NodeView<'a>> {
-        self.places.get(seat.place()).map(NodeView::new)
+    fn node(&self, copy: CopyEntry) -> Option<NodeView<'a>> {
+        self.node_table.get(copy.node_index()).map(NodeView::new)
     }
 }
 
@@ -55,35 +55,35 @@ impl<'a> ShardView<'a> {
 pub struct NodeView<'a> {
     /// The node's id.
     pub id: &'a NodeId,
-    place: &'a Place,
+    slot: &'a Slot,
 }
 
 impl<'a> NodeView<'a> {
     #[inline]
-    pub(super) fn new(place: &'a Place) -> Self {
-        Self { id: &place.id, place }
+    pub(super) fn new(slot: &'a Slot) -> Self {
+        Self { id: &slot.id, slot }
     }
 
     /// Returns the node's `host:port`, or `None` if the node was deleted.
     #[inline]
     pub fn addr(&self) -> Option<&'a str> {
-        self.place.addr.as_deref()
+        self.slot.addr.as_deref()
     }
 
     /// Returns the node's committed status, or `None` if the node was deleted.
     #[inline]
     pub fn status(&self) -> Option<NodeStatus> {
-        self.place.addr.as_ref().map(|_| self.place.status)
+        self.slot.addr.as_ref().map(|_| self.slot.status)
     }
 
     /// Returns the node's zone: a failure domain that contains racks.
     pub fn zone(&self) -> Option<&'a str> {
-        self.place.zone()
+        self.slot.zone()
     }
 
     /// Returns the node's rack: a failure domain that contains nodes.
     pub fn rack(&self) -> Option<&'a str> {
-        self.place.rack()
+        self.slot.rack()
     }
 
     pub(super) fn to_map_node(self) -> Option<MapNode> {

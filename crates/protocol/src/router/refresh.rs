@@ -101,7 +101,7 @@ impl Refresher {
                 continue;
             }
             if let Err(error) = self.reader.catch_up(WAIT_MS, self.turn).await {
-                tracing::debug!(%error, "a newer map could not be read");
+                tracing::debug!(%error, "failed to fetch a newer shard map");
                 self.cache.note_error(error.to_string());
                 self.turn = self.turn.wrapping_add(1);
             }

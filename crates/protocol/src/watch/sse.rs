@@ -18,10 +18,10 @@ pub struct Event {
 #[derive(Debug, thiserror::Error)]
 pub enum EventError {
     /// A line is too long.
-    #[error("a line of more than {MAX_LINE_BYTES} bytes")]
+    #[error("a line is longer than {MAX_LINE_BYTES} bytes")]
     TooLong,
     /// A line is not valid UTF-8.
-    #[error("a line that is no UTF-8")]
+    #[error("a line is not valid UTF-8")]
     NotText,
 }
 

@@ -15,13 +15,13 @@ use crate::wire::{ShardMap, WatchBookmark, WatchEvent};
 pub(super) enum StreamError {
     #[error(transparent)]
     Control(#[from] ControlError),
-    #[error("the stream broke")]
+    #[error("the event stream failed")]
     Broken(#[source] ExchangeError),
-    #[error("the stream ended")]
+    #[error("the event stream ended")]
     Ended,
-    #[error("the stream had no event for {0} ms")]
+    #[error("the event stream sent no event for {0} ms")]
     Silent(u64),
-    #[error("an event could not be read: {0}")]
+    #[error("cannot parse an event: {0}")]
     Malformed(String),
 }
 

@@ -137,7 +137,7 @@ async fn broken_stream_resumes_and_updates_freshness() {
     .await;
     let followed = follow(&node, quick());
     until("a stream", || streams.opened().len() == 1).await;
-    assert_eq!(followed.freshness().way, Some(Way::Poll), "so far it was read");
+    assert_eq!(followed.freshness().way, Some(Way::Poll), "the first map comes from a poll");
     streams.send(&event("change", 11, &change(11)));
     followed.until_at(11).await;
     until("the way", || followed.freshness().way == Some(Way::Stream)).await;
@@ -198,7 +198,7 @@ async fn buffered_streams_trigger_the_fallback() {
     let followed = follow(&node, FollowOptions { silence_ms: 100, ..quick() });
     until("long polls", || followed.freshness().way == Some(Way::LongPoll)).await;
     followed.until_at(11).await;
-    until("streams given up", || streams.opened().len() == 2).await;
+    until("the fallback from streams", || streams.opened().len() == 2).await;
 }
 
 #[tokio::test]
@@ -245,7 +245,7 @@ async fn falls_back_to_conditional_polling_without_long_polls() {
         until("polls with the tag", || tagged().count() > 5).await;
         let fresh = followed.freshness();
         assert_eq!((fresh.way, followed.revision()), (Some(Way::Poll), Some(Revision(10))));
-        assert!(fresh.last_error.is_none(), "that nothing changed says that the map is current: {fresh:?}");
+        assert!(fresh.last_error.is_none(), "a 304 confirms that the map is current: {fresh:?}");
         revision.store(11, Ordering::Relaxed);
         followed.until_at(11).await;
     }
@@ -315,7 +315,7 @@ async fn compacted_revision_reloads_the_map_after_a_restore() {
     streams.end_all();
     followed.until_at(4_294_967_306).await;
     assert_eq!(followed.cache.get().unwrap().generation, 2);
-    until("a stream from there", || streams.opened().len() == 2).await;
+    until("a stream from the reloaded revision", || streams.opened().len() == 2).await;
     assert!(streams.opened()[1].ends_with("from=4294967306"));
 }
 
@@ -335,6 +335,6 @@ async fn malformed_event_reloads_the_map() {
     revision.store(11, Ordering::Relaxed);
     streams.send(&event("change", 11, r#"{"revision":"eleven"}"#));
     followed.until_at(11).await;
-    until("a stream from there", || streams.opened().len() == 2).await;
+    until("a stream from the reloaded revision", || streams.opened().len() == 2).await;
     assert!(streams.opened()[1].ends_with("from=11"));
 }

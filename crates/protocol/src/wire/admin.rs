@@ -32,9 +32,9 @@ pub struct RebalancePolicy {
     pub max_out_per_node: u32,
     /// Cluster-wide limit on the copy rate, in bytes per second. 0 means unlimited.
     pub max_bytes_per_s: u64,
-    /// Balancing starts at this ratio of the fullest node to the mean.
+    /// Balancing starts when the ratio of the fullest node to the mean exceeds this value.
     pub start_imbalance: Thousandths,
-    /// Balancing stops at this ratio of the fullest node to the mean.
+    /// Balancing stops when the ratio of the fullest node to the mean falls to this value.
     pub stop_imbalance: Thousandths,
     /// How long a node must be down before its copies are rebuilt on other nodes.
     pub down_grace_ms: u64,

@@ -84,8 +84,8 @@ impl Extend<Finding> for HealthReport {
         for finding in findings {
             self.status = self.status.max(finding.status);
             if !self.reasons.contains(&finding) {
-                let place = self.reasons.partition_point(|other| other.status >= finding.status);
-                self.reasons.insert(place, finding);
+                let index = self.reasons.partition_point(|other| other.status >= finding.status);
+                self.reasons.insert(index, finding);
             }
         }
     }

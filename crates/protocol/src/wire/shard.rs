@@ -147,7 +147,7 @@ fn only<'de, D: Deserializer<'de>>(deserializer: D, ours: &str) -> Result<String
     if named == ours {
         return Ok(named);
     }
-    let why = format!("the map is hashed by {named:?}, which this version does not know: use a newer client");
+    let why = format!("the shard map uses the unsupported hash function {named:?}: use a newer client");
     Err(serde::de::Error::custom(why))
 }
 

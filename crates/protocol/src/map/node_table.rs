@@ -1,4 +1,4 @@
-//! The node table of a map. It interns node ids as small integers: each node has a slot (`Place`), and rows refer to its index.
+//! The node table of a map. It interns node ids as small integers: each node has a slot, and rows refer to its index.
 //!
 //! Every node that has a copy gets a slot, even if the node is not registered. A slot is never reused within one map. When too
 //! many slots belong to unregistered nodes, the map is rebuilt.
@@ -15,7 +15,7 @@ const CHUNK: usize = 64;
 /// A slot of the table: a node and its address. It fits into one cache line.
 #[derive(Clone, Debug)]
 #[repr(align(64))]
-pub(super) struct Place {
+pub(super) struct Slot {
     pub(super) id: NodeId,
     /// `None` if the node is not registered.
     pub(super) addr: Option<Arc<str>>,
@@ -30,7 +30,7 @@ struct Domains {
     rack: Option<String>,
 }
 
-impl Place {
+impl Slot {
     fn new(id: NodeId, at: Option<MapNode>) -> Self {
         let Some(MapNode { addr, zone, rack, status }) = at else {
             return Self { id, addr: None, status: NodeStatus::Down, domains: None };
@@ -59,36 +59,36 @@ impl Place {
 
 /// The node table. Clones share memory.
 #[derive(Clone, Debug)]
-pub(super) struct Places {
-    chunks: Arc<[Arc<[Place]>]>,
+pub(super) struct NodeTable {
+    chunks: Arc<[Arc<[Slot]>]>,
     /// Used only for updates and for lookups by node id.
     index: Arc<BTreeMap<NodeId, u32>>,
     known: usize,
 }
 
-impl Default for Places {
+impl Default for NodeTable {
     fn default() -> Self {
         Self { chunks: Arc::new([]), index: Arc::default(), known: 0 }
     }
 }
 
-impl Places {
+impl NodeTable {
     /// Builds the table from the registered nodes.
     pub(super) fn new(nodes: BTreeMap<NodeId, MapNode>) -> Self {
-        let mut index = BTreeMap::new();
-        let mut places = Vec::with_capacity(nodes.len());
-        for ((id, at), place) in nodes.into_iter().zip(0..) {
-            index.insert(id.clone(), place);
-            places.push(Place::new(id, Some(at)));
+        let mut by_id = BTreeMap::new();
+        let mut slots = Vec::with_capacity(nodes.len());
+        for ((id, at), index) in nodes.into_iter().zip(0..) {
+            by_id.insert(id.clone(), index);
+            slots.push(Slot::new(id, Some(at)));
         }
-        let chunks = places.chunks(CHUNK).map(Arc::from).collect();
-        Self { chunks, known: places.len(), index: Arc::new(index) }
+        let chunks = slots.chunks(CHUNK).map(Arc::from).collect();
+        Self { chunks, known: slots.len(), index: Arc::new(by_id) }
     }
 
     #[inline]
-    pub(super) fn get(&self, place: u32) -> Option<&Place> {
-        let place = place as usize;
-        self.chunks.get(place / CHUNK)?.get(place % CHUNK)
+    pub(super) fn get(&self, index: u32) -> Option<&Slot> {
+        let index = index as usize;
+        self.chunks.get(index / CHUNK)?.get(index % CHUNK)
     }
 
     pub(super) fn of(&self, id: &NodeId) -> Option<u32> {
@@ -97,47 +97,47 @@ impl Places {
 
     /// Returns the index of `id`, adding a slot if it has none.
     pub(super) fn intern(&mut self, id: &NodeId) -> u32 {
-        if let Some(place) = self.of(id) {
-            return place;
+        if let Some(index) = self.of(id) {
+            return index;
         }
-        let place = self.index.len();
-        let node = Place::new(id.clone(), None);
+        let index = self.index.len();
+        let node = Slot::new(id.clone(), None);
         match self.chunks.last() {
             Some(last) if last.len() < CHUNK => {
-                let longer: Arc<[Place]> = last.iter().cloned().chain([node]).collect();
+                let longer: Arc<[Slot]> = last.iter().cloned().chain([node]).collect();
                 if let Some(last) = Arc::make_mut(&mut self.chunks).last_mut() {
                     *last = longer;
                 }
             }
             Some(_) | None => self.chunks = self.chunks.iter().cloned().chain([Arc::from([node])]).collect(),
         }
-        // `Seat` has 31 bits for the index. More ids than that would not fit into memory.
-        let place = u32::try_from(place).unwrap_or(u32::MAX);
-        Arc::make_mut(&mut self.index).insert(id.clone(), place);
-        place
+        // `CopyEntry` has 31 bits for the index. More ids than that would not fit into memory.
+        let index = u32::try_from(index).unwrap_or(u32::MAX);
+        Arc::make_mut(&mut self.index).insert(id.clone(), index);
+        index
     }
 
     /// Updates a node, or marks it as unregistered if `at` is `None`.
     pub(super) fn set(&mut self, id: &NodeId, at: Option<MapNode>) {
-        let place = match (self.of(id), &at) {
-            (Some(place), _) => place,
+        let index = match (self.of(id), &at) {
+            (Some(index), _) => index,
             (None, Some(_)) => self.intern(id),
             (None, None) => return,
         };
-        let (chunk, within) = (place as usize / CHUNK, place as usize % CHUNK);
+        let (chunk, within) = (index as usize / CHUNK, index as usize % CHUNK);
         let chunk = Arc::make_mut(&mut self.chunks).get_mut(chunk);
-        let Some(held) = chunk.and_then(|chunk| Arc::make_mut(chunk).get_mut(within)) else { return };
-        match (held.addr.is_some(), at.is_some()) {
+        let Some(slot) = chunk.and_then(|chunk| Arc::make_mut(chunk).get_mut(within)) else { return };
+        match (slot.addr.is_some(), at.is_some()) {
             (false, true) => self.known += 1,
             (true, false) => self.known -= 1,
             (true, true) | (false, false) => {}
         }
-        *held = Place::new(held.id.clone(), at);
+        *slot = Slot::new(slot.id.clone(), at);
     }
 
     /// Iterates over the registered nodes in order of id.
-    pub(super) fn known(&self) -> impl Iterator<Item = &Place> {
-        self.index.values().filter_map(|place| self.get(*place).filter(|place| place.addr.is_some()))
+    pub(super) fn known(&self) -> impl Iterator<Item = &Slot> {
+        self.index.values().filter_map(|index| self.get(*index).filter(|slot| slot.addr.is_some()))
     }
 
     pub(super) fn known_count(&self) -> usize {
@@ -151,8 +151,8 @@ impl Places {
 
     /// Returns the size in bytes, excluding allocator overhead. Assumes that the index's B-tree is two-thirds full.
     pub(super) fn bytes(&self) -> usize {
-        let places: usize = self.index.values().filter_map(|at| self.get(*at)).map(Place::bytes).sum();
-        places + self.index.len() * (size_of::<NodeId>() + size_of::<u32>()) * 3 / 2
+        let slots: usize = self.index.values().filter_map(|at| self.get(*at)).map(Slot::bytes).sum();
+        slots + self.index.len() * (size_of::<NodeId>() + size_of::<u32>()) * 3 / 2
     }
 }
 
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn place_fills_one_cache_line() {
-        assert_eq!(size_of::<Place>(), 64);
+    fn slot_fills_one_cache_line() {
+        assert_eq!(size_of::<Slot>(), 64);
     }
 }

@@ -30,7 +30,7 @@ pub const NODE_ID: HeaderName = HeaderName::from_static("x-node-id");
 
 /// The client's cluster binding, and the URLs that are verified to belong to that cluster.
 #[derive(Debug, Default)]
-pub(super) struct Allegiance(Mutex<State>);
+pub(super) struct ClusterBinding(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -40,14 +40,14 @@ struct State {
     /// Keyed by base URL, with at most one entry per endpoint.
     proofs: BTreeMap<String, Proof>,
     /// The last response from another cluster.
-    stranger: Option<Stranger>,
+    foreign_node: Option<Stranger>,
 }
 
 /// How a control node identifies its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Proof {
     /// In a header of every response.
-    EachAnswer,
+    EachResponse,
     /// Only in its response to `GET /v1/cluster`, as older versions do.
     ClusterView,
 }
@@ -56,8 +56,8 @@ enum Proof {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{url} is a control node of cluster {theirs}, and this client belongs to cluster {ours}: if {ours} lost its control nodes, restore \
-     them from a backup (`ruvector-cluster snapshot restore`); to join {theirs}, start with an empty data directory, which gives up the \
-     copies of {ours}"
+     them from a backup (`ruvector-cluster snapshot restore`); to join {theirs}, start with an empty data directory, which discards \
+     this node's copies from {ours}"
 )]
 pub struct Stranger {
     /// Base URL of the control node that responded.
@@ -68,7 +68,7 @@ pub struct Stranger {
     pub ours: String,
 }
 
-impl Allegiance {
+impl ClusterBinding {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -93,7 +93,7 @@ impl Allegiance {
     }
 
     /// Adds the name of the data node to all further requests.
-    pub(super) fn introduce(&self, node: &NodeId) {
+    pub(super) fn set_node_id(&self, node: &NodeId) {
         self.state().node = Some(node.clone());
     }
 
@@ -110,8 +110,8 @@ impl Allegiance {
     }
 
     /// Returns the last response from another cluster, unless the client's own cluster has responded since.
-    pub(super) fn stranger(&self) -> Option<Stranger> {
-        self.state().stranger.clone()
+    pub(super) fn foreign_node(&self) -> Option<Stranger> {
+        self.state().foreign_node.clone()
     }
 
     /// Whether the client must verify the cluster of `url` before using it.
@@ -128,7 +128,7 @@ impl Allegiance {
     /// Marks `url` as unverified after a timeout, but only if it runs an older version. A newer control node may just be slow,
     /// and each of its responses is checked anyway.
     pub(super) fn drop_proof_of_older_build(&self, url: &str) {
-        self.state().proofs.retain(|other, proof| other != url || *proof == Proof::EachAnswer);
+        self.state().proofs.retain(|other, proof| other != url || *proof == Proof::EachResponse);
     }
 
     /// Checks which cluster a response came from, using its status and headers.
@@ -139,12 +139,12 @@ impl Allegiance {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         match text(CLUSTER_ID) {
             Some(theirs) if self.follow_restore(theirs, text(RESTORED_FROM)) => Ok(()),
-            Some(theirs) => self.verify(url, theirs, Proof::EachAnswer),
+            Some(theirs) => self.verify(url, theirs, Proof::EachResponse),
             // The response is from a proxy or an overloaded control node. The client tries another node anyway.
             None if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => Ok(()),
             // A control node that has sent the header once always sends it, so this is a different server.
-            None if self.state().proofs.get(url) == Some(&Proof::EachAnswer) => {
-                self.verify(url, "unknown", Proof::EachAnswer)
+            None if self.state().proofs.get(url) == Some(&Proof::EachResponse) => {
+                self.verify(url, "unknown", Proof::EachResponse)
             }
             None => Ok(()),
         }
@@ -158,7 +158,7 @@ impl Allegiance {
             tracing::info!(from = restored_from, to = theirs, "the cluster was restored from a backup");
             state.cluster = Some(theirs.into());
             state.proofs.clear();
-            state.stranger = None;
+            state.foreign_node = None;
         }
         is_successor
     }
@@ -179,14 +179,14 @@ impl Allegiance {
         let ours = state.cluster.get_or_insert_with(|| theirs.into()).clone();
         if *ours == *theirs {
             state.proofs.insert(url.to_owned(), proof);
-            state.stranger = None;
+            state.foreign_node = None;
             return Ok(());
         }
         state.proofs.remove(url);
-        let stranger =
+        let foreign_node =
             Stranger { url: url.to_owned(), theirs: theirs.to_owned(), ours: ours.as_ref().to_owned() };
-        state.stranger = Some(stranger.clone());
-        Err(stranger)
+        state.foreign_node = Some(foreign_node.clone());
+        Err(foreign_node)
     }
 }
 
@@ -194,74 +194,74 @@ impl Allegiance {
 mod tests {
     use super::*;
 
-    fn answer(cluster: Option<&'static str>) -> HeaderMap {
+    fn response_headers(cluster: Option<&'static str>) -> HeaderMap {
         let value = cluster.map(|id| (CLUSTER_ID, http::HeaderValue::from_static(id)));
         value.into_iter().collect()
     }
 
     #[test]
     fn client_binds_to_first_responding_cluster() {
-        let own = Allegiance::default();
-        assert!(!own.is_unverified("http://a"), "any will do");
-        own.check("http://a", StatusCode::OK, &answer(Some("c1"))).unwrap();
+        let own = ClusterBinding::default();
+        assert!(!own.is_unverified("http://a"), "an unbound client accepts any cluster");
+        own.check("http://a", StatusCode::OK, &response_headers(Some("c1"))).unwrap();
         assert_eq!(own.cluster().as_deref(), Some("c1"));
         assert!(!own.is_unverified("http://a") && own.is_unverified("http://b"));
-        let stranger = own.check("http://b", StatusCode::OK, &answer(Some("c2"))).unwrap_err();
-        assert_eq!((stranger.theirs.as_str(), stranger.ours.as_str()), ("c2", "c1"));
-        assert_eq!(own.stranger(), Some(stranger));
+        let foreign_node = own.check("http://b", StatusCode::OK, &response_headers(Some("c2"))).unwrap_err();
+        assert_eq!((foreign_node.theirs.as_str(), foreign_node.ours.as_str()), ("c2", "c1"));
+        assert_eq!(own.foreign_node(), Some(foreign_node));
         assert!(own.bind("c1") && !own.bind("c2"));
     }
 
     #[test]
     fn rebind_replaces_earlier_binding() {
-        let own = Allegiance::default();
-        own.check("http://a", StatusCode::OK, &answer(Some("c2"))).unwrap();
+        let own = ClusterBinding::default();
+        own.check("http://a", StatusCode::OK, &response_headers(Some("c2"))).unwrap();
         own.rebind("c1");
         assert!(own.is_unverified("http://a"));
-        own.check("http://a", StatusCode::OK, &answer(Some("c2"))).unwrap_err();
+        own.check("http://a", StatusCode::OK, &response_headers(Some("c2"))).unwrap_err();
     }
 
     #[test]
     fn client_switches_only_to_restore_of_its_cluster() {
-        let own = Allegiance::default();
+        let own = ClusterBinding::default();
         own.bind("c1");
         let restored = |id, from| {
-            let mut headers = answer(Some(id));
+            let mut headers = response_headers(Some(id));
             headers.insert(RESTORED_FROM, http::HeaderValue::from_static(from));
             headers
         };
         own.check("http://a", StatusCode::OK, &restored("c9", "c8")).unwrap_err();
         own.check("http://a", StatusCode::OK, &restored("c2", "c1")).unwrap();
         assert_eq!(own.cluster().as_deref(), Some("c2"));
-        own.check("http://b", StatusCode::OK, &answer(Some("c1"))).unwrap_err();
+        own.check("http://b", StatusCode::OK, &response_headers(Some("c1"))).unwrap_err();
         own.check("http://b", StatusCode::OK, &restored("c3", "c1")).unwrap_err();
         own.check("http://a", StatusCode::OK, &restored("c2", "c1")).unwrap();
     }
 
     #[test]
     fn reused_address_is_detected() {
-        let own = Allegiance::default();
+        let own = ClusterBinding::default();
         own.bind("c1");
-        own.check("http://a", StatusCode::OK, &answer(Some("c1"))).unwrap();
-        own.check("http://a", StatusCode::OK, &answer(None)).unwrap_err();
-        assert!(own.is_unverified("http://a"), "it is asked before anything else is sent to it");
+        own.check("http://a", StatusCode::OK, &response_headers(Some("c1"))).unwrap();
+        own.check("http://a", StatusCode::OK, &response_headers(None)).unwrap_err();
+        assert!(own.is_unverified("http://a"), "the URL must be verified before the next request");
         own.check_cluster_id("http://a", "c2").unwrap_err();
         assert!(own.is_unverified("http://a"));
     }
 
     #[test]
     fn older_control_node_stays_verified_until_it_fails() {
-        let own = Allegiance::default();
+        let own = ClusterBinding::default();
         own.bind("c1");
         assert!(own.is_unverified("http://a"));
         own.check_cluster_id("http://a", "c1").unwrap();
-        own.check("http://a", StatusCode::OK, &answer(None)).unwrap();
+        own.check("http://a", StatusCode::OK, &response_headers(None)).unwrap();
         assert!(!own.is_unverified("http://a"));
         own.drop_proof_of_older_build("http://a");
         assert!(own.is_unverified("http://a"));
-        own.check("http://a", StatusCode::OK, &answer(Some("c1"))).unwrap();
+        own.check("http://a", StatusCode::OK, &response_headers(Some("c1"))).unwrap();
         own.drop_proof_of_older_build("http://a");
-        assert!(!own.is_unverified("http://a"), "it is slow, and each of its answers is checked");
+        assert!(!own.is_unverified("http://a"), "a timeout keeps the proof, since each response is checked");
         own.drop_proof("http://a");
         assert!(own.is_unverified("http://a"));
     }
