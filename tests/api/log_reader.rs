@@ -1,10 +1,11 @@
 //! Whoever reads the log of a node stops, or dies: the node goes on, ends in order, and says how many lines are missing.
 
 use std::io::{BufRead, BufReader, PipeReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc::Receiver;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
+use ruvector_cluster_local::process::Process;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -22,18 +23,11 @@ const FULL_BYTES: u64 = 56 << 10;
 
 /// A node with its log in a pipe.
 pub(super) struct Piped {
-    child: Child,
+    child: Process,
     ports: PortPair,
     /// Where its log comes out.
     log: Option<PipeReader>,
     _folder: TempDir,
-}
-
-impl Drop for Piped {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
 }
 
 impl Piped {
@@ -43,7 +37,8 @@ impl Piped {
         let mut command = Command::new(program(name));
         command.args(flags(&ports.addr(), folder.path().join("data").to_str().unwrap()));
         command.env("RUST_LOG", filter).stdin(Stdio::null());
-        let child = command.stdout(writer.try_clone().unwrap()).stderr(writer).spawn().unwrap();
+        command.stdout(writer.try_clone().unwrap()).stderr(writer);
+        let child = Process::start_without_log(command).unwrap();
         Self { child, ports, log: Some(log), _folder: folder }
     }
 
@@ -83,14 +78,12 @@ impl Piped {
 
     /// Sends a signal.
     pub(super) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        self.child.signal(signal).unwrap();
     }
 
     /// Its exit code, once it has ended.
     pub(super) async fn exit_code(&mut self) -> Option<i32> {
-        let ended =
-            wait_for("the node to end", DEADLINE, async || self.child.try_wait().unwrap().ok_or("it runs"));
-        ended.await.code()
+        self.child.wait(DEADLINE).await.unwrap().expect("the node exits").code()
     }
 
     /// Asks until nothing more fits into the pipe, each time over a new connection, which is a line.

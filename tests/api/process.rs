@@ -3,25 +3,16 @@
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
+use ruvector_cluster_local::process::Process;
 
 use crate::support::http::Api;
 use crate::support::ports::PortPair;
 use crate::support::{DEADLINE, wait_for};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ruvector-cluster");
-
-/// Ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
 
 fn run(args: &[&str], env: &[(&str, &str)]) -> Output {
     Command::new(PROGRAM).args(args).envs(env.iter().copied()).output().unwrap()
@@ -32,33 +23,32 @@ async fn dev_prints_its_url_first_and_ends_with_grace() {
     let ports = PortPair::reserve();
     let mut command = Command::new(PROGRAM);
     command.args(["dev", "--listen", &ports.addr()]).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut running = Running(command.spawn().unwrap());
+    let mut running = Process::start_without_log(command).unwrap();
     let mut line = String::new();
-    BufReader::new(running.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    BufReader::new(running.take_stdout().unwrap()).read_line(&mut line).unwrap();
     assert_eq!(line, format!("http://{}\n", ports.addr()));
     let api = Api::new(&ports.addr());
     wait_for("dev to be ready", DEADLINE, async || api.get("/readyz").await?.ok::<serde_json::Value>()).await;
     // A watch is open and must not hold the process up.
     let watch = api.http().get(format!("{}/v1/watch", api.base())).send().await.unwrap();
-    kill_process(Pid::from_child(&running.0), Signal::TERM).unwrap();
-    let status =
-        wait_for("dev to end", DEADLINE, async || running.0.try_wait().unwrap().ok_or("it runs")).await;
+    running.signal(Signal::TERM).unwrap();
+    let status = running.wait(DEADLINE).await.unwrap().expect("dev exits");
     assert_eq!(status.code(), Some(0));
     drop(watch);
 }
 
 /// Starts `dev` under what `limits` says to a shell; answers it once it serves, and what it logged until then.
 #[cfg(target_os = "linux")]
-fn dev_under(limits: &str, ports: &PortPair) -> (Running, String) {
+fn dev_under(limits: &str, ports: &PortPair) -> (Process, String) {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("log");
     let mut command = Command::new("sh");
     let script = format!("{limits} && exec \"$0\" dev --listen \"$1\"");
     command.args(["-c", &script, PROGRAM, &ports.addr()]).stdout(Stdio::piped());
     command.stderr(std::fs::File::create(&log).unwrap());
-    let mut running = Running(command.spawn().unwrap());
+    let mut running = Process::start_without_log(command).unwrap();
     let mut line = String::new();
-    BufReader::new(running.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    BufReader::new(running.take_stdout().unwrap()).read_line(&mut line).unwrap();
     assert!(line.starts_with("http://"), "{line}");
     (running, std::fs::read_to_string(&log).unwrap())
 }
@@ -68,7 +58,7 @@ fn dev_under(limits: &str, ports: &PortPair) -> (Running, String) {
 fn the_limit_of_open_files_is_raised_and_a_low_one_is_told() {
     let ports = PortPair::reserve();
     let (running, log) = dev_under("ulimit -Sn 256 && ulimit -Hn 5000", &ports);
-    let limits = std::fs::read_to_string(format!("/proc/{}/limits", running.0.id())).unwrap();
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", running.id())).unwrap();
     let files = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
     let soft_and_hard: Vec<&str> = files.split_whitespace().skip(3).take(2).collect();
     assert_eq!(soft_and_hard, ["5000", "5000"]);
@@ -88,7 +78,7 @@ const IDLE_KIB: u64 = 48 << 10;
 fn a_control_node_that_does_nothing_takes_little_memory() {
     let ports = PortPair::reserve();
     let (running, _) = dev_under("true", &ports);
-    let status = std::fs::read_to_string(format!("/proc/{}/status", running.0.id())).unwrap();
+    let status = std::fs::read_to_string(format!("/proc/{}/status", running.id())).unwrap();
     let own = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
     let own: u64 = own.trim().strip_suffix(" kB").unwrap().parse().unwrap();
     assert!(own < IDLE_KIB, "{own} KiB");

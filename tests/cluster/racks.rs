@@ -74,7 +74,7 @@ async fn no_planned_change_leaves_more_than_one_copy_to_a_single_rack() {
     let mut racks = RackWatch::default();
     racks.begin(start);
     seen.events.iter().for_each(|event| racks.take(event));
-    racks.judge_rest();
+    racks.check_final_placement();
     assert_eq!(racks.violations, []);
     assert!(racks.revisions > 30, "only {} revisions were watched", racks.revisions);
     let map = cluster.map().await;

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ruvector_cluster_local::flags;
 use ruvector_cluster_protocol::wire::{ClusterView, Health, HealthStatus, ShardMap};
 use ruvector_cluster_security::Https;
 use tempfile::TempDir;
@@ -123,12 +124,9 @@ impl ControlCluster {
     pub fn server_flags(&self, node: usize) -> Vec<String> {
         let seeds = if self.options.one_seed { &self.nodes[..1] } else { &self.nodes[..] };
         let seeds: Vec<String> = seeds.iter().map(|node| node.ports.addr()).collect();
-        let mut args: Vec<String> = Vec::new();
+        let name = &self.nodes[node].name;
+        let mut args = flags::control_node(name, &self.addr(node), &self.data_dir(node), &seeds.join(","));
         let mut flag = |name: &str, value: String| args.extend([name.to_owned(), value]);
-        flag("--node-id", self.nodes[node].name.clone());
-        flag("--listen", self.nodes[node].ports.addr());
-        flag("--data-dir", self.data_dir(node).to_str().unwrap().to_owned());
-        flag("--seeds", seeds.join(","));
         flag("--num-shards", self.options.num_shards.to_string());
         if self.options.one_seed {
             flag("--bootstrap-expect", self.options.count.to_string());

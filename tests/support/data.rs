@@ -4,6 +4,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use ruvector_cluster_local::flags;
 use serde_json::{Value, json};
 
 use super::control::ControlCluster;
@@ -30,30 +31,23 @@ pub struct DataNode {
 impl DataNode {
     /// A vector node that registers with `cluster`.
     pub fn start(cluster: &ControlCluster, name: &str, rack: Option<&str>) -> Self {
-        Self::start_at(cluster, name, rack, Arc::new(PortPair::reserve()), DIMENSIONS)
+        Self::prepare_at(cluster, name, rack, Arc::new(PortPair::reserve()), DIMENSIONS).started()
     }
 
     /// One for vectors with so many numbers.
     pub fn start_for(dimensions: usize, cluster: &ControlCluster, name: &str) -> Self {
-        Self::start_at(cluster, name, None, Arc::new(PortPair::reserve()), dimensions)
+        Self::prepare_at(cluster, name, None, Arc::new(PortPair::reserve()), dimensions).started()
     }
 
     /// One that is given the address of `other`, which died.
     pub fn start_in_place_of(other: &Self, cluster: &ControlCluster, name: &str) -> Self {
         assert!(other.process.is_none(), "{} runs", other.name);
-        Self::start_at(cluster, name, None, other.ports.clone(), DIMENSIONS)
+        Self::prepare_at(cluster, name, None, other.ports.clone(), DIMENSIONS).started()
     }
 
-    fn start_at(
-        cluster: &ControlCluster,
-        name: &str,
-        rack: Option<&str>,
-        ports: Arc<PortPair>,
-        dimensions: usize,
-    ) -> Self {
-        let mut node = Self::prepare_at(cluster, name, rack, ports, dimensions);
-        node.spawn();
-        node
+    fn started(mut self) -> Self {
+        self.spawn();
+        self
     }
 
     /// One that does not run yet.
@@ -88,14 +82,15 @@ impl DataNode {
     /// The same with this binary, and more flags.
     pub fn spawn_program(&mut self, program: &std::path::Path, more: &[&str]) {
         let mut args: Vec<String> = more.iter().map(|flag| (*flag).to_owned()).collect();
-        let mut flag = |name: &str, value: &str| args.extend([name.to_owned(), value.to_owned()]);
-        flag("--node-id", &self.name);
-        flag("--listen", &self.ports.addr());
-        flag("--coordinators", &self.coordinators);
-        flag("--data-dir", self.folder.to_str().unwrap());
-        flag("--dimensions", &self.dimensions.to_string());
+        args.extend(flags::vector_node(
+            &self.name,
+            &self.addr(),
+            &self.folder,
+            &self.coordinators,
+            self.dimensions,
+        ));
         if let Some(rack) = &self.rack {
-            flag("--rack", rack);
+            args.extend(["--rack".to_owned(), rack.clone()]);
         }
         assert!(self.process.is_none(), "{} runs", self.name);
         self.process = Some(Process::spawn(&self.name, program, &args, &self.log));

@@ -10,7 +10,6 @@
 pub mod control;
 pub mod data;
 pub mod http;
-pub mod ports;
 pub mod process;
 pub mod raw;
 pub mod scripted;
@@ -20,6 +19,7 @@ pub mod watch;
 pub use control::{ControlCluster, Options};
 pub use data::DataNode;
 pub use http::Api;
+pub use ruvector_cluster_local::ports;
 pub use scripted::ScriptedNode;
 pub use wait::{DEADLINE, wait_for};
 pub use watch::Watcher;

@@ -5,24 +5,14 @@ use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use ruvector_cluster_local::process::{self, last_lines};
-
-use super::wait::wait_for;
-
-/// Lines of each log that a failed test prints.
-const TAIL_LINES: usize = 60;
+use ruvector_cluster_local::process;
 
 /// The built binary `name`: beside our own, or in the folder that RUVECTOR_CLUSTER_TEST_BIN_DIR names (a release build, say).
 pub fn program(name: &str) -> PathBuf {
-    let ours = Path::new(env!("CARGO_BIN_EXE_ruvector-cluster")).with_file_name(name);
-    let program =
-        std::env::var_os("RUVECTOR_CLUSTER_TEST_BIN_DIR").map_or(ours, |dir| Path::new(&dir).join(name));
-    assert!(
-        program.exists(),
-        "{} is missing: run `cargo test --workspace`, or `cargo build --workspace` before",
-        program.display()
-    );
-    program
+    let ours = Path::new(env!("CARGO_BIN_EXE_ruvector-cluster")).parent().unwrap();
+    let dir =
+        std::env::var_os("RUVECTOR_CLUSTER_TEST_BIN_DIR").map_or_else(|| ours.to_owned(), PathBuf::from);
+    process::binary(&dir, name).unwrap()
 }
 
 /// A running (or stopped, or ended) child.
@@ -97,17 +87,13 @@ impl Process {
 
     /// Waits until the process ends by itself.
     pub async fn exit_status(&mut self, deadline: Duration) -> ExitStatus {
-        let what = format!("{} to exit", self.name);
-        wait_for(&what, deadline, async || match self.inner.ended().unwrap() {
-            Some(status) => Ok(status),
-            None => Err("still running".to_owned()),
-        })
-        .await
+        let status = self.inner.wait(deadline).await.unwrap();
+        status.unwrap_or_else(|| panic!("{} did not exit within {deadline:?}", self.name))
     }
 
     /// Whether it has not ended.
     pub fn is_running(&mut self) -> bool {
-        self.inner.ended().unwrap().is_none()
+        self.inner.try_wait().unwrap().is_none()
     }
 
     /// The most memory that it has had at once, in KiB.
@@ -126,18 +112,5 @@ impl Process {
     pub async fn wait_for_log(&self, text: &str) {
         let read = async || Some(self.log()).filter(|log| log.contains(text)).ok_or("not logged yet");
         super::wait_for(text, super::DEADLINE, read).await;
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.inner.kill();
-        if std::thread::panicking() {
-            eprintln!(
-                "---- the end of what {} logged ----\n{}",
-                self.name,
-                last_lines(&self.log(), TAIL_LINES)
-            );
-        }
     }
 }

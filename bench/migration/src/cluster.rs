@@ -17,7 +17,7 @@ use tokio::time::Instant;
 /// Timeout for each wait.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The polling interval.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A client for the control nodes.
 #[derive(Clone)]
@@ -32,12 +32,15 @@ impl Cluster {
             processes.start_control(n)?;
         }
         let control = ControlClient::new(ControlOptions::new(processes.coordinators()))?;
-        control.send::<serde_json::Value>(&Call::get("/v1/cluster")).await.context("no leader")?;
+        control
+            .send::<serde_json::Value>(&Call::get("/v1/cluster"))
+            .await
+            .context("the control cluster has no leader")?;
         for n in 1..=vector_nodes {
             processes.start_vector(n, &format!("r{n}"))?;
         }
         let cluster = Self { control };
-        cluster.wait_for_rest(processes, vector_nodes).await?;
+        cluster.wait_until_healthy(processes, vector_nodes).await?;
         // Disable balancing, so that only this benchmark moves shards.
         let policy = RebalancePolicy { enabled: false, ..cluster.get("/v1/rebalance/policy").await? };
         let call = Call::write(Method::PUT, "/v1/rebalance/policy", &policy)?;
@@ -60,24 +63,24 @@ impl Cluster {
     }
 
     /// Waits until `nodes` nodes are healthy, all copies are in sync, and no shard is migrating.
-    pub(crate) async fn wait_for_rest(&self, processes: &mut Processes, nodes: u16) -> Result<()> {
+    pub(crate) async fn wait_until_healthy(&self, processes: &mut Processes, nodes: u16) -> Result<()> {
         let begun = Instant::now();
         loop {
             processes.check()?;
             let health = self.get::<Health>("/v1/health").await;
-            let is_whole = health.as_ref().is_ok_and(|health| {
+            let is_healthy = health.as_ref().is_ok_and(|health| {
                 health.status == HealthStatus::Healthy
                     && health.shards.active == health.shards.total
                     && health.healthy_nodes == u64::from(nodes)
             });
-            if is_whole {
+            if is_healthy {
                 return Ok(());
             }
             ensure!(
                 begun.elapsed() < STEP_TIMEOUT,
-                "waited {STEP_TIMEOUT:?} for a healthy cluster: {health:?}"
+                "timed out after {STEP_TIMEOUT:?} waiting for a healthy cluster: {health:?}"
             );
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -89,9 +92,9 @@ impl Cluster {
         loop {
             let call = Call::write(Method::POST, "/v1/migrations", &request)?;
             match self.control.send::<Migration>(&call).await {
-                Ok(answer) => return Ok(answer.body),
+                Ok(response) => return Ok(response.body),
                 Err(error) if matches!(error.status(), Some(409 | 422)) && begun.elapsed() < STEP_TIMEOUT => {
-                    tokio::time::sleep(LOOK).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 Err(error) => return Err(error).with_context(|| format!("moving shard {shard} to {to}")),
             }

@@ -9,16 +9,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use ruvector_cluster_local::narrator::{Narrator, spell};
 use ruvector_cluster_local::processes::Processes;
+use ruvector_cluster_local::progress::ProgressLog;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_witness::ledger::Written;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::client::DataClient;
 use crate::cluster::{Cluster, led_by};
 use crate::history::History;
-use crate::keys::Written;
 use crate::load::Targets;
 use crate::record::{Records, Spread};
 
@@ -32,13 +32,13 @@ const PROBE: Duration = Duration::from_millis(100);
 /// linearizability search intractable.
 const PROBE_WRITES_IN: usize = 10;
 /// How long the load runs before and after a fault.
-const CALM: Duration = Duration::from_secs(2);
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
 /// Timeout for writes to resume.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The cluster and its clients.
 pub(crate) struct Faults<'a> {
-    pub(crate) narrator: Narrator,
+    pub(crate) progress: ProgressLog,
     pub(crate) cluster: &'a Cluster,
     pub(crate) client: &'a DataClient,
     pub(crate) targets: &'a Targets,
@@ -49,7 +49,7 @@ pub(crate) struct Faults<'a> {
 
 /// The measured effect of a fault.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Suffered {
+pub(crate) struct FaultImpact {
     /// Milliseconds from the fault to the first acknowledged write, over the shards that the node was primary for.
     pub(crate) resumed_ms: Spread,
     /// Requests that failed meanwhile.
@@ -60,69 +60,69 @@ pub(crate) struct Suffered {
 
 impl Faults<'_> {
     /// Kills the node with the most primaries, and restarts it.
-    pub(crate) async fn kill(&self, processes: &mut Processes) -> Result<Suffered> {
+    pub(crate) async fn kill(&self, processes: &mut Processes) -> Result<FaultImpact> {
         let (victim, addr, led) = self.victim().await?;
         let (stop, mut clients) = self.begin(&format!("{victim} is killed with SIGKILL"));
-        tokio::time::sleep(CALM).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         let from = self.records.now();
         let killed = Instant::now();
         processes.kill(victim.as_str())?;
-        self.targets.leave_out(&addr);
-        self.narrator.say(format!("{victim}, which leads {} shards, is killed with SIGKILL", led.len()));
+        self.targets.remove(&addr);
+        self.progress.print(format!("killed {victim}, the primary of {} shards, with SIGKILL", led.len()));
         let resumed_ms = self.resumed(&led, killed).await?;
-        tokio::time::sleep(CALM).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         let to = self.records.now();
         processes.restart(victim.as_str())?;
-        self.cluster.wait_for_rest(processes, self.node_count()).await?;
-        self.targets.take_in(&addr);
+        self.cluster.wait_until_healthy(processes, self.node_count()).await?;
+        self.targets.add(&addr);
         end(stop, &mut clients).await;
-        self.say("killed", resumed_ms);
-        Ok(Suffered { resumed_ms, failed: self.records.failures(from, to).len(), probes: 0 })
+        self.print_recovery("killed", resumed_ms);
+        Ok(FaultImpact { resumed_ms, failed: self.records.failures(from, to).len(), probes: 0 })
     }
 
     /// Pauses the node with the most primaries until they have failed over, then resumes it.
-    pub(crate) async fn pause(&self, processes: &mut Processes) -> Result<Suffered> {
+    pub(crate) async fn pause(&self, processes: &mut Processes) -> Result<FaultImpact> {
         let (victim, addr, led) = self.victim().await?;
         let (stop, mut clients) = self.begin(&format!("{victim} is paused with SIGSTOP"));
-        tokio::time::sleep(CALM).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         let from = self.records.now();
         let paused = Instant::now();
         processes.pause(victim.as_str())?;
-        self.targets.leave_out(&addr);
-        self.narrator.say(format!("{victim}, which leads {} shards, is paused with SIGSTOP", led.len()));
+        self.targets.remove(&addr);
+        self.progress.print(format!("paused {victim}, the primary of {} shards, with SIGSTOP", led.len()));
         let probing = Arc::new(AtomicBool::new(false));
         let probes = self.start_probes(&addr, &led, &probing);
         let resumed = self.resumed(&led, paused).await;
-        tokio::time::sleep(CALM).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         // Resume the node before checking for errors, so that it is never left paused.
         processes.resume(victim.as_str())?;
         let resumed_ms = resumed?;
-        self.narrator.say(format!("{victim} goes on after {}", spell(paused.elapsed())));
-        tokio::time::sleep(CALM).await;
+        self.progress.print_after(paused, format!("resumed {victim}"));
+        tokio::time::sleep(QUIET_PERIOD).await;
         probing.store(true, Ordering::Relaxed);
-        let probes = probes.await.context("the probes")?;
+        let probes = probes.await.context("the probe task panicked")?;
         let to = self.records.now();
-        self.cluster.wait_for_rest(processes, self.node_count()).await?;
-        self.targets.take_in(&addr);
+        self.cluster.wait_until_healthy(processes, self.node_count()).await?;
+        self.targets.add(&addr);
         end(stop, &mut clients).await;
-        self.say("paused", resumed_ms);
-        Ok(Suffered { resumed_ms, failed: self.records.failures(from, to).len(), probes })
+        self.print_recovery("paused", resumed_ms);
+        Ok(FaultImpact { resumed_ms, failed: self.records.failures(from, to).len(), probes })
     }
 
     fn node_count(&self) -> u16 {
         u16::try_from(self.nodes.len()).unwrap_or(u16::MAX)
     }
 
-    fn say(&self, what: &str, resumed_ms: Spread) {
+    fn print_recovery(&self, what: &str, resumed_ms: Spread) {
         let Spread { count, p50, max, .. } = resumed_ms;
-        self.narrator.say(format!(
-            "writes to the {count} shards of the node that was {what} are acknowledged after {p50:.0} ms (median), the last \
-             after {max:.0} ms; all copies are in sync again"
+        self.progress.print(format!(
+            "writes to the {what} node's {count} shards resumed after {p50:.0} ms (median), {max:.0} ms (last); \
+             all copies are in sync again"
         ));
     }
 
     fn begin(&self, what: &str) -> (Arc<AtomicBool>, JoinSet<()>) {
-        self.records.set_going_on(what);
+        self.records.set_activity(what);
         let stop = Arc::new(AtomicBool::new(false));
         let clients = self.history.start_clients(CLIENTS, self.client, self.targets, &stop);
         (stop, clients)
@@ -131,9 +131,9 @@ impl Faults<'_> {
     async fn victim(&self) -> Result<(NodeId, String, Vec<ShardId>)> {
         let map = self.cluster.map().await?;
         let leads = |node: &NodeId| led_by(&map, node);
-        let (node, addr) = self.nodes.iter().max_by_key(|(node, _)| leads(node).len()).context("no node")?;
+        let (node, addr) = self.nodes.iter().max_by_key(|(node, _)| leads(node).len()).context("no nodes")?;
         let led = leads(node);
-        ensure!(!led.is_empty(), "{node} leads no shard");
+        ensure!(!led.is_empty(), "{node} is not the primary of any shard");
         Ok((node.clone(), addr.clone(), led))
     }
 
@@ -143,7 +143,7 @@ impl Faults<'_> {
         for shard in shards {
             let (client, targets) = (self.client.clone(), self.targets.clone());
             let (history, process) = (self.history.clone(), self.history.process());
-            let key = client.keys().judged(*shard).start;
+            let key = client.keys().history_keys(*shard).start;
             writers.spawn(async move {
                 while history.write(&client, process, &targets.any(), key).await != Written::Yes {
                     tokio::time::sleep(RETRY).await;
@@ -152,7 +152,7 @@ impl Faults<'_> {
             });
         }
         let all = tokio::time::timeout(RESUME_TIMEOUT, writers.join_all()).await;
-        Ok(Spread::of(all.context("some shard's writes are not acknowledged again")?))
+        Ok(Spread::of(all.context("writes to a shard did not resume")?))
     }
 
     /// Sends reads and writes for the shards directly to the node, until `stop`. Returns their number once all have completed or
@@ -174,7 +174,7 @@ impl Faults<'_> {
                 }
                 for shard in &led {
                     // The first key belongs to the writer that measures when writes resume.
-                    let keys = client.keys().judged(*shard).skip(1);
+                    let keys = client.keys().history_keys(*shard).skip(1);
                     let key = keys.clone().nth(round % keys.len()).unwrap_or_default();
                     let (client, history, addr) = (client.clone(), history.clone(), addr.clone());
                     let process = history.process();

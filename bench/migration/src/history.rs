@@ -7,15 +7,16 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use anyhow::Result;
 use rand::Rng;
-use ruvector_cluster_check::history::{DataAct, DataOp, DataRead, DataWriteOutcome, Span};
+use ruvector_cluster_check::history::{DataAct, DataOp, Span};
 use ruvector_cluster_check::wgl::{self, Bounds};
-use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_witness::ledger::Written;
+use ruvector_cluster_witness::vectors::{read_result, write_act};
 use tokio::task::JoinSet;
 
 use crate::client::DataClient;
-use crate::keys::{KeyIndex, Written};
+use crate::keys::KeyIndex;
 use crate::load::Targets;
 
 /// The delay between two operations of one client.
@@ -27,26 +28,23 @@ pub(crate) struct History {
     events: Arc<AtomicU64>,
     ops: Arc<Mutex<Vec<DataOp>>>,
     process: Arc<AtomicU32>,
-    /// A placeholder, because responses name neither the serving node nor the position. The checker used here needs neither.
-    unnamed: NodeId,
 }
 
 impl History {
     /// Starts the history with the keys' current values, recorded as writes that precede all other operations.
-    pub(crate) fn begin(client: &DataClient) -> Result<Self> {
+    pub(crate) fn begin(client: &DataClient) -> Self {
         let history = Self {
             events: Arc::new(AtomicU64::new(1)),
             ops: Arc::default(),
             process: Arc::new(AtomicU32::new(1)),
-            unnamed: NodeId::new("any")?,
         };
-        for key in (0..client.keys().shards()).flat_map(|shard| client.keys().judged(ShardId(shard))) {
+        for key in (0..client.keys().shards()).flat_map(|shard| client.keys().history_keys(ShardId(shard))) {
             let (call, returned) = (history.event(), history.event());
-            let value = client.keys().versions(key).acknowledged;
-            let act = history.written(value, Written::Yes, None);
+            let value = client.keys().ledger.versions(&key).acknowledged;
+            let act = write_act(value, Written::Yes, None);
             history.push(client, 0, Span::new(call, returned), key, act);
         }
-        Ok(history)
+        history
     }
 
     /// Allocates the id of a new client.
@@ -76,11 +74,11 @@ impl History {
         addr: &str,
         key: KeyIndex,
     ) -> Written {
-        let version = client.keys().attempt_judged(key);
+        let version = client.keys().ledger.attempt(&key);
         let call = self.event();
         let (outcome, epoch) = client.write(addr, key, version).await;
         let span = Span::new(call, self.event());
-        self.push(client, process, span, key, self.written(version, outcome, epoch));
+        self.push(client, process, span, key, write_act(version, outcome, epoch));
         outcome
     }
 
@@ -89,12 +87,8 @@ impl History {
         let call = self.event();
         let read = client.fetch(addr, key).await;
         let span = Span::new(call, self.event());
-        let read = read.map(|(version, epoch)| DataRead {
-            by: self.unnamed.clone(),
-            epoch: epoch.unwrap_or_default(),
-            value: version.map(|version| version.to_string()),
-            position: None,
-        });
+        let read =
+            read.map(|(version, epoch)| read_result(version.map(|version| version.to_string()), epoch));
         self.push(client, process, span, key, DataAct::Read(read));
     }
 
@@ -126,28 +120,16 @@ impl History {
     }
 
     /// Checks each key's operations for linearizability. Returns the number of operations and the violations.
-    pub(crate) fn judge(&self) -> (usize, Vec<String>) {
+    pub(crate) fn check(&self) -> (usize, Vec<String>) {
         let ops = self.lock();
         let violations = wgl::check_data(&ops, Bounds::default());
         (ops.len(), violations.iter().map(ToString::to_string).collect())
-    }
-
-    fn written(&self, version: u32, outcome: Written, epoch: Option<Epoch>) -> DataAct {
-        let outcome = match outcome {
-            Written::Yes => DataWriteOutcome::Acknowledged {
-                by: self.unnamed.clone(),
-                position: Position { epoch: epoch.unwrap_or_default(), n: 0 },
-            },
-            Written::No => DataWriteOutcome::NotDone,
-            Written::Unknown => DataWriteOutcome::Unknown,
-        };
-        DataAct::Write { value: version.to_string(), outcome }
     }
 }
 
 fn draw(client: &DataClient) -> (KeyIndex, bool) {
     let keys = client.keys();
-    let mut chance = rand::rng();
-    let judged = keys.judged(ShardId(chance.random_range(0..keys.shards())));
-    (chance.random_range(judged), chance.random_bool(0.5))
+    let mut rng = rand::rng();
+    let history_keys = keys.history_keys(ShardId(rng.random_range(0..keys.shards())));
+    (rng.random_range(history_keys), rng.random_bool(0.5))
 }

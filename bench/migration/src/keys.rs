@@ -7,46 +7,26 @@
 //! A value carries its version, which is unique per key. A key has at most one write in flight, except for the keys of the
 //! history. The load stops writing a key once a write to it has an unknown outcome.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_witness::ledger::Ledger;
 use serde_json::{Value, json};
 
 /// Components of each vector.
 pub(crate) const DIMENSIONS: usize = 128;
 /// Keys per shard for the clients whose history is checked.
-const JUDGED: usize = 8;
+const HISTORY_KEYS: usize = 8;
 /// The load writes one in this many keys.
 const LIVE_IN: usize = 10;
 
 /// The index of a key.
 pub(crate) type KeyIndex = usize;
 
-/// The write progress of a key.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Versions {
-    /// The highest acknowledged.
-    pub(crate) acknowledged: u32,
-    /// The highest sent.
-    pub(crate) attempted: u32,
-    /// Versions whose write has an unknown outcome.
-    pub(crate) unknown: Vec<u32>,
-    busy: bool,
-}
-
-impl Versions {
-    /// Returns whether a read may see `version`. `before` was acknowledged when the read started, and `self` is as of its end.
-    pub(crate) fn allow(&self, before: u32, version: u32) -> bool {
-        (before..=self.attempted).contains(&version) || self.unknown.contains(&version)
-    }
-}
-
 /// All keys.
 pub(crate) struct Keys {
     names: Vec<String>,
     per_shard: usize,
-    versions: Mutex<Vec<Versions>>,
+    pub(crate) ledger: Ledger<KeyIndex>,
 }
 
 impl Keys {
@@ -66,8 +46,7 @@ impl Keys {
             }
         }
         let names: Vec<String> = by_shard.into_iter().flatten().collect();
-        let versions = Mutex::new(vec![Versions::default(); names.len()]);
-        Self { names, per_shard, versions }
+        Self { names, per_shard, ledger: Ledger::default() }
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -93,73 +72,24 @@ impl Keys {
     }
 
     /// The keys of `shard` whose history is checked.
-    pub(crate) fn judged(&self, shard: ShardId) -> std::ops::Range<KeyIndex> {
+    pub(crate) fn history_keys(&self, shard: ShardId) -> std::ops::Range<KeyIndex> {
         let first = self.moving(shard) + 1;
-        first..first + JUDGED
+        first..first + HISTORY_KEYS
     }
 
     /// Picks a key that the load writes, using the random number `choice`.
     pub(crate) fn live(&self, choice: usize) -> KeyIndex {
         let live = self.per_shard / LIVE_IN;
-        let (shard, place) = (choice % self.shards() as usize, choice / self.shards() as usize % live);
-        shard * self.per_shard + 1 + JUDGED + place
+        let (shard, index) = (choice % self.shards() as usize, choice / self.shards() as usize % live);
+        shard * self.per_shard + 1 + HISTORY_KEYS + index
     }
 
     /// Picks a key that never changes, using the random number `choice`.
-    pub(crate) fn still(&self, choice: usize) -> KeyIndex {
-        let first = 1 + JUDGED + self.per_shard / LIVE_IN;
-        let (shard, place) = (choice % self.shards() as usize, choice / self.shards() as usize);
-        shard * self.per_shard + first + place % (self.per_shard - first)
+    pub(crate) fn read_only(&self, choice: usize) -> KeyIndex {
+        let first = 1 + HISTORY_KEYS + self.per_shard / LIVE_IN;
+        let (shard, index) = (choice % self.shards() as usize, choice / self.shards() as usize);
+        shard * self.per_shard + first + index % (self.per_shard - first)
     }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Versions>> {
-        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns the key's write progress.
-    pub(crate) fn versions(&self, key: KeyIndex) -> Versions {
-        self.lock()[key].clone()
-    }
-
-    /// Returns the next version to write, or `None` if a write is in flight or had an unknown outcome.
-    pub(crate) fn attempt(&self, key: KeyIndex) -> Option<u32> {
-        let versions = &mut self.lock()[key];
-        if versions.busy || !versions.unknown.is_empty() {
-            return None;
-        }
-        versions.busy = true;
-        versions.attempted += 1;
-        Some(versions.attempted)
-    }
-
-    /// Returns the next version of a history key, which may have several writes in flight.
-    pub(crate) fn attempt_judged(&self, key: KeyIndex) -> u32 {
-        let versions = &mut self.lock()[key];
-        versions.attempted += 1;
-        versions.attempted
-    }
-
-    /// Records the outcome of a write.
-    pub(crate) fn settle(&self, key: KeyIndex, version: u32, outcome: Written) {
-        let versions = &mut self.lock()[key];
-        versions.busy = false;
-        match outcome {
-            Written::Yes => versions.acknowledged = versions.acknowledged.max(version),
-            Written::No => {}
-            Written::Unknown => versions.unknown.push(version),
-        }
-    }
-}
-
-/// The outcome of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Written {
-    /// It was acknowledged.
-    Yes,
-    /// It was rejected, and had no effect.
-    No,
-    /// It may or may not have taken effect.
-    Unknown,
 }
 
 /// Returns the vector for a version of a key. Its components are small exact numbers, and the first one is the version.
@@ -168,8 +98,8 @@ pub(crate) fn vector_of(name: &str, version: u32) -> Vec<f32> {
     let seed = name
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
-    let component = |place: u64| {
-        let mut mixed = seed.wrapping_add(place.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let component = |index: u64| {
+        let mut mixed = seed.wrapping_add(index.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         // Ten bits: exact as a float and as a decimal.
@@ -204,13 +134,14 @@ mod tests {
             assert_eq!(shard_of_key(keys.name(key), 3), keys.shard(key));
         }
         let live: std::collections::BTreeSet<_> = (0..1_000).map(|choice| keys.live(choice)).collect();
-        let still: std::collections::BTreeSet<_> = (0..1_000).map(|choice| keys.still(choice)).collect();
-        assert_eq!((live.len(), still.len()), (30, 3 * (100 - 9 - 10)));
-        let judged = |shard| keys.judged(ShardId(shard));
-        for other in (0..3).flat_map(|shard| judged(shard).chain([keys.moving(ShardId(shard))])) {
-            assert!(!live.contains(&other) && !still.contains(&other));
+        let read_only: std::collections::BTreeSet<_> =
+            (0..1_000).map(|choice| keys.read_only(choice)).collect();
+        assert_eq!((live.len(), read_only.len()), (30, 3 * (100 - 9 - 10)));
+        let history_keys = |shard| keys.history_keys(ShardId(shard));
+        for other in (0..3).flat_map(|shard| history_keys(shard).chain([keys.moving(ShardId(shard))])) {
+            assert!(!live.contains(&other) && !read_only.contains(&other));
         }
-        assert!(live.is_disjoint(&still));
+        assert!(live.is_disjoint(&read_only));
     }
 
     #[test]
@@ -219,20 +150,5 @@ mod tests {
         assert_eq!((version_of("v7", &vector), version_of("v8", &vector)), (Some(77), None));
         let through_json: Vec<f32> = serde_json::from_value(json!(vector)).unwrap();
         assert_eq!(through_json, vector);
-    }
-
-    #[test]
-    fn key_has_one_write_in_flight_and_none_after_unknown_outcome() {
-        let keys = Keys::new(1, 100);
-        assert_eq!(keys.attempt(20), Some(1));
-        assert_eq!(keys.attempt(20), None);
-        keys.settle(20, 1, Written::Yes);
-        assert_eq!(keys.attempt(20), Some(2));
-        keys.settle(20, 2, Written::No);
-        assert!(keys.versions(20).allow(1, 1) && !keys.versions(20).allow(1, 3));
-        assert_eq!(keys.attempt(20), Some(3));
-        keys.settle(20, 3, Written::Unknown);
-        assert_eq!(keys.attempt(20), None);
-        assert!(!keys.versions(20).allow(3, 1) && keys.versions(20).allow(9, 3));
     }
 }

@@ -6,12 +6,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use rand::Rng;
+use ruvector_cluster_witness::vectors::Kind;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::client::DataClient;
-use crate::record::Kind;
 
 /// The request mix is defined per this many requests.
 const MIX: u64 = 400;
@@ -20,7 +20,7 @@ const WRITES: u64 = 160;
 /// Searches per `MIX` requests. Each reads all vectors. The remaining requests are reads.
 const SEARCHES: u64 = 1;
 /// Maximum number of requests in flight. Further ones count as failed.
-const MAX_UNDER_WAY: usize = 2_048;
+const MAX_IN_FLIGHT: usize = 2_048;
 /// Number of clients in the capacity trial, each with one request in flight.
 const CLIENTS: usize = 16;
 
@@ -35,7 +35,7 @@ impl Rate {
     }
 
     /// Formats the rate with its mix.
-    pub(crate) fn spell(self) -> String {
+    pub(crate) fn describe(self) -> String {
         let part = |of: u64| self.0 as f64 * of as f64 / MIX as f64;
         let reads = part(MIX - WRITES - SEARCHES);
         format!(
@@ -63,12 +63,12 @@ impl Targets {
     }
 
     /// Stops sending requests to `addr`.
-    pub(crate) fn leave_out(&self, addr: &str) {
+    pub(crate) fn remove(&self, addr: &str) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).retain(|other| other != addr);
     }
 
     /// Resumes sending requests to `addr`.
-    pub(crate) fn take_in(&self, addr: &str) {
+    pub(crate) fn add(&self, addr: &str) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).push(addr.to_owned());
     }
 }
@@ -77,8 +77,8 @@ impl Targets {
 fn kind_of(turn: u64) -> Kind {
     // A step that is coprime to `MIX` interleaves the kinds.
     match turn * 37 % MIX {
-        place if place < WRITES => Kind::Write,
-        place if place < WRITES + SEARCHES => Kind::Search,
+        index if index < WRITES => Kind::Write,
+        index if index < WRITES + SEARCHES => Kind::Search,
         _ => Kind::Read,
     }
 }
@@ -87,22 +87,27 @@ async fn request(client: &DataClient, target: &str, kind: Kind) {
     let keys = client.keys();
     let choice = rand::rng().random_range(0..1_usize << 40);
     match kind {
-        Kind::Search => client.search(target, keys.still(choice)).await,
+        Kind::Search => client.search(target, keys.read_only(choice)).await,
         Kind::Read => {
             // Half of the reads go to keys that the load writes.
-            let key = if choice % 2 == 0 { keys.live(choice / 2) } else { keys.still(choice / 2) };
+            let key = if choice % 2 == 0 { keys.live(choice / 2) } else { keys.read_only(choice / 2) };
             client.read(target, key).await;
         }
         Kind::Write => {
             let free = (0..64).find_map(|step| {
                 let key = keys.live(choice + step);
-                Some((key, keys.attempt(key)?))
+                Some((key, keys.ledger.attempt_exclusive(&key)?))
             });
             match free {
                 Some((key, version)) => {
                     client.write(target, key, version).await;
                 }
-                None => client.records().failed(Kind::Write, None, client.records().now(), "no key is free"),
+                None => client.records().failed(
+                    Kind::Write,
+                    None,
+                    client.records().now(),
+                    "no key is available for a write",
+                ),
             }
         }
     }
@@ -152,26 +157,26 @@ async fn arrive(client: DataClient, targets: Targets, rate: Rate, stop: Arc<Atom
     let mut ticks = tokio::time::interval(Duration::from_micros(1_000_000 / rate.0.max(1)));
     // After a delay, send the missed requests in a burst.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let room = Arc::new(Semaphore::new(MAX_UNDER_WAY));
-    let mut under_way = JoinSet::new();
+    let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
+    let mut in_flight = JoinSet::new();
     for turn in 0.. {
         ticks.tick().await;
-        while under_way.try_join_next().is_some() {}
+        while in_flight.try_join_next().is_some() {}
         if stop.load(Ordering::Relaxed) {
             break;
         }
         let kind = kind_of(turn);
-        let Ok(permit) = room.clone().try_acquire_owned() else {
-            client.records().failed(kind, None, client.records().now(), "too many are under way");
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
+            client.records().failed(kind, None, client.records().now(), "too many requests in flight");
             continue;
         };
         let (client, targets) = (client.clone(), targets.clone());
-        under_way.spawn(async move {
+        in_flight.spawn(async move {
             request(&client, &targets.any(), kind).await;
             drop(permit);
         });
     }
-    under_way.join_all().await;
+    in_flight.join_all().await;
 }
 
 #[cfg(test)]

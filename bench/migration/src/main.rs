@@ -2,7 +2,7 @@
 //! primaries one by one, then kills one node and pauses one. It reports the cost, and whether any response was wrong.
 //!
 //! It exits with 1 if a request failed while primaries moved, or if anything was lost, stale, duplicated or served under an
-//! outdated epoch. Missed latency goals are only reported. It always stops all processes before it exits.
+//! outdated epoch. It always stops all processes before it exits.
 
 mod client;
 mod cluster;
@@ -10,6 +10,7 @@ mod faults;
 mod history;
 mod keys;
 mod load;
+mod machine;
 mod moves;
 mod phases;
 mod record;
@@ -17,7 +18,6 @@ mod report;
 mod run;
 mod verify;
 mod watchers;
-mod yardstick;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -28,29 +28,29 @@ use clap::Parser;
 use ruvector_cluster_local::interruption::run_and_stop;
 use ruvector_cluster_local::processes::{Processes, Setup};
 
-/// Runs the benchmark on binaries that are built already. `scripts/bench.sh` builds them and calls this.
+/// Runs the benchmark with prebuilt binaries. `scripts/bench.sh` builds them and calls this program.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Where `ruvector-cluster` and `vector-node` are.
+    /// The directory that contains `ruvector-cluster` and `vector-node`.
     #[arg(long)]
     bin_dir: PathBuf,
-    /// Where the nodes keep their files and logs.
+    /// The directory for the nodes' data and logs.
     #[arg(long)]
     work_dir: PathBuf,
-    /// How many primaries move.
+    /// The number of primary migrations.
     #[arg(long, default_value_t = 100)]
     migrations: usize,
-    /// Vectors of each shard.
+    /// The number of vectors per shard.
     #[arg(long, default_value_t = 10_000, value_parser = at_least_hundred)]
     vectors: usize,
-    /// Share of what the machine bears that is asked of it, in percent.
+    /// The request rate, as a percentage of the measured maximum throughput.
     #[arg(long, default_value_t = 35)]
     load: u64,
 }
 
 fn at_least_hundred(text: &str) -> Result<usize, String> {
     let number: usize = text.parse().map_err(|error| format!("{error}"))?;
-    if number < 100 { Err("a shard has at least 100 vectors".to_owned()) } else { Ok(number) }
+    if number < 100 { Err("must be at least 100".to_owned()) } else { Ok(number) }
 }
 
 const SHARDS: u32 = 8;

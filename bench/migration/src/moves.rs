@@ -8,11 +8,11 @@ use anyhow::{Context, Result};
 use ruvector_cluster_local::processes::Processes;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Migration, MigrationKind, Phase, Shard};
+use ruvector_cluster_witness::ledger::Written;
 use tokio::task::JoinHandle;
 
 use crate::client::DataClient;
 use crate::cluster::{Cluster, holds};
-use crate::keys::Written;
 use crate::phases::{Entered, PhaseWatch};
 use crate::record::{Micros, Records};
 
@@ -37,7 +37,7 @@ pub(crate) struct Moved {
     /// Bytes of the shard.
     pub(crate) bytes: u64,
     /// From the beginning of copying to its end, in milliseconds.
-    pub(crate) copying_ms: Option<u64>,
+    pub(crate) transfer_ms: Option<u64>,
 }
 
 impl Moved {
@@ -68,7 +68,7 @@ impl Writer {
         let task = tokio::spawn(async move {
             let (key, mut acknowledged) = (client.keys().moving(shard), Vec::new());
             while !stopped.load(Ordering::Relaxed) {
-                let Some(version) = client.keys().attempt(key) else { break };
+                let Some(version) = client.keys().ledger.attempt_exclusive(&key) else { break };
                 let called = client.records().now();
                 if let (Written::Yes, epoch) = client.write(&addr, key, version).await {
                     let returned = client.records().now();
@@ -82,7 +82,7 @@ impl Writer {
 
     async fn stop(self) -> Result<Vec<Acknowledged>> {
         self.stop.store(true, Ordering::Relaxed);
-        self.task.await.context("the writer of a shard")
+        self.task.await.context("the shard's writer panicked")
     }
 }
 
@@ -110,17 +110,21 @@ impl Mover<'_> {
         });
         let fits = fit.clone().count();
         let (to, _) = fit.nth(turn / PROMOTE_IN % fits.max(1)).context("no node can take the shard")?;
-        let (via, addr) =
-            &self.nodes.iter().filter(|(node, _)| *node != from).nth(turn % 3).context("a node")?;
+        let (via, addr) = &self
+            .nodes
+            .iter()
+            .filter(|(node, _)| *node != from)
+            .nth(turn % 3)
+            .context("no node is left to send writes through")?;
         let kind = if is_move { "moves" } else { "is promoted" };
-        self.records.set_going_on(format!("shard {shard} {kind} from {from} to {to}"));
+        self.records.set_activity(format!("shard {shard} {kind} from {from} to {to}"));
         let bytes = self.cluster.get::<Shard>(&format!("/v1/shards/{shard}")).await?.size_bytes.unwrap_or(0);
         let writer = Writer::start(self.client.clone(), addr.clone(), shard);
         tokio::time::sleep(AFTER).await;
         let began = self.records.now();
-        let asked = self.cluster.migrate(shard, to).await?;
-        let ended = self.cluster.ended(&asked).await?;
-        let entered = self.phases.of(asked.id).await;
+        let started = self.cluster.migrate(shard, to).await?;
+        let ended = self.cluster.ended(&started).await?;
+        let entered = self.phases.of(started.id).await;
         let end = self.records.now();
         tokio::time::sleep(AFTER).await;
         let acknowledged = writer.stop().await?;
@@ -128,8 +132,8 @@ impl Mover<'_> {
         let times: Vec<f64> =
             acknowledged.iter().map(|write| (write.returned - write.called) as f64 / 1e3).collect();
         let pause = pause(&acknowledged).context("no write was acknowledged under the new epoch")?;
-        let is_kind = asked.kind == if is_move { MigrationKind::Move } else { MigrationKind::Promote };
-        anyhow::ensure!(is_kind, "asked for {kind}, and got {asked:?}");
+        let is_kind = started.kind == if is_move { MigrationKind::Move } else { MigrationKind::Promote };
+        anyhow::ensure!(is_kind, "the migration is not of the requested kind: {started:?}");
         Ok(Moved {
             migration: ended,
             is_move,
@@ -137,12 +141,12 @@ impl Mover<'_> {
             pause_ms: pause as f64 / 1e3,
             usual_ms: crate::record::Spread::of(times).p50,
             bytes,
-            copying_ms: copying_ms(&entered),
+            transfer_ms: transfer_ms(&entered),
         })
     }
 }
 
-fn heard(entered: &[Entered], phase: Phase) -> Option<&Entered> {
+fn find_phase(entered: &[Entered], phase: Phase) -> Option<&Entered> {
     entered.iter().find(|entered| entered.phase == phase)
 }
 
@@ -155,9 +159,9 @@ fn pause(acknowledged: &[Acknowledged]) -> Option<Micros> {
     Some(after.returned - before.returned)
 }
 
-fn copying_ms(entered: &[Entered]) -> Option<u64> {
-    let began = heard(entered, Phase::Copying)?.heard;
-    let ended = heard(entered, Phase::Admitting)?.heard;
+fn transfer_ms(entered: &[Entered]) -> Option<u64> {
+    let began = find_phase(entered, Phase::Copying)?.observed_at;
+    let ended = find_phase(entered, Phase::Admitting)?.observed_at;
     Some(((ended - began) / 1_000).max(1))
 }
 

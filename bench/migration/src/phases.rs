@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(crate) struct Entered {
     pub(crate) phase: Phase,
     /// When the watch reported it.
-    pub(crate) heard: Micros,
+    pub(crate) observed_at: Micros,
 }
 
 type Seen = BTreeMap<MigrationId, Vec<Entered>>;
@@ -69,16 +69,16 @@ async fn follow(control: ControlClient, records: Records, seen: Arc<Mutex<Seen>>
     for turn in 0_usize.. {
         let call = Call::get("/v1/watch").at(turn);
         let call = if from > Revision(0) { call.query("from", from) } else { call };
-        if let Ok(mut answer) = control.open_stream(&call).await {
+        if let Ok(mut response) = control.open_stream(&call).await {
             let mut reader = EventReader::default();
-            while let Some(Ok(chunk)) = answer.body.next().await {
-                let heard = records.now();
+            while let Some(Ok(chunk)) = response.body.next().await {
+                let observed_at = records.now();
                 for event in reader.push(&chunk).unwrap_or_default() {
                     if event.name == "change"
                         && let Ok(event) = serde_json::from_str::<WatchEvent>(&event.data)
                     {
                         from = event.revision;
-                        note(&mut lock(&seen), event, heard);
+                        note(&mut lock(&seen), event, observed_at);
                     }
                 }
             }
@@ -87,12 +87,12 @@ async fn follow(control: ControlClient, records: Records, seen: Arc<Mutex<Seen>>
     }
 }
 
-fn note(seen: &mut Seen, event: WatchEvent, heard: Micros) {
+fn note(seen: &mut Seen, event: WatchEvent, observed_at: Micros) {
     for change in event.changes {
         if let WatchChange::Migration(row) = change {
             let entered = seen.entry(row.id).or_default();
             if entered.last().is_none_or(|last| last.phase != row.phase) {
-                entered.push(Entered { phase: row.phase, heard });
+                entered.push(Entered { phase: row.phase, observed_at });
             }
         }
     }

@@ -6,21 +6,11 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
+use ruvector_cluster_witness::vectors::Kind;
 use tokio::time::Instant;
 
 /// Microseconds since the beginning.
 pub(crate) type Micros = u64;
-
-/// The kind of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
-    /// One vector by its id.
-    Read,
-    /// One vector.
-    Write,
-    /// A nearest-neighbour search over all shards.
-    Search,
-}
 
 /// A successful request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +50,7 @@ struct Held {
     failures: Vec<Failure>,
     stale: Vec<String>,
     wrong_searches: Vec<String>,
-    going_on: String,
+    activity: String,
 }
 
 /// The record of all requests. Clones share it.
@@ -85,8 +75,8 @@ impl Records {
     }
 
     /// Sets the description of the current activity, which is attached to failures.
-    pub(crate) fn set_going_on(&self, what: impl Into<String>) {
-        self.lock().going_on = what.into();
+    pub(crate) fn set_activity(&self, what: impl Into<String>) {
+        self.lock().activity = what.into();
     }
 
     /// Records a successful request.
@@ -103,25 +93,25 @@ impl Records {
             "{:.3} s to {:.3} s: {kind:?}{of}: {why} ({})",
             called as f64 / 1e6,
             returned as f64 / 1e6,
-            held.going_on
+            held.activity
         );
         held.failures.push(Failure { called, returned, what });
     }
 
     /// Records a read that returned a stale or foreign value.
     pub(crate) fn stale(&self, what: String) {
-        let what = self.told(&what);
+        let what = self.with_context(&what);
         self.lock().stale.push(what);
     }
 
     /// Records a search with a wrong or duplicate result.
     pub(crate) fn wrong_search(&self, what: String) {
-        let what = self.told(&what);
+        let what = self.with_context(&what);
         self.lock().wrong_searches.push(what);
     }
 
-    fn told(&self, what: &str) -> String {
-        format!("{:.3} s: {what} ({})", self.now() as f64 / 1e6, self.lock().going_on)
+    fn with_context(&self, what: &str) -> String {
+        format!("{:.3} s: {what} ({})", self.now() as f64 / 1e6, self.lock().activity)
     }
 
     /// Returns the successful requests that were sent in this interval.
@@ -137,7 +127,7 @@ impl Records {
     }
 
     /// All stale reads, and all wrong searches.
-    pub(crate) fn wrongs(&self) -> (Vec<String>, Vec<String>) {
+    pub(crate) fn wrong_results(&self) -> (Vec<String>, Vec<String>) {
         let held = self.lock();
         (held.stale.clone(), held.wrong_searches.clone())
     }
@@ -177,7 +167,7 @@ pub(crate) fn under_old_epochs(samples: &[Sample]) -> Vec<String> {
     }
     // Within one microsecond, order calls before returns: the return may have come later.
     points.sort_by_key(|(at, is_return, _)| (*at, *is_return));
-    let mut told: std::collections::BTreeMap<(Option<ShardId>, Option<Epoch>), Micros> =
+    let mut first_seen: std::collections::BTreeMap<(Option<ShardId>, Option<Epoch>), Micros> =
         std::collections::BTreeMap::new();
     let mut highest: std::collections::BTreeMap<Option<ShardId>, Option<Epoch>> =
         std::collections::BTreeMap::new();
@@ -186,10 +176,12 @@ pub(crate) fn under_old_epochs(samples: &[Sample]) -> Vec<String> {
         let high = highest.entry(sample.shard).or_default();
         if is_return {
             *high = sample.epoch.max(*high);
-            told.entry((sample.shard, sample.epoch)).or_insert(at);
+            first_seen.entry((sample.shard, sample.epoch)).or_insert(at);
         } else if sample.epoch < *high {
-            let since = told.get(&(sample.shard, *high)).copied().unwrap_or(0);
-            found.push(format!("{high:?} was told at {since} us, and then: {sample:?}"));
+            let since = first_seen.get(&(sample.shard, *high)).copied().unwrap_or(0);
+            found.push(format!(
+                "{high:?} was returned at {since} us, before this request was sent: {sample:?}"
+            ));
         }
     }
     found

@@ -1,25 +1,20 @@
-//! Prints the measurements as a table, and checks them against the requirements and goals.
-//!
-//! A *must* is about correctness: nothing failed, or was lost, stale, duplicated or served under an old epoch. A *goal* is about
-//! latency, on the machine that the first line names.
+//! Prints the measurements as a table, and checks that no request failed, and that nothing was lost, stale, duplicated or served
+//! under an old epoch.
 
 use std::time::Duration;
 
-use ruvector_cluster_local::narrator::{count, spell};
+use ruvector_cluster_local::progress::{format_count, format_duration};
+use ruvector_cluster_witness::vectors::Kind;
 
-use crate::faults::Suffered;
+use crate::faults::FaultImpact;
+use crate::machine::Throughput;
 use crate::moves::Moved;
-use crate::record::{Failure, Kind, Sample, Spread};
+use crate::record::{Failure, Sample, Spread};
 use crate::verify::Verified;
 use crate::watchers::{WATCHERS, Watched};
-use crate::yardstick::Throughput;
 
 /// Number of cases printed per kind of violation.
-const TOLD: usize = 8;
-/// The goal for the 99th percentile of the write pauses, in milliseconds.
-const PAUSE_GOAL_MS: f64 = 25.0;
-/// The goal for the factor by which the p99 latency of other shards grows.
-const OTHERS_GOAL: f64 = 2.0;
+const MAX_PRINTED: usize = 8;
 /// Writes must resume within the failure timeout plus this.
 const RESUME_SLACK_MS: f64 = 500.0;
 
@@ -43,8 +38,8 @@ pub(crate) struct Report {
     pub(crate) wrong_searches: Vec<String>,
     pub(crate) under_old_epochs: Vec<String>,
     pub(crate) history: (usize, Vec<String>),
-    pub(crate) killed: Suffered,
-    pub(crate) paused: Suffered,
+    pub(crate) killed: FaultImpact,
+    pub(crate) paused: FaultImpact,
     pub(crate) verified: Verified,
     pub(crate) watched: Watched,
     pub(crate) disk: Throughput,
@@ -77,111 +72,101 @@ impl Report {
         println!("load       {}", self.load);
         let aborted = self.aborted().len();
         println!(
-            "migrations {} done, {aborted} aborted, in {}; {} requests answered in all\n",
+            "migrations {} done, {aborted} aborted, in {}; {} successful requests in total\n",
             self.moved.len() - aborted,
-            spell(self.moving_took),
-            count(self.answered)
+            format_duration(self.moving_took),
+            format_count(self.answered)
         );
         self.print_times();
-        self.print_copying();
+        self.print_transfers();
         self.print_faults();
-        let broken = self.print_musts();
-        self.print_goals();
-        println!("{}", if broken { "FAILED" } else { "fine: nothing failed, lost, stale or twice" });
+        let broken = self.print_checks();
+        println!(
+            "{}",
+            if broken {
+                "FAILED"
+            } else {
+                "OK: no request failed during migrations, and nothing was lost, stale or duplicated"
+            }
+        );
         !broken
     }
 
     fn print_times(&self) {
         println!("{:<44} {:>7} {:>9} {:>9} {:>9}", "milliseconds", "count", "p50", "p99", "max");
-        row("pause of writes, primary moves elsewhere", self.pauses(Some(true)));
-        row("pause of writes, replica is promoted", self.pauses(Some(false)));
-        row("pause of writes, both", self.pauses(None));
+        row("write pause, shard moves to another node", self.pauses(Some(true)));
+        row("write pause, replica is promoted", self.pauses(Some(false)));
+        row("write pause, all migrations", self.pauses(None));
         row(
-            "a moving shard's write at other times",
+            "median write latency of the moving shard",
             Spread::of(self.moved.iter().map(|m| m.usual_ms).collect()),
         );
         for (kind, name) in [(Kind::Read, "reads"), (Kind::Write, "writes"), (Kind::Search, "searches")] {
-            row(&format!("{name} while nothing moves"), of_kind(&self.before, kind));
-            row(&format!("{name} of other shards during moves"), of_kind(&self.during, kind));
+            row(&format!("{name}, no migration in flight"), of_kind(&self.before, kind));
+            row(&format!("{name} of other shards during migrations"), of_kind(&self.during, kind));
         }
-        let watchers = count(WATCHERS);
-        row(&format!("a write until {watchers} watchers have it"), self.watched.from_sending);
-        row("the same from its acknowledgement on", self.watched.from_acknowledgement);
+        let watchers = format_count(WATCHERS);
+        row(&format!("write sent to seen, {watchers} watchers"), self.watched.from_sending);
+        row(&format!("write acknowledged to seen, {watchers} watchers"), self.watched.from_acknowledgement);
     }
 
-    fn print_copying(&self) {
+    fn print_transfers(&self) {
         let mib = |moved: &Moved| {
-            let took = Duration::from_millis(moved.copying_ms?);
+            let took = Duration::from_millis(moved.transfer_ms?);
             Some(Throughput::of(moved.bytes, took).0 / f64::from(1 << 20))
         };
         let Spread { count, p50, .. } = Spread::of(self.moved.iter().filter_map(mib).collect());
         let bytes =
             Spread::of(self.moved.iter().map(|moved| moved.bytes as f64 / f64::from(1 << 20)).collect());
         println!(
-            "\ncopying    {p50:.1} MiB/s (median of {count}; {:.1} MiB a shard); the disk writes {} in durable pieces of \
-             1 MiB, loopback carries {}",
+            "\ntransfer   {p50:.1} MiB/s (median of {count}; {:.1} MiB per shard); for comparison, disk {} (synced 1 MiB \
+             writes), loopback {}",
             bytes.p50,
-            self.disk.spell(),
-            self.loopback.spell()
+            self.disk.describe(),
+            self.loopback.describe()
         );
     }
 
     fn print_faults(&self) {
-        let of = |suffered: &Suffered| {
-            let Spread { count, p50, max, .. } = suffered.resumed_ms;
+        let of = |impact: &FaultImpact| {
+            let Spread { count, p50, max, .. } = impact.resumed_ms;
             format!(
-                "writes to its {count} shards acknowledged after {p50:.0} ms (median), {max:.0} ms (last); {} requests failed",
-                suffered.failed
+                "writes to its {count} shards resumed after {p50:.0} ms (median), {max:.0} ms (last); {} requests failed",
+                impact.failed
             )
         };
         println!("SIGKILL    {}", of(&self.killed));
-        println!("SIGSTOP    {}; {} requests sent to it meanwhile", of(&self.paused), self.paused.probes);
+        println!("SIGSTOP    {}; {} requests sent to it while paused", of(&self.paused), self.paused.probes);
         println!("           failure timeout {:.0} ms", self.failure_timeout_ms);
-        println!("history    {} operations on judged keys\n", count(self.history.0));
+        println!("history    {} operations checked for linearizability\n", format_count(self.history.0));
     }
 
     /// Prints the requirements. Returns whether one is violated.
-    fn print_musts(&self) -> bool {
+    fn print_checks(&self) -> bool {
         let failures: Vec<String> = self.failures.iter().map(|failure| failure.what.clone()).collect();
         let bound_ms = self.failure_timeout_ms + RESUME_SLACK_MS;
         let late = self.killed.resumed_ms.max > bound_ms || self.killed.resumed_ms.count == 0;
-        let late: Vec<String> = late.then(|| format!("bound {bound_ms:.0} ms")).into_iter().collect();
+        let late: Vec<String> = late.then(|| format!("the limit is {bound_ms:.0} ms")).into_iter().collect();
         let surplus = self.verified.held.abs_diff(self.verified.expected as u64);
         let surplus: Vec<String> = (surplus > 0)
             .then(|| format!("{} held by primaries, {} written", self.verified.held, self.verified.expected))
             .into_iter()
             .collect();
-        let musts: [(&str, &[String]); 9] = [
+        let checks: [(&str, &[String]); 9] = [
             ("migrations aborted", &self.aborted()),
             ("requests failed while primaries moved", &failures),
             ("vectors lost", &self.verified.lost),
             ("vectors missing or duplicated by count", &surplus),
             ("stale reads", &self.stale),
             ("wrong or duplicated search results", &self.wrong_searches),
-            ("answers under an epoch that had ended", &self.under_old_epochs),
+            ("responses under an outdated epoch", &self.under_old_epochs),
             ("keys whose history is not linearizable", &self.history.1),
-            ("SIGKILL: writes resume too late", &late),
+            ("writes resumed too late after SIGKILL", &late),
         ];
-        for (name, cases) in musts {
+        for (name, cases) in checks {
             println!("{name:<44} {:>7}", cases.len());
-            cases.iter().take(TOLD).for_each(|case| println!("    {case}"));
+            cases.iter().take(MAX_PRINTED).for_each(|case| println!("    {case}"));
         }
-        musts.iter().any(|(_, cases)| !cases.is_empty())
-    }
-
-    fn print_goals(&self) {
-        let pause = self.pauses(None).p99;
-        if pause >= PAUSE_GOAL_MS {
-            println!("goal missed: the pause's p99 is {pause:.1} ms, not below {PAUSE_GOAL_MS:.0} ms");
-        }
-        for (kind, name) in [(Kind::Read, "reads"), (Kind::Write, "writes"), (Kind::Search, "searches")] {
-            let (before, during) = (of_kind(&self.before, kind).p99, of_kind(&self.during, kind).p99);
-            if during >= OTHERS_GOAL * before {
-                let times = during / before.max(f64::MIN_POSITIVE);
-                println!(
-                    "goal missed: p99 of other shards' {name} grows {times:.1} times, not less than {OTHERS_GOAL:.0}"
-                );
-            }
-        }
+        checks.iter().any(|(_, cases)| !cases.is_empty())
     }
 }

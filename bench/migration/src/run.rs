@@ -6,24 +6,24 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt};
-use ruvector_cluster_local::narrator::{Narrator, count, spell};
 use ruvector_cluster_local::processes::Processes;
+use ruvector_cluster_local::progress::{ProgressLog, format_count};
 use ruvector_cluster_protocol::ids::NodeId;
 use tokio::time::Instant;
 
 use crate::client::DataClient;
 use crate::cluster::Cluster;
-use crate::faults::{Faults, Suffered};
+use crate::faults::{FaultImpact, Faults};
 use crate::history::History;
 use crate::keys::Keys;
 use crate::load::{self, Load, Targets};
+use crate::machine::{self, Throughput};
 use crate::moves::{Moved, Mover};
 use crate::phases::PhaseWatch;
 use crate::record::{Micros, Records, Sample, under_old_epochs};
 use crate::report::Report;
 use crate::verify::verify;
 use crate::watchers;
-use crate::yardstick::{self, Throughput};
 use crate::{Args, COPIES, FAILURE_TIMEOUT, SHARDS, VECTOR_NODES};
 
 /// Points per request while loading.
@@ -37,11 +37,11 @@ const BASELINE: Duration = Duration::from_secs(20);
 /// Time for work deferred during loading to finish before anything is measured.
 const SETTLE: Duration = Duration::from_secs(3);
 /// Migrations per progress line.
-const TOLD_EVERY: usize = 10;
+const PROGRESS_EVERY: usize = 10;
 
 /// The cluster and its clients.
 struct Bench<'a> {
-    narrator: Narrator,
+    progress: ProgressLog,
     processes: &'a mut Processes,
     cluster: Cluster,
     client: DataClient,
@@ -59,11 +59,11 @@ struct Moves {
 
 /// Runs the whole benchmark.
 pub(crate) async fn run(args: &Args, processes: &mut Processes) -> Result<Report> {
-    let narrator = Narrator::start();
-    narrator.say(format!(
-        "3 control nodes and {VECTOR_NODES} vector nodes start: {SHARDS} shards, {COPIES} copies each, {} vectors of 128 \
-         dimensions a shard",
-        count(args.vectors)
+    let progress = ProgressLog::start();
+    progress.print(format!(
+        "starting 3 control nodes and {VECTOR_NODES} data nodes: {SHARDS} shards with {COPIES} copies each, {} vectors of 128 \
+         dimensions per shard",
+        format_count(args.vectors)
     ));
     let cluster = Cluster::start(processes, VECTOR_NODES).await?;
     let records = Records::start();
@@ -71,11 +71,11 @@ pub(crate) async fn run(args: &Args, processes: &mut Processes) -> Result<Report
     let node = |n: u16| Ok((NodeId::new(&format!("d{n}"))?, processes.vector_addr(n)));
     let nodes: Vec<(NodeId, String)> = (1..=VECTOR_NODES).map(node).collect::<Result<_>>()?;
     let targets = Targets::new(nodes.iter().map(|(_, addr)| addr.clone()).collect());
-    let mut bench = Bench { narrator, processes, cluster, client, records, targets, nodes };
-    bench.load_vectors().await.context("loading")?;
+    let mut bench = Bench { progress, processes, cluster, client, records, targets, nodes };
+    bench.load_vectors().await.context("loading the vectors")?;
     let folder = args.work_dir.canonicalize()?;
     let (disk, loopback) = bench.measure_machine(&folder).await?;
-    bench.play(args, yardstick::machine(&folder), disk, loopback).await
+    bench.measure(args, machine::describe(&folder), disk, loopback).await
 }
 
 impl Bench<'_> {
@@ -86,14 +86,13 @@ impl Bench<'_> {
             .map(async |batch| self.client.load(&self.targets.any(), batch).await.map(|()| batch.len()))
             .buffer_unordered(BATCHES)
             .map_err(anyhow::Error::msg);
-        let (mut done, mut told) = (0, 0);
+        let (mut done, mut quarters_printed) = (0, 0);
         while let Some(loaded) = batches.try_next().await? {
             done += loaded;
-            if done * 4 / all.len() > told {
-                told = done * 4 / all.len();
-                let (done, all) = (count(done), count(all.len()));
-                self.narrator
-                    .say(format!("{done} of {all} vectors are written, after {}", spell(began.elapsed())));
+            if done * 4 / all.len() > quarters_printed {
+                quarters_printed = done * 4 / all.len();
+                let (done, all) = (format_count(done), format_count(all.len()));
+                self.progress.print_after(began, format!("wrote {done} of {all} vectors"));
             }
         }
         Ok(())
@@ -102,45 +101,45 @@ impl Bench<'_> {
     async fn measure_machine(&self, folder: &Path) -> Result<(Throughput, Throughput)> {
         tokio::time::sleep(SETTLE).await;
         let folder = folder.to_owned();
-        let measure = move || Ok::<_, anyhow::Error>((yardstick::disk(&folder)?, yardstick::loopback()?));
+        let measure = move || Ok::<_, anyhow::Error>((machine::disk(&folder)?, machine::loopback()?));
         tokio::task::spawn_blocking(measure).await?
     }
 
-    async fn play(
+    async fn measure(
         &mut self,
         args: &Args,
         machine: String,
         disk: Throughput,
         loopback: Throughput,
     ) -> Result<Report> {
-        self.records.set_going_on("finding out what the machine bears");
+        self.records.set_activity("measuring the maximum throughput");
         let capacity = load::capacity(&self.client, &self.targets, TRIAL).await;
         let rate = capacity.share(args.load);
-        let load = format!("{}; {} percent of what the machine bears", rate.spell(), args.load);
-        self.narrator.say(format!("the load begins: {load}"));
+        let load = format!("{}; {} percent of the maximum throughput", rate.describe(), args.load);
+        self.progress.print(format!("starting the load: {load}"));
         let running = Load::start(self.client.clone(), self.targets.clone(), rate);
-        self.records.set_going_on("nothing moves");
+        self.records.set_activity("no migration in flight");
         let from = self.records.now();
         tokio::time::sleep(BASELINE).await;
         let before = self.records.samples(from, self.records.now());
         let Moves { moved, during, took: moving_took } = self.move_primaries(args.migrations).await?;
         let until = self.records.now();
-        let history = History::begin(&self.client)?;
-        let (killed, paused) = self.inflict(&history).await?;
+        let history = History::begin(&self.client);
+        let (killed, paused) = self.inject_faults(&history).await?;
         running.stop().await;
         let last = self.records.now();
-        self.narrator.say("the load ends; every vector is read again");
-        self.records.set_going_on("everything is read again");
+        self.progress.print("stopped the load; reading every vector back");
+        self.records.set_activity("reading every vector back");
         let addrs: Vec<String> = self.nodes.iter().map(|(_, addr)| addr.clone()).collect();
         let verified = verify(&self.client, &self.targets, &history, &addrs).await?;
-        let watchers = count(watchers::WATCHERS);
-        self.narrator.say(format!("{watchers} clients watch while a node's labels are changed"));
+        let watchers = format_count(watchers::WATCHERS);
+        self.progress.print(format!("measuring watch latency with {watchers} watchers"));
         let (control, node) = (self.cluster.control(), &self.nodes[0].0);
         let watched = watchers::measure(control, self.processes.coordinators(), node).await?;
         let all = self.records.samples(0, Micros::MAX);
         let mut failures = self.records.failures(0, until);
         failures.extend(self.records.failures(last, Micros::MAX));
-        let (stale, wrong_searches) = self.records.wrongs();
+        let (stale, wrong_searches) = self.records.wrong_results();
         Ok(Report {
             machine,
             failure_timeout_ms: FAILURE_TIMEOUT.as_secs_f64() * 1e3,
@@ -154,7 +153,7 @@ impl Bench<'_> {
             stale,
             wrong_searches,
             under_old_epochs: under_old_epochs(&all),
-            history: history.judge(),
+            history: history.check(),
             killed,
             paused,
             verified,
@@ -180,11 +179,11 @@ impl Bench<'_> {
             let meanwhile = self.records.samples(one.span.0, one.span.1);
             during.extend(meanwhile.into_iter().filter(|sample| sample.shard != Some(one.migration.shard)));
             moved.push(one);
-            if (turn + 1).is_multiple_of(TOLD_EVERY) {
-                let worst = moved.iter().rev().take(TOLD_EVERY).map(|moved| moved.pause_ms);
+            if (turn + 1).is_multiple_of(PROGRESS_EVERY) {
+                let worst = moved.iter().rev().take(PROGRESS_EVERY).map(|moved| moved.pause_ms);
                 let worst = worst.fold(0.0, f64::max);
-                self.narrator.say(format!(
-                    "{} of {migrations} primaries moved; the longest pause of the last {TOLD_EVERY}: {worst:.0} ms",
+                self.progress.print(format!(
+                    "migrated {} of {migrations} primaries; longest write pause of the last {PROGRESS_EVERY}: {worst:.0} ms",
                     turn + 1
                 ));
             }
@@ -192,9 +191,9 @@ impl Bench<'_> {
         Ok(Moves { moved, during, took: began.elapsed() })
     }
 
-    async fn inflict(&mut self, history: &History) -> Result<(Suffered, Suffered)> {
+    async fn inject_faults(&mut self, history: &History) -> Result<(FaultImpact, FaultImpact)> {
         let faults = Faults {
-            narrator: self.narrator,
+            progress: self.progress,
             cluster: &self.cluster,
             client: &self.client,
             targets: &self.targets,

@@ -11,9 +11,9 @@ use crate::history::History;
 use crate::load::Targets;
 
 /// Concurrent requests.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 
-/// What was found.
+/// The result of the final check.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Verified {
     /// Keys that were written.
@@ -33,19 +33,20 @@ pub(crate) async fn verify(
 ) -> Result<Verified> {
     let keys = client.keys();
     let process = history.process();
-    let judged: Vec<_> = (0..keys.shards()).flat_map(|shard| keys.judged(ShardId(shard))).collect();
-    for key in &judged {
+    let history_keys: Vec<_> =
+        (0..keys.shards()).flat_map(|shard| keys.history_keys(ShardId(shard))).collect();
+    for key in &history_keys {
         history.read(client, process, &targets.any(), *key).await;
     }
     let reads = futures::stream::iter(0..keys.count()).map(async |key| {
-        let versions = keys.versions(key);
+        let versions = keys.ledger.versions(&key);
         // History keys have concurrent writers, so only the history check can tell which version is the last.
-        let least = if judged.binary_search(&key).is_ok() { 1 } else { versions.acknowledged };
+        let least = if history_keys.binary_search(&key).is_ok() { 1 } else { versions.acknowledged };
         let found = client.fetch(&targets.any(), key).await.map(|(version, _)| version);
         let is_there = found.flatten().is_some_and(|version| versions.allow(least, version));
         (!is_there).then(|| format!("{}: {found:?} found, {versions:?}", keys.name(key)))
     });
-    let lost = reads.buffer_unordered(AT_ONCE).filter_map(async |lost| lost).collect().await;
+    let lost = reads.buffer_unordered(CONCURRENCY).filter_map(async |lost| lost).collect().await;
     let mut held = 0;
     for addr in addrs {
         let stats: Stats = reqwest::get(format!("http://{addr}/v1/stats")).await?.json().await?;

@@ -25,7 +25,7 @@ const CHANGES: usize = 100;
 /// The delay between two changes.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Timeout for a watcher's first map, and for a change to reach all watchers.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Latencies in milliseconds, over all watchers and changes.
 pub(crate) struct Watched {
@@ -44,7 +44,7 @@ pub(crate) async fn measure(
     raise_descriptors()?;
     let shutdown = CancellationToken::new();
     let _ended = shutdown.clone().drop_guard();
-    let (tell, mut told) = mpsc::unbounded_channel();
+    let (sender, mut arrivals) = mpsc::unbounded_channel();
     for first in (0..WATCHERS).step_by(STARTING) {
         let mut routers = Vec::new();
         for _ in first..WATCHERS.min(first + STARTING) {
@@ -52,16 +52,16 @@ pub(crate) async fn measure(
             routers.push(Router::start(own, shutdown.clone()));
         }
         for router in routers {
-            if !router.newer_than(None, PATIENCE.as_millis() as u64).await {
+            if !router.newer_than(None, TIMEOUT.as_millis() as u64).await {
                 bail!("a watcher has no map: {:?}", router.freshness());
             }
-            tokio::spawn(report(router, tell.clone()));
+            tokio::spawn(report(router, sender.clone()));
         }
     }
     let (mut from_sending, mut from_acknowledgement) = (Vec::new(), Vec::new());
     for change in 0..CHANGES {
         tokio::time::sleep(PAUSE).await;
-        while told.try_recv().is_ok() {}
+        while arrivals.try_recv().is_ok() {}
         let labels = [("watchers-turn".to_owned(), change.to_string())].into();
         let body = PatchNodeRequest { labels: Some(labels), ..PatchNodeRequest::default() };
         let call = Call::write(Method::PATCH, format!("/v1/nodes/{node}"), &body)?;
@@ -71,9 +71,9 @@ pub(crate) async fn measure(
         let ms = |at: Instant, from: Instant| at.saturating_duration_since(from).as_secs_f64() * 1e3;
         let mut left = WATCHERS;
         while left > 0 {
-            let seen = tokio::time::timeout(PATIENCE, told.recv()).await;
+            let seen = tokio::time::timeout(TIMEOUT, arrivals.recv()).await;
             let seen = seen.with_context(|| format!("{left} watchers did not see revision {revision}"))?;
-            let (before, now, at) = seen.context("no watcher is left")?;
+            let (before, now, at) = seen.context("all watchers have stopped")?;
             // Each watcher crosses the revision exactly once.
             if before < revision && now >= revision {
                 from_sending.push(ms(at, sent));
@@ -89,13 +89,13 @@ pub(crate) async fn measure(
 }
 
 /// Reports the previous revision, the new revision and the arrival time of each new map.
-async fn report(router: Router, tell: mpsc::UnboundedSender<(Revision, Revision, Instant)>) {
+async fn report(router: Router, sender: mpsc::UnboundedSender<(Revision, Revision, Instant)>) {
     let mut versions = router.cache().subscribe();
     let mut before = versions.borrow_and_update().map_or(Revision(0), |version| version.revision);
     while versions.changed().await.is_ok() {
         let at = Instant::now();
         let now = versions.borrow_and_update().map_or(Revision(0), |version| version.revision);
-        if tell.send((before, now, at)).is_err() {
+        if sender.send((before, now, at)).is_err() {
             return;
         }
         before = now;
@@ -107,5 +107,5 @@ fn raise_descriptors() -> Result<()> {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).context("raising the number of open files")
+    setrlimit(Resource::Nofile, limit).context("raising the limit on open files")
 }

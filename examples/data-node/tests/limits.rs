@@ -5,24 +5,23 @@
 #[path = "../../../crates/vector-node/tests/three_nodes/coordinator.rs"]
 #[allow(dead_code, reason = "the other tests need more of it")]
 mod coordinator;
-#[path = "../../../tests/support/ports.rs"]
-#[allow(unreachable_pub, reason = "shared with the cluster's tests")]
-mod ports;
 
 use std::io::{Read, Write};
-use std::process::{Child, Command};
+use std::process::Command;
 
 use coordinator::Coordinator;
 use ruvector_cluster_client::ids::NodeId;
 use ruvector_cluster_client::node::MAX_VALUE_BYTES;
 use ruvector_cluster_client::testing::CoordinatorOptions;
+use ruvector_cluster_local::ports::PortPair;
+use ruvector_cluster_local::process::Process;
 use tempfile::TempDir;
 
 struct Node {
-    process: Child,
+    _process: Process,
     addr: String,
     http: reqwest::Client,
-    _ports: ports::PortPair,
+    _ports: PortPair,
     _dir: TempDir,
     _coordinator: Coordinator,
 }
@@ -31,16 +30,18 @@ impl Node {
     async fn start() -> Self {
         let options = CoordinatorOptions { replication_factor: 1, ..CoordinatorOptions::default() };
         let (coordinator, dir) = (Coordinator::start(options).await, tempfile::tempdir().unwrap());
-        let ports = ports::PortPair::reserve();
+        let ports = PortPair::reserve();
         let addr = ports.addr();
         let args = ["d1", &addr, dir.path().to_str().unwrap(), &coordinator.addr];
-        let process = Command::new(env!("CARGO_BIN_EXE_data-node")).args(args).spawn().unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_data-node"));
+        command.args(args);
+        let process = Process::start_without_log(command).unwrap();
         let id = NodeId::new("d1").unwrap();
         coordinator.until("a registration", |coordinator| coordinator.node(&id).is_some()).await;
         coordinator.found();
         coordinator.until_opened().await;
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
-        Self { process, addr, http, _ports: ports, _dir: dir, _coordinator: coordinator }
+        Self { _process: process, addr, http, _ports: ports, _dir: dir, _coordinator: coordinator }
     }
 
     async fn put(&self, id: &str, vector: String) -> (u16, String) {
@@ -54,13 +55,6 @@ impl Node {
         let answer = request.header("content-type", "application/json").send().await.unwrap();
         assert_eq!(answer.status(), 200, "{}", answer.text().await.unwrap());
         answer.json().await.unwrap()
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.process.kill().unwrap();
-        self.process.wait().unwrap();
     }
 }
 

@@ -13,34 +13,34 @@ const CONNECT: Duration = Duration::from_millis(1_000);
 
 /// An HTTP client with its own connection pool.
 #[derive(Clone)]
-pub(crate) struct HttpWay(reqwest::Client, Option<Https>);
+pub(crate) struct HttpTransport(reqwest::Client, Option<Https>);
 
-impl HttpWay {
+impl HttpTransport {
     /// # Errors
     /// When the HTTP client can't be set up.
     pub(crate) fn new() -> Result<Self> {
         let plain = reqwest::Client::builder().no_proxy().connect_timeout(CONNECT).build()?;
-        Ok(Self(plain, crate::secure::https(NodeKind::Control)))
+        Ok(Self(plain, crate::secure::credentials().map(|admin| Https::new(admin, NodeKind::Control))))
     }
 }
 
-impl Way for HttpWay {
+impl Way for HttpTransport {
     async fn send(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>, NoReply> {
         let request = reqwest::Request::try_from(request).map_err(|_| NoReply::Refused)?;
-        let answer =
+        let response =
             send(self.1.as_ref(), reqwest::RequestBuilder::from_parts(self.0.clone(), request)).await;
-        let answer =
-            answer.map_err(|e| if e.may_be_delivered() { NoReply::Silence } else { NoReply::Refused })?;
-        let answer = http::Response::from(answer).map(|body| {
+        let response =
+            response.map_err(|e| if e.may_be_delivered() { NoReply::Silence } else { NoReply::Refused })?;
+        let response = http::Response::from(response).map(|body| {
             let pieces = http_body_util::BodyDataStream::new(body);
             pieces.map(|piece| piece.map_err(|_| NoReply::Silence)).boxed()
         });
-        Ok(answer)
+        Ok(response)
     }
 }
 
 /// # Errors
-/// As [`HttpWay::new`].
-pub(crate) fn api() -> Result<Api<HttpWay>> {
-    Ok(Api::new(HttpWay::new()?))
+/// As [`HttpTransport::new`].
+pub(crate) fn api() -> Result<Api<HttpTransport>> {
+    Ok(Api::new(HttpTransport::new()?))
 }

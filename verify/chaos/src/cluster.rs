@@ -1,23 +1,24 @@
 //! Runs control nodes as processes, with their files in the run's directory and a proxy in front of each peer listener.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rustix::process::Signal;
-use ruvector_cluster_local::process::Process;
+use ruvector_cluster_local::flags;
+use ruvector_cluster_local::ports::PortPair;
 use ruvector_cluster_protocol::wire::ClusterView;
 use ruvector_cluster_witness::{Api, Ask, Reply, TakesDown};
 use tokio::time::Instant;
 
-use crate::api::{self, HttpWay};
+use crate::api::{self, HttpTransport};
 use crate::disk::SmallDisk;
 use crate::links::{End, Links};
-use crate::ports::PortPair;
-use crate::process::{self, Log};
+use crate::process::NodeProcess;
 use crate::record::{Recorder, Trace};
+use crate::run::Task;
 use crate::vectors::VectorNodes;
 
 /// Number of shards: enough that failovers and moves constantly change the map.
@@ -26,7 +27,7 @@ pub(crate) const SHARDS: u32 = 8;
 const FLAGS: &[&str] = &["--failure-timeout", "2500ms", "--heartbeat-interval", "300ms"];
 /// How long the cluster may take to recover after all faults are healed, even on a busy machine.
 const RECOVERY: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// What a control node logs when it has opened its files.
 const OPENED: &str = " listening node=";
 /// The control node whose files are on the small disk, if there is one.
@@ -34,7 +35,7 @@ pub(crate) const ON_SMALL_DISK: usize = 1;
 
 /// The identity and address of a control node, for observers.
 #[derive(Clone)]
-pub(crate) struct Face {
+pub(crate) struct NodeInfo {
     pub(crate) name: String,
     pub(crate) addr: String,
     /// Counts the starts of its process.
@@ -42,34 +43,20 @@ pub(crate) struct Face {
 }
 
 struct Node {
-    face: Face,
+    info: NodeInfo,
     ports: PortPair,
     /// The proxy listens on this port; the one 1,000 above it is not used.
     proxy: PortPair,
-    log: Log,
-    process: Option<Process>,
+    process: NodeProcess,
     is_member: bool,
-}
-
-/// The configuration of the cluster.
-pub(crate) struct Plan {
-    /// The control node binaries: one build, or two that the nodes use alternately.
-    pub(crate) programs: Vec<PathBuf>,
-    pub(crate) work: PathBuf,
-    /// Number of control nodes that bootstrap the cluster.
-    pub(crate) founders: usize,
-    /// Number of spare control nodes that may join later.
-    pub(crate) spares: usize,
-    /// Extra flags for every control node.
-    pub(crate) flags: Vec<String>,
 }
 
 /// The control cluster. Dropping it kills its processes.
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
     pub(crate) links: Links,
-    plan: Plan,
-    pub(crate) api: Api<HttpWay>,
+    task: Task,
+    pub(crate) api: Api<HttpTransport>,
     pub(crate) recorder: Recorder,
     /// The client addresses of the current members.
     pub(crate) addrs: Arc<Mutex<Vec<String>>>,
@@ -80,16 +67,16 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Allocates names, ports and links. Starts no process.
-    pub(crate) async fn prepare(plan: Plan, recorder: Recorder) -> Result<Self> {
-        let count = plan.founders + plan.spares;
+    /// Allocates names, ports and links, also for `spares` control nodes that may join later. Starts no process.
+    pub(crate) async fn prepare(task: Task, spares: usize, recorder: Recorder) -> Result<Self> {
+        let count = task.control_nodes + spares;
         let nodes: Vec<Node> = (0..count)
             .map(|n| {
                 let (name, ports) = (format!("n{}", n + 1), PortPair::reserve());
-                let log = Log::new(plan.work.join(format!("{name}.log")));
-                let face = Face { name, addr: ports.addr(), run: Arc::default() };
-                let is_member = n < plan.founders;
-                Node { face, ports, proxy: PortPair::reserve(), log, process: None, is_member }
+                let process = NodeProcess::new(&name, &task.work);
+                let info = NodeInfo { name, addr: ports.addr(), run: Arc::default() };
+                let is_member = n < task.control_nodes;
+                Node { info, ports, proxy: PortPair::reserve(), process, is_member }
             })
             .collect();
         let end = |node: &Node| End {
@@ -100,7 +87,7 @@ impl Cluster {
         let links = Links::listen(nodes.iter().map(end).collect(), recorder.trace()).await?;
         let (api, addrs) = (api::api()?, Arc::default());
         let trace = recorder.trace();
-        let cluster = Self { nodes, links, plan, api, recorder, addrs, disk: None, vectors: None, trace };
+        let cluster = Self { nodes, links, task, api, recorder, addrs, disk: None, vectors: None, trace };
         cluster.publish();
         Ok(cluster)
     }
@@ -110,16 +97,16 @@ impl Cluster {
         self.trace.note(what);
     }
 
-    pub(crate) fn faces(&self) -> Vec<Face> {
-        self.nodes.iter().map(|node| node.face.clone()).collect()
+    pub(crate) fn infos(&self) -> Vec<NodeInfo> {
+        self.nodes.iter().map(|node| node.info.clone()).collect()
     }
 
     pub(crate) fn name(&self, node: usize) -> String {
-        self.nodes[node].face.name.clone()
+        self.nodes[node].info.name.clone()
     }
 
     pub(crate) fn addr(&self, node: usize) -> String {
-        self.nodes[node].face.addr.clone()
+        self.nodes[node].info.addr.clone()
     }
 
     pub(crate) fn peer_url(&self, node: usize) -> String {
@@ -128,10 +115,10 @@ impl Cluster {
 
     /// Returns a control node's data directory.
     pub(crate) fn data_dir(&self, node: usize) -> PathBuf {
-        let name = &self.nodes[node].face.name;
+        let name = &self.nodes[node].info.name;
         match &self.disk {
             Some(disk) if node == ON_SMALL_DISK => disk.dir().join(name),
-            _ => self.plan.work.join(name),
+            _ => self.task.work.join(name),
         }
     }
 
@@ -157,87 +144,68 @@ impl Cluster {
     }
 
     fn args(&self, node: usize) -> Vec<String> {
-        let seeds: Vec<String> = (0..self.plan.founders).map(|n| self.addr(n)).collect();
+        let seeds: Vec<String> = (0..self.task.control_nodes).map(|n| self.addr(n)).collect();
         let mut args: Vec<String> = vec!["server".to_owned()];
-        let mut flag = |name: &str, value: String| args.extend([name.to_owned(), value]);
-        flag("--node-id", self.name(node));
-        flag("--listen", self.addr(node));
-        flag("--peer-advertise", format!("127.0.0.1:{}", self.nodes[node].proxy.port));
-        flag("--data-dir", self.data_dir(node).to_string_lossy().into_owned());
-        flag("--seeds", seeds.join(","));
-        flag("--num-shards", SHARDS.to_string());
+        args.extend(flags::control_node(
+            &self.name(node),
+            &self.addr(node),
+            &self.data_dir(node),
+            &seeds.join(","),
+        ));
+        args.extend(["--peer-advertise".to_owned(), self.nodes[node].proxy.addr()]);
+        args.extend(["--num-shards".to_owned(), SHARDS.to_string()]);
         args.extend(FLAGS.iter().map(|flag| (*flag).to_owned()));
-        args.extend(self.plan.flags.iter().cloned());
+        args.extend(self.task.flags.iter().cloned());
         args
     }
 
     /// Starts a control node unless it is already running.
     pub(crate) fn start(&mut self, node: usize) -> Result<()> {
-        if self.nodes[node].process.is_some() {
+        if self.is_up(node) {
             return Ok(());
         }
         let args = self.args(node);
-        self.nodes[node].log.begin();
-        let program = &self.plan.programs[node % self.plan.programs.len()];
-        let process = process::start(program, &args, &self.nodes[node].log.path)?;
+        let program = &self.task.programs[node % self.task.programs.len()];
+        let pid = self.nodes[node].process.start(program, &args)?;
         self.note(&format!("start {}", self.name(node)));
-        self.links.is_process(node, process.id());
-        self.nodes[node].face.run.fetch_add(1, Ordering::Relaxed);
-        self.nodes[node].process = Some(process);
+        self.links.set_pid(node, pid);
+        self.nodes[node].info.run.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
     /// Kills a control node with SIGKILL.
     pub(crate) fn kill(&mut self, node: usize) {
-        self.check_process(node);
+        self.nodes[node].process.check(&self.recorder);
         self.note(&format!("kill {}", self.name(node)));
-        self.links.is_process(node, 0);
-        self.nodes[node].process = None;
+        self.links.set_pid(node, 0);
+        self.nodes[node].process.kill();
     }
 
     /// Whether the node has opened its files and is listening.
     pub(crate) fn has_opened(&self, node: usize) -> bool {
-        self.nodes[node].log.says(OPENED)
+        self.nodes[node].process.has_logged(OPENED)
     }
 
     pub(crate) fn is_up(&self, node: usize) -> bool {
-        self.nodes[node].process.is_some()
+        self.nodes[node].process.is_up()
     }
 
     /// Pauses a control node with SIGSTOP. Its connections stay open, but it does not respond.
     pub(crate) fn pause(&self, node: usize) {
-        if let Some(process) = &self.nodes[node].process {
+        if self.is_up(node) {
             self.note(&format!("pause {}", self.name(node)));
-            // This fails if the process has exited, which `check_process` detects.
-            process.signal(Signal::STOP).ok();
+            self.nodes[node].process.signal(Signal::STOP);
         }
     }
 
     /// Resumes a control node with SIGCONT.
     pub(crate) fn resume(&self, node: usize) {
-        if let Some(process) = &self.nodes[node].process {
-            // This fails if the process has exited, which `check_process` detects.
-            process.signal(Signal::CONT).ok();
-        }
-    }
-
-    /// Records a violation if the process has exited on its own or logged a panic. Drops the handle of an exited process.
-    fn check_process(&mut self, node: usize) {
-        let node = &mut self.nodes[node];
-        if let Some(status) = node.process.as_mut().and_then(|process| process.ended().ok().flatten()) {
-            let (name, tail) = (&node.face.name, node.log.tail());
-            let detail = format!("{name}: {status}; its log ends:\n{tail}");
-            self.recorder.violation("no control node ends by itself", detail);
-            node.process = None;
-        }
-        for line in node.log.new_panics() {
-            self.recorder.violation("no control node panics", format!("{}: {line}", node.face.name));
-        }
+        self.nodes[node].process.signal(Signal::CONT);
     }
 
     /// Checks all processes for unexpected exits and panics.
     pub(crate) fn check_processes(&mut self) {
-        (0..self.nodes.len()).for_each(|node| self.check_process(node));
+        self.nodes.iter_mut().for_each(|node| node.process.check(&self.recorder));
         self.vectors.iter_mut().for_each(VectorNodes::check);
     }
 
@@ -247,7 +215,7 @@ impl Cluster {
             if let Ok(view) = self.view(node).await
                 && let Some(leader) = view.leader
             {
-                let named = |node: &Node| node.face.name == leader.id.as_str();
+                let named = |node: &Node| node.info.name == leader.id.as_str();
                 return self.nodes.iter().position(named).filter(|leader| self.is_up(*leader));
             }
         }
@@ -262,15 +230,15 @@ impl Cluster {
         serde_json::from_value(reply.body).map_err(|_| text)
     }
 
-    /// Sends the request to each member in turn until a response satisfies `wanted`, or the timeout `patience` expires.
-    pub(crate) async fn insist(
+    /// Sends the request to each member in turn until a response satisfies `wanted`, or `timeout` expires.
+    pub(crate) async fn retry_until(
         &self,
         ask: &Ask,
-        patience: Duration,
+        timeout: Duration,
         wanted: impl Fn(&Reply) -> bool,
     ) -> Result<Reply, String> {
         let addrs = self.addrs.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        insist(&self.api, &addrs, ask, patience, wanted).await
+        retry_until(&self.api, &addrs, ask, timeout, wanted).await
     }
 
     /// Heals all faults: restores the links, frees the disk, and resumes or restarts all members.
@@ -299,14 +267,14 @@ impl Cluster {
             };
             self.check_processes();
             if started.elapsed() > RECOVERY {
-                let detail = format!("{RECOVERY:?} after all was put right: {missing}");
-                self.recorder.violation("a cluster that was put right serves again", detail);
+                let detail = format!("{RECOVERY:?} after all faults were healed: {missing}");
+                self.recorder.violation("the cluster recovers after faults are healed", detail);
                 return false;
             }
-            if self.recorder.is_broken() {
+            if self.recorder.has_violation() {
                 return false;
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -319,20 +287,20 @@ impl Cluster {
             let text = reply.body.to_string();
             let view: ClusterView =
                 serde_json::from_value(reply.body).map_err(|_| format!("{name}: {text}"))?;
-            let seats =
+            let roles =
                 view.members.iter().map(|member| (member.id.to_string(), format!("{:?}", member.role)));
-            let mut seats: Vec<_> = seats.collect();
-            seats.sort();
+            let mut roles: Vec<_> = roles.collect();
+            roles.sort();
             let mut wanted: Vec<_> =
                 self.members().iter().map(|node| (self.name(*node), "Voter".to_owned())).collect();
             wanted.sort();
             let leader = view.leader.map(|leader| leader.id);
-            if seats != wanted || leader.is_none() {
+            if roles != wanted || leader.is_none() {
                 return Err(format!("{name}: {text}"));
             }
             let reported = (leader, view.term);
             if *agreed.get_or_insert_with(|| reported.clone()) != reported {
-                return Err(format!("{name}: {reported:?}, another one: {agreed:?}"));
+                return Err(format!("{name}: {reported:?}, but another node reports {agreed:?}"));
             }
         }
         Ok(())
@@ -345,17 +313,17 @@ impl Cluster {
     }
 }
 
-/// Like [`Cluster::insist`], for an explicit list of addresses.
-pub(crate) async fn insist(
-    api: &Api<HttpWay>,
+/// Like [`Cluster::retry_until`], for an explicit list of addresses.
+pub(crate) async fn retry_until(
+    api: &Api<HttpTransport>,
     addrs: &[String],
     ask: &Ask,
-    patience: Duration,
+    timeout: Duration,
     wanted: impl Fn(&Reply) -> bool,
 ) -> Result<Reply, String> {
     let started = Instant::now();
-    let mut last = String::from("nobody was asked");
-    while started.elapsed() < patience {
+    let mut last = String::from("no request was sent");
+    while started.elapsed() < timeout {
         for addr in addrs {
             match api.ask(addr, ask).await {
                 Ok(reply) if wanted(&reply) => return Ok(reply),
@@ -363,14 +331,7 @@ pub(crate) async fn insist(
                 Err(error) => last = format!("{error:?}"),
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Err(format!("{} {}: {last}", ask.method, ask.path))
-}
-
-/// Returns the path of the binary `name` in `dir`.
-pub(crate) fn program(dir: &Path, name: &str) -> Result<PathBuf> {
-    let program = dir.join(name);
-    anyhow::ensure!(program.exists(), "{} is missing: build it, or name its folder", program.display());
-    Ok(program.canonicalize()?)
 }

@@ -23,17 +23,17 @@ use tokio_util::sync::CancellationToken;
 use crate::record::Recorder;
 
 /// The interval between two checks of which node serves each shard.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A data node's own view of its lease and primary roles.
 #[derive(Default)]
-pub(crate) struct Seat {
+pub(crate) struct NodeState {
     lease: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// The shards that it may serve as primary. Excludes shards that are not initialized yet or are being handed over.
     leads: Mutex<BTreeMap<ShardId, Epoch>>,
 }
 
-impl Seat {
+impl NodeState {
     fn leads(&self) -> MutexGuard<'_, BTreeMap<ShardId, Epoch>> {
         self.leads.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -47,7 +47,7 @@ impl Seat {
     }
 }
 
-struct Handler(Arc<Seat>);
+struct Handler(Arc<NodeState>);
 
 #[async_trait]
 impl ShardHandler for Handler {
@@ -85,13 +85,13 @@ pub(crate) fn start(
     recorder: &Recorder,
     tasks: &mut JoinSet<()>,
 ) -> Result<()> {
-    let mut seats = Vec::new();
+    let mut states = Vec::new();
     for (n, name) in names.iter().enumerate() {
         let node: NodeId = name.parse()?;
-        let (seat, clock) = (Arc::new(Seat::default()), Arc::new(SystemClock));
+        let (state, clock) = (Arc::new(NodeState::default()), Arc::new(SystemClock));
         let lease = LeaseWatch::new(clock.clone());
         let (reporter, outbox) = Outbox::new();
-        let handler = Arc::new(Handler(seat.clone()));
+        let handler = Arc::new(Handler(state.clone()));
         let (spawn, options) = (Arc::new(TokioSpawn), HandlerOptions::default());
         let host = HandlerHost::start(node.clone(), handler, lease.clone(), reporter, spawn, options);
         let registration = RegisterRequest {
@@ -109,20 +109,20 @@ pub(crate) fn start(
             (options, None) => ControlClient::new(options)?,
         };
         let agent = Agent::new(AgentConfig::new(node, registration), control, host, clock, lease, outbox);
-        seats.push((name.clone(), seat));
+        states.push((name.clone(), state));
         let (recorder, name) = (recorder.clone(), name.clone());
         tasks.spawn(async move {
             let ended = agent.run(CancellationToken::new()).await;
-            recorder.violation("a data node is never refused for good", format!("{name}: {ended:?}"));
+            recorder.violation("a data node is never rejected permanently", format!("{name}: {ended:?}"));
         });
     }
     let recorder = recorder.clone();
     tasks.spawn(async move {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             for shard in (0..shards).map(ShardId) {
-                if let Some(twice) = served_twice(&seats, shard) {
-                    recorder.violation("one data node serves a shard", twice);
+                if let Some(twice) = served_twice(&states, shard) {
+                    recorder.violation("at most one data node serves a shard", twice);
                 }
             }
         }
@@ -131,12 +131,12 @@ pub(crate) fn start(
 }
 
 /// Describes two nodes that serve `shard` at the same moment, if there are any.
-fn served_twice(seats: &[(String, Arc<Seat>)], shard: ShardId) -> Option<String> {
-    let mut serving = seats.iter().filter_map(|(name, seat)| Some((name, seat, seat.serves(shard)?)));
-    let (first, seat, epoch) = serving.next()?;
+fn served_twice(states: &[(String, Arc<NodeState>)], shard: ShardId) -> Option<String> {
+    let mut serving = states.iter().filter_map(|(name, state)| Some((name, state, state.serves(shard)?)));
+    let (first, state, epoch) = serving.next()?;
     let (second, _, other) = serving.next()?;
     // If the first node still serves, it also did when the second one was checked.
-    let still = seat.serves(shard) == Some(epoch);
+    let still = state.serves(shard) == Some(epoch);
     still.then(|| format!("shard {shard} by {first} under {epoch:?} and by {second} under {other:?}"))
 }
 
@@ -146,15 +146,15 @@ mod tests {
 
     #[test]
     fn two_primaries_with_valid_leases_are_detected() {
-        let seat = |name: &str, runs: bool, epoch: u64| {
-            let seat = Seat::default();
-            drop(seat.lease.set(Box::new(move || runs)));
-            seat.leads().insert(ShardId(1), Epoch(epoch));
-            (name.to_owned(), Arc::new(seat))
+        let state = |name: &str, runs: bool, epoch: u64| {
+            let state = NodeState::default();
+            drop(state.lease.set(Box::new(move || runs)));
+            state.leads().insert(ShardId(1), Epoch(epoch));
+            (name.to_owned(), Arc::new(state))
         };
-        let both = [seat("d1", true, 1), seat("d2", true, 2)];
+        let both = [state("d1", true, 1), state("d2", true, 2)];
         assert!(served_twice(&both, ShardId(1)).is_some());
         assert_eq!(served_twice(&both, ShardId(2)), None);
-        assert_eq!(served_twice(&[seat("d1", false, 1), seat("d2", true, 2)], ShardId(1)), None);
+        assert_eq!(served_twice(&[state("d1", false, 1), state("d2", true, 2)], ShardId(1)), None);
     }
 }

@@ -10,54 +10,54 @@ use clap::ValueEnum;
 use reqwest::Method;
 use serde_json::json;
 
-use crate::cluster::{Cluster, ON_SMALL_DISK, SHARDS, insist};
+use crate::cluster::{Cluster, ON_SMALL_DISK, SHARDS, retry_until};
 use crate::links::Link;
 use ruvector_cluster_witness::{Ask, Chance, TakesDown};
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Kind {
-    /// SIGKILL of one control node.
+    /// Kill one control node with SIGKILL.
     Kill,
-    /// SIGKILL of the leader.
+    /// Kill the leader.
     KillLeader,
-    /// SIGKILL of so many at once that no quorum is left.
+    /// Kill enough control nodes to lose the quorum.
     KillQuorum,
-    /// SIGKILL of all at once.
+    /// Kill all control nodes at once.
     KillAll,
-    /// SIGKILL again and again while one opens its files.
+    /// Repeatedly kill one control node during startup.
     KillOpening,
-    /// SIGSTOP of one.
+    /// Pause one control node with SIGSTOP.
     Pause,
-    /// SIGSTOP of the leader.
+    /// Pause the leader.
     PauseLeader,
-    /// Some directed links swallow everything.
+    /// Drop all traffic on some directed links.
     Drop,
-    /// Some, or all, directed links are slow.
+    /// Delay the traffic on some or all directed links.
     Delay,
-    /// Some directed links end their connections and let none come, for a while each.
+    /// Briefly close and refuse connections on some directed links.
     Cut,
-    /// Nothing that one sends arrives, or nothing that is sent to it.
+    /// Drop either all outgoing or all incoming traffic of one control node.
     OneWay,
-    /// Both.
+    /// Isolate one control node in both directions.
     Isolate,
-    /// The leader reaches one other alone, and everybody else reaches everybody else.
+    /// Let the leader reach only one peer, while all other nodes stay connected.
     Partial,
-    /// One node's disk is full; half of the time it is killed and started again meanwhile.
+    /// Fill one control node's disk. Half of the time, also kill and restart the node.
     DiskFull,
-    /// Leadership is handed over on request.
+    /// Request a leadership transfer.
     Transfer,
-    /// Shards are moved on request.
+    /// Request shard migrations.
     Move,
-    /// One more control node joins.
+    /// Add a control node.
     MemberAdded,
-    /// It is removed.
+    /// Remove the control node that was added.
     MemberRemoved,
-    /// A control node loses its disk, is removed, and comes back empty.
+    /// Remove a control node, wipe its disk, and let it rejoin.
     MemberReplaced,
-    /// SIGKILL of a data node. Wants --vector-nodes.
+    /// Kill a data node. Requires --vector-nodes.
     KillData,
-    /// SIGSTOP of a data node. Wants --vector-nodes.
+    /// Pause a data node. Requires --vector-nodes.
     PauseData,
 }
 
@@ -71,19 +71,19 @@ impl Kind {
     }
 
     /// Whether this is a membership change. Those are not combined with other faults, but inject small ones themselves.
-    pub(crate) fn is_of_members(self) -> bool {
+    pub(crate) fn changes_membership(self) -> bool {
         matches!(self, Self::MemberAdded | Self::MemberRemoved | Self::MemberReplaced)
     }
 
     /// Whether the fault targets a data node, which must then run as a process.
-    pub(crate) fn is_of_data(self) -> bool {
+    pub(crate) fn targets_data_node(self) -> bool {
         matches!(self, Self::KillData | Self::PauseData)
     }
 }
 
 /// Injects faults and counts those that took effect.
 pub(crate) struct Faults {
-    chance: Chance,
+    rng: Chance,
     pub(crate) counts: BTreeMap<Kind, u64>,
     /// Number of processes that were killed and restarted on the same files.
     pub(crate) reopened: u64,
@@ -93,8 +93,8 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    pub(crate) fn new(chance: Chance) -> Self {
-        Self { chance, counts: BTreeMap::new(), reopened: 0, killed_opening: 0, numbered: 0 }
+    pub(crate) fn new(rng: Chance) -> Self {
+        Self { rng, counts: BTreeMap::new(), reopened: 0, killed_opening: 0, numbered: 0 }
     }
 
     /// Starts a fault. Returns whether it took effect.
@@ -120,8 +120,8 @@ impl Faults {
             Kind::MemberAdded => self.add_member(cluster).await?,
             Kind::MemberRemoved => self.remove_member(cluster).await?,
             Kind::MemberReplaced => self.replace_member(cluster).await?,
-            Kind::KillData => cluster.vectors.as_mut().is_some_and(|nodes| nodes.kill(&self.chance)),
-            Kind::PauseData => cluster.vectors.as_ref().is_some_and(|nodes| nodes.pause(&self.chance)),
+            Kind::KillData => cluster.vectors.as_mut().is_some_and(|nodes| nodes.kill(&self.rng)),
+            Kind::PauseData => cluster.vectors.as_ref().is_some_and(|nodes| nodes.pause(&self.rng)),
         };
         if took_effect {
             *self.counts.entry(kind).or_default() += 1;
@@ -131,7 +131,7 @@ impl Faults {
 
     fn any(&self, cluster: &Cluster) -> Option<usize> {
         let up: Vec<usize> = cluster.members().into_iter().filter(|node| cluster.is_up(*node)).collect();
-        self.chance.pick(&up).cloned()
+        self.rng.pick(&up).cloned()
     }
 
     fn kill(&mut self, cluster: &mut Cluster, count: usize) -> bool {
@@ -154,10 +154,10 @@ impl Faults {
 
     async fn kill_opening(&mut self, cluster: &mut Cluster) -> Result<bool> {
         let Some(node) = self.any(cluster) else { return Ok(false) };
-        for _ in 0..self.chance.between(3, 8) {
+        for _ in 0..self.rng.between(3, 8) {
             cluster.kill(node);
             cluster.start(node)?;
-            self.in_the_midst().await;
+            self.sleep_into_startup().await;
             self.killed_opening += u64::from(!cluster.has_opened(node));
             self.reopened += 1;
         }
@@ -166,8 +166,8 @@ impl Faults {
     }
 
     /// Sleeps for up to 100 ms, biased toward short times, since a node opens its files within a few milliseconds.
-    pub(crate) async fn in_the_midst(&self) {
-        let step = self.chance.between(0, 100);
+    pub(crate) async fn sleep_into_startup(&self) {
+        let step = self.rng.between(0, 100);
         tokio::time::sleep(Duration::from_micros(step * step * 10)).await;
     }
 
@@ -180,8 +180,8 @@ impl Faults {
 
     fn some_links(&self, cluster: &Cluster, link: Link) -> bool {
         let links = Self::links(cluster);
-        for _ in 0..self.chance.between(1, 3) {
-            if let Some((from, to)) = self.chance.pick(&links).cloned() {
+        for _ in 0..self.rng.between(1, 3) {
+            if let Some((from, to)) = self.rng.pick(&links).cloned() {
                 cluster.links.set(from, to, link);
             }
         }
@@ -189,8 +189,8 @@ impl Faults {
     }
 
     fn delay(&self, cluster: &Cluster) -> bool {
-        let delay = || Link::Delay(Duration::from_millis(self.chance.between(10, 500)));
-        if self.chance.per_mille(500) {
+        let delay = || Link::Delay(Duration::from_millis(self.rng.between(10, 500)));
+        if self.rng.per_mille(500) {
             return self.some_links(cluster, delay());
         }
         for (from, to) in Self::links(cluster) {
@@ -200,10 +200,10 @@ impl Faults {
     }
 
     async fn cut(&self, cluster: &Cluster) -> bool {
-        for _ in 0..self.chance.between(1, 5) {
+        for _ in 0..self.rng.between(1, 5) {
             self.some_links(cluster, Link::Cut);
-            self.chance.wait_ms(10, 500).await;
-            if self.chance.per_mille(500) {
+            self.rng.wait_ms(10, 500).await;
+            if self.rng.per_mille(500) {
                 cluster.links.heal();
             }
         }
@@ -212,7 +212,7 @@ impl Faults {
 
     fn one_way(&self, cluster: &Cluster) -> bool {
         let Some(node) = self.any(cluster) else { return false };
-        let outward = self.chance.per_mille(500);
+        let outward = self.rng.per_mille(500);
         for (from, to) in Self::links(cluster) {
             if (if outward { from } else { to }) == node {
                 cluster.links.set(from, to, Link::Drop);
@@ -223,7 +223,7 @@ impl Faults {
 
     fn isolate(&self, cluster: &Cluster) -> bool {
         let Some(node) = self.any(cluster) else { return false };
-        let link = if self.chance.per_mille(500) { Link::Drop } else { Link::Cut };
+        let link = if self.rng.per_mille(500) { Link::Drop } else { Link::Cut };
         for (from, to) in Self::links(cluster) {
             if from == node || to == node {
                 cluster.links.set(from, to, link);
@@ -237,7 +237,7 @@ impl Faults {
     async fn part(&self, cluster: &Cluster) -> bool {
         let Some(leader) = cluster.leader().await else { return false };
         let others: Vec<usize> = cluster.members().into_iter().filter(|node| *node != leader).collect();
-        let Some(reached) = self.chance.pick(&others).copied() else { return false };
+        let Some(reached) = self.rng.pick(&others).copied() else { return false };
         for other in others.iter().filter(|node| **node != reached) {
             cluster.links.set(leader, *other, Link::Drop);
             cluster.links.set(*other, leader, Link::Drop);
@@ -245,31 +245,32 @@ impl Faults {
         if others.iter().all(|node| cluster.is_up(*node)) {
             let addrs: Vec<String> = others.iter().map(|node| cluster.addr(*node)).collect();
             let ask = Ask::get("/v1/cluster");
-            let served = insist(&cluster.api, &addrs, &ask, SERVES_WITHIN, |reply| reply.status == 200).await;
+            let served =
+                retry_until(&cluster.api, &addrs, &ask, SERVES_WITHIN, |reply| reply.status == 200).await;
             if let Err(why) = served {
-                cluster.recorder.violation("a majority that is connected serves", why);
+                cluster.recorder.violation("a connected majority serves requests", why);
             }
         }
         true
     }
 
     async fn fill_disk(&mut self, cluster: &mut Cluster) -> Result<bool> {
-        let left = self.chance.between(0, 1 << 20);
+        let left = self.rng.between(0, 1 << 20);
         if !cluster.disk.as_ref().is_some_and(|disk| disk.fill(left)) {
             return Ok(false);
         }
-        if self.chance.per_mille(500) && cluster.is_up(ON_SMALL_DISK) {
+        if self.rng.per_mille(500) && cluster.is_up(ON_SMALL_DISK) {
             // A full disk only fails the allocation of a log segment, and only a restart triggers one this soon.
             cluster.kill(ON_SMALL_DISK);
             cluster.start(ON_SMALL_DISK)?;
             self.reopened += 1;
-            self.chance.wait_ms(0, 3_000).await;
+            self.rng.wait_ms(0, 3_000).await;
         }
         Ok(true)
     }
 
     async fn transfer(&self, cluster: &Cluster) -> bool {
-        let body = match self.any(cluster).filter(|_| self.chance.per_mille(500)) {
+        let body = match self.any(cluster).filter(|_| self.rng.per_mille(500)) {
             Some(node) => json!({ "to": cluster.name(node) }),
             None => json!({}),
         };
@@ -280,10 +281,10 @@ impl Faults {
 
     async fn move_shards(&mut self, cluster: &Cluster) -> bool {
         let mut moved = false;
-        for _ in 0..self.chance.between(1, 4) {
+        for _ in 0..self.rng.between(1, 4) {
             self.numbered += 1;
-            let shard = self.chance.between(0, u64::from(SHARDS) - 1);
-            let to = format!("d{}", self.chance.between(1, 4));
+            let shard = self.rng.between(0, u64::from(SHARDS) - 1);
+            let to = format!("d{}", self.rng.between(1, 4));
             let ask = Ask::write(Method::POST, "/v1/migrations", Some(json!({ "shard": shard, "to": to })));
             let ask = Ask { key: Some(format!("move-{}", self.numbered)), ..ask };
             let Some(node) = self.any(cluster) else { break };

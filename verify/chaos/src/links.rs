@@ -91,7 +91,7 @@ impl Links {
     }
 
     /// Records the process id of `node`.
-    pub(crate) fn is_process(&self, node: usize, pid: u32) {
+    pub(crate) fn set_pid(&self, node: usize, pid: u32) {
         self.shared.ends[node].pid.store(pid, Ordering::Relaxed);
     }
 

@@ -1,4 +1,4 @@
-//! The workload. Data nodes, watchers and the monitor run throughout. Clients run in rounds ("stretches"), and the history is
+//! The workload. Data nodes, watchers and the monitor run throughout. Clients run in rounds, and the history is
 //! checked after each.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,13 +10,13 @@ use ruvector_cluster_check::history::WatchRecord;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::api::{self, HttpWay};
+use crate::api::{self, HttpTransport};
 use crate::cluster::{Cluster, SHARDS};
-use crate::monitor::{self, Looks};
+use crate::monitor::{self, MonitorStats};
 use crate::points::Points;
 use crate::record::Recorder;
 use crate::vectors::VectorNodes;
-use crate::{data, judge};
+use crate::{checkers, data};
 use ruvector_cluster_check::Violation;
 use ruvector_cluster_witness::registers::POLICY_PATH;
 use ruvector_cluster_witness::{Ask, Chance, Client, Habits, Registers, TakesDown, Watcher};
@@ -24,12 +24,12 @@ use ruvector_cluster_witness::{Ask, Chance, Client, Habits, Registers, TakesDown
 const WATCHERS: u32 = 3;
 pub(crate) const DATA_NODES: u32 = 4;
 /// The timeout for conditions that a healthy cluster meets quickly.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The clients' operation mix. A condition on a revision that was just read often holds, but one on an older revision rarely
 /// does.
-const HABITS: Habits = Habits {
+const OPERATION_MIX: Habits = Habits {
     pause_ms: 40,
     retry_ms: 200,
     percent: [48, 5, 0, 32],
@@ -40,24 +40,24 @@ const HABITS: Habits = Habits {
 /// The workload of a cluster.
 pub(crate) struct Load {
     registers: Registers<Recorder>,
-    chance: Chance,
+    rng: Chance,
     /// Number of concurrent clients.
     clients: u32,
     numbered: u32,
-    pub(crate) looks: Looks,
+    pub(crate) stats: MonitorStats,
     watches: Vec<Arc<Mutex<WatchRecord>>>,
     /// The addresses of the data nodes, if they run as processes.
     vectors: Option<Vec<String>>,
-    stretches: u32,
+    rounds: u32,
     points: Option<Points>,
-    stretch: JoinSet<()>,
+    round: JoinSet<()>,
     // Dropping this aborts the background tasks.
     _tasks: JoinSet<()>,
 }
 
 impl Load {
     /// Registers data nodes with a running cluster, and starts the watchers and the monitor. Clients start later.
-    pub(crate) async fn start(cluster: &Cluster, clients: u32, chance: Chance) -> Result<Self> {
+    pub(crate) async fn start(cluster: &Cluster, clients: u32, rng: Chance) -> Result<Self> {
         let nodes: Vec<String> = (1..=DATA_NODES).map(|n| format!("d{n}")).collect();
         let addrs = cluster.addrs.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut tasks = JoinSet::new();
@@ -66,16 +66,16 @@ impl Load {
         }
         for node in &nodes {
             let ask = Ask::get(format!("/v1/nodes/{node}"));
-            let registered = cluster.insist(&ask, PATIENCE, |reply| reply.status == 200).await;
-            registered.map_err(|e| anyhow!(e)).context("a data node does not register")?;
+            let registered = cluster.retry_until(&ask, TIMEOUT, |reply| reply.status == 200).await;
+            registered.map_err(|e| anyhow!(e)).context("a data node did not register")?;
         }
         let ask = Ask::get(POLICY_PATH);
-        let policy = cluster.insist(&ask, PATIENCE, |reply| reply.status == 200).await;
+        let policy = cluster.retry_until(&ask, TIMEOUT, |reply| reply.status == 200).await;
         let policy = policy.map_err(|e| anyhow!(e))?.body;
         let stop = Arc::new(AtomicBool::new(false));
         let (recorder, addrs) = (cluster.recorder.clone(), cluster.addrs.clone());
         let registers = Registers {
-            habits: HABITS,
+            habits: OPERATION_MIX,
             addrs: addrs.clone(),
             late: Arc::default(),
             nodes,
@@ -85,45 +85,45 @@ impl Load {
         };
         let mut watches = Vec::new();
         for stream in 1..=WATCHERS {
-            let watcher = Watcher::new(addrs.clone(), HttpWay::new()?, chance.fork(), stream);
+            let watcher = Watcher::new(addrs.clone(), HttpTransport::new()?, rng.fork(), stream);
             watches.push(watcher.record.clone());
             tasks.spawn(watcher.run());
         }
-        let looks = Looks::default();
-        tasks.spawn(monitor::run(cluster.faces(), api::api()?, recorder, looks.clone()));
+        let stats = MonitorStats::default();
+        tasks.spawn(monitor::run(cluster.infos(), api::api()?, recorder, stats.clone()));
         let vectors = cluster.vectors.as_ref().map(VectorNodes::addrs);
-        let (numbered, stretches, stretch) = (0, 0, JoinSet::new());
+        let (numbered, rounds, round) = (0, 0, JoinSet::new());
         Ok(Self {
             registers,
-            chance,
+            rng,
             clients,
             numbered,
-            looks,
+            stats,
             watches,
             vectors,
-            stretches,
+            rounds,
             points: None,
-            stretch,
+            round,
             _tasks: tasks,
         })
     }
 
-    fn new_client(&mut self) -> Result<Client<HttpWay, Recorder>> {
+    fn new_client(&mut self) -> Result<Client<HttpTransport, Recorder>> {
         self.numbered += 1;
-        Ok(Client::new(self.registers.clone(), HttpWay::new()?, self.chance.fork(), self.numbered))
+        Ok(Client::new(self.registers.clone(), HttpTransport::new()?, self.rng.fork(), self.numbered))
     }
 
     /// Starts a round of clients.
-    pub(crate) fn begin_stretch(&mut self) -> Result<()> {
+    pub(crate) fn begin_round(&mut self) -> Result<()> {
         self.registers.stop.store(false, Ordering::Relaxed);
         for _ in 0..self.clients {
             let client = self.new_client()?;
-            self.stretch.spawn(client.run());
+            self.round.spawn(client.run());
         }
-        self.stretches += 1;
+        self.rounds += 1;
         if let Some(addrs) = &self.vectors {
-            let points = Points::new(addrs.clone(), SHARDS, self.stretches, &self.registers.recorder)?;
-            points.start(&self.chance, &self.registers.stop, &mut self.stretch);
+            let points = Points::new(addrs.clone(), SHARDS, self.rounds, &self.registers.recorder)?;
+            points.start(&self.rng, &self.registers.stop, &mut self.round);
             self.points = Some(points);
         }
         Ok(())
@@ -131,19 +131,19 @@ impl Load {
 
     /// Stops the clients, writes and reads every register at each control node, and checks the history. The cluster must be
     /// healed.
-    pub(crate) async fn end_stretch(&mut self, cluster: &mut Cluster) -> Result<Vec<Violation>> {
+    pub(crate) async fn end_round(&mut self, cluster: &mut Cluster) -> Result<Vec<Violation>> {
         self.registers.stop.store(true, Ordering::Relaxed);
-        while let Some(ended) = self.stretch.join_next().await {
+        while let Some(ended) = self.round.join_next().await {
             ended.context("a client failed")?;
         }
-        cluster.recorder.rests();
+        cluster.recorder.clients_paused();
         self.read_everything_back(cluster).await?;
         if let Some(points) = &self.points {
             points.read_everything_back().await;
             let ask = Ask::get("/v1/health");
-            let whole = cluster.insist(&ask, PATIENCE, |reply| reply.body["status"] == "healthy").await;
-            if let Err(why) = whole {
-                cluster.recorder.violation("all copies are in sync again", why);
+            let health = cluster.retry_until(&ask, TIMEOUT, |reply| reply.body["status"] == "healthy").await;
+            if let Err(why) = health {
+                cluster.recorder.violation("all copies are in sync after recovery", why);
             }
         }
         self.wait_for("all control nodes have equal states", cluster, async |cluster| {
@@ -168,16 +168,16 @@ impl Load {
         })
         .await;
         cluster.check_processes();
-        self.verdict(cluster).await
+        self.check_history(cluster).await
     }
 
     /// Runs the checkers on the history so far.
-    pub(crate) async fn verdict(&self, cluster: &Cluster) -> Result<Vec<Violation>> {
+    pub(crate) async fn check_history(&self, cluster: &Cluster) -> Result<Vec<Violation>> {
         let record =
             |watch: &Arc<Mutex<WatchRecord>>| watch.lock().unwrap_or_else(PoisonError::into_inner).clone();
         cluster.recorder.watches(self.watches.iter().map(record).collect());
         let history = cluster.recorder.so_far();
-        Ok(tokio::task::spawn_blocking(move || judge::judge(&history)).await?)
+        Ok(tokio::task::spawn_blocking(move || checkers::check_all(&history)).await?)
     }
 
     async fn read_everything_back(&mut self, cluster: &mut Cluster) -> Result<()> {
@@ -185,9 +185,9 @@ impl Load {
             let started = Instant::now();
             // Use a new client for each attempt, since a client whose request timed out may not know its effect.
             while !self.new_client()?.round(&cluster.addr(node)).await {
-                if started.elapsed() > PATIENCE || cluster.recorder.is_broken() {
+                if started.elapsed() > TIMEOUT || cluster.recorder.has_violation() {
                     let detail = cluster.name(node);
-                    cluster.recorder.violation("each control node takes writes and reads", detail);
+                    cluster.recorder.violation("every control node serves after recovery", detail);
                     return Ok(());
                 }
             }
@@ -199,15 +199,15 @@ impl Load {
         &self,
         rule: &'static str,
         cluster: &Cluster,
-        mut look: impl AsyncFnMut(&Cluster) -> Result<(), String>,
+        mut poll: impl AsyncFnMut(&Cluster) -> Result<(), String>,
     ) {
         let started = Instant::now();
-        while let Err(seen) = look(cluster).await {
-            if started.elapsed() > PATIENCE {
+        while let Err(seen) = poll(cluster).await {
+            if started.elapsed() > TIMEOUT {
                 cluster.recorder.violation(rule, seen);
                 return;
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

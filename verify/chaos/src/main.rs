@@ -5,18 +5,15 @@
 //! needs. docs/internals/reliability.md describes what it does and doesn't show.
 
 mod api;
+mod checkers;
 mod cluster;
 mod data;
 mod disk;
 mod faults;
-mod judge;
 mod links;
 mod load;
 mod monitor;
 mod points;
-#[path = "../../../tests/support/ports.rs"]
-#[allow(clippy::unwrap_used, unreachable_pub, reason = "the tests' own")]
-mod ports;
 mod process;
 mod record;
 mod reopen;
@@ -37,50 +34,52 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::faults::Kind;
 use crate::run::Task;
 
-/// Runs real control nodes under faults, and judges what their clients saw. Exits 1 on a violation, and keeps the files then.
+/// Runs real control nodes under faults, and checks the history that their clients observe. On a violation, exits with 1 and keeps
+/// the files.
 #[derive(Parser)]
 struct Options {
-    /// For so long.
+    /// How long to run, in minutes. Default: 1.
     #[arg(long, conflicts_with = "seconds")]
     minutes: Option<u64>,
-    /// For so long.
+    /// How long to run, in seconds.
     #[arg(long)]
     seconds: Option<u64>,
-    /// Chooses faults and their times; default: by the time of day, printed. Processes keep their own time, so a seed does not make
-    /// the same run twice.
+    /// Seeds the choice and timing of faults. Default: the current time, which is printed. Processes run in real time, so a seed
+    /// does not reproduce a run exactly.
     #[arg(long)]
     seed: Option<u64>,
-    /// Only these kinds of faults.
+    /// Inject only these kinds of faults.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Kind>,
-    /// Instead of that, kills one control node so many times and opens its directory again, a third of them while it opens.
+    /// Instead of injecting faults, kill and restart one control node this many times. A third of the kills hit it during startup.
     #[arg(long, value_name = "CYCLES")]
     reopen: Option<u64>,
-    /// Control nodes.
+    /// The number of control nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
     nodes: u8,
-    /// Data nodes are processes, too (`vector-node`), with vectors that clients write and read, and are killed and paused.
+    /// Run data nodes as `vector-node` processes, write and read vectors, and kill and pause those nodes too.
     #[arg(long, conflicts_with = "reopen")]
     vector_nodes: bool,
-    /// With TLS, tokens and roles.
+    /// Enable TLS, tokens and roles.
     #[arg(long)]
     secure: bool,
-    /// Clients at once.
+    /// The number of concurrent clients.
     #[arg(long, default_value_t = 6)]
     clients: u32,
-    /// Where the built binaries are; default: beside this one.
+    /// The directory that contains the node binaries. Default: the directory of this program.
     #[arg(long)]
     bin_dir: Option<PathBuf>,
-    /// The control node's binary of another build: every second node runs it, and every second vector-node the one beside it.
+    /// Run a mixed-version cluster. Every second control node runs this binary, and every second data node runs the `vector-node`
+    /// in the same directory.
     #[arg(long, value_name = "PROGRAM")]
     beside: Option<PathBuf>,
-    /// Makes a folder in this one for the nodes' files and logs; default: the system's for temporary files.
+    /// Where to create the directory for the nodes' data and logs. Default: the system's temporary directory.
     #[arg(long)]
     work_dir: Option<PathBuf>,
-    /// Keeps that folder, whatever comes of it.
+    /// Keep the data and logs even if the run passes.
     #[arg(long)]
     keep: bool,
-    /// Given to each control node as well.
+    /// Extra flags for every control node.
     #[arg(last = true)]
     flags: Vec<String>,
 }
@@ -114,21 +113,22 @@ async fn supervised(options: &Options) -> Result<ExitCode> {
 
 async fn chaos(options: &Options) -> Result<ExitCode> {
     let beside = || Some(std::env::current_exe().ok()?.parent()?.to_path_buf());
-    let bin_dir = options.bin_dir.clone().or_else(beside).context("where are the binaries? say --bin-dir")?;
+    let bin_dir =
+        options.bin_dir.clone().or_else(beside).context("cannot locate the node binaries; pass --bin-dir")?;
     let parent = options.work_dir.clone().unwrap_or_else(std::env::temp_dir);
     let mut work = tempfile::Builder::new().prefix("ruvector-chaos.").tempdir_in(&parent)?;
     let seconds = options.seconds.unwrap_or(options.minutes.unwrap_or(1) * 60);
     let kinds = if options.only.is_empty() { Kind::value_variants().to_vec() } else { options.only.clone() };
-    let mut programs = vec![cluster::program(&bin_dir, "ruvector-cluster")?];
+    let mut programs = vec![process::program(&bin_dir, "ruvector-cluster")?];
     if let Some(other) = &options.beside {
         programs.push(other.canonicalize().with_context(|| format!("--beside: {}", other.display()))?);
     }
     let mut vector_programs = Vec::new();
     if options.vector_nodes {
         let folders = programs.iter().filter_map(|program| program.parent());
-        vector_programs = folders.map(|dir| cluster::program(dir, "vector-node")).collect::<Result<_>>()?;
-    } else if let Some(kind) = options.only.iter().find(|kind| kind.is_of_data()) {
-        anyhow::bail!("--only {} wants --vector-nodes", kind.name());
+        vector_programs = folders.map(|dir| process::program(dir, "vector-node")).collect::<Result<_>>()?;
+    } else if let Some(kind) = options.only.iter().find(|kind| kind.targets_data_node()) {
+        anyhow::bail!("--only {} requires --vector-nodes", kind.name());
     }
     if options.secure {
         secure::init(work.path())?;
@@ -150,11 +150,11 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
         None => run::run(&task).await?,
     };
     println!("{:<36}{}\n{summary}", "seed", task.seed);
-    let fine = summary.violations.is_empty();
-    if options.keep || !fine {
+    let passed = summary.violations.is_empty();
+    if options.keep || !passed {
         work.disable_cleanup(true);
         summary.history.keep(work.path())?;
         println!("the nodes' logs and files, trace.log and history.json are in {}", work.path().display());
     }
-    Ok(if fine { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

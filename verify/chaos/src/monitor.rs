@@ -9,17 +9,17 @@ use futures::future::join_all;
 use ruvector_cluster_check::history::Seen;
 use ruvector_cluster_protocol::wire::ClusterView;
 
-use crate::api::HttpWay;
-use crate::cluster::Face;
+use crate::api::HttpTransport;
+use crate::cluster::NodeInfo;
 use crate::record::Recorder;
 use ruvector_cluster_witness::{Api, Ask, TakesDown, hash_of};
 
 /// The polling interval.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The monitor's statistics. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Looks(Arc<Mutex<Counted>>);
+pub(crate) struct MonitorStats(Arc<Mutex<Counted>>);
 
 #[derive(Default)]
 struct Counted {
@@ -28,7 +28,7 @@ struct Counted {
     states: BTreeMap<u64, (u64, bool)>,
 }
 
-impl Looks {
+impl MonitorStats {
     /// Counts the terms that had a leader, except the first.
     pub(crate) fn elections(&self) -> usize {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).terms.len().saturating_sub(1)
@@ -53,43 +53,48 @@ impl Looks {
 }
 
 /// Polls forever.
-pub(crate) async fn run(faces: Vec<Face>, api: Api<HttpWay>, recorder: Recorder, looks: Looks) {
+pub(crate) async fn run(
+    infos: Vec<NodeInfo>,
+    api: Api<HttpTransport>,
+    recorder: Recorder,
+    stats: MonitorStats,
+) {
     // The last revision seen from each run of each process.
     let mut published: BTreeMap<(String, u32), u64> = BTreeMap::new();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         // Poll concurrently, so that many nodes are seen at the same revision.
-        let views = join_all(faces.iter().map(|face| look(face, &api))).await;
-        for (face, run, view) in views.into_iter().flatten() {
-            let before = published.insert((face.name.clone(), run), view.revision.0).unwrap_or(0);
+        let views = join_all(infos.iter().map(|info| poll(info, &api))).await;
+        for (info, run, view) in views.into_iter().flatten() {
+            let before = published.insert((info.name.clone(), run), view.revision.0).unwrap_or(0);
             if view.revision.0 < before {
-                let detail = format!("{}: {} after {before}", face.name, view.revision);
-                recorder.violation("a run's published revision never goes back", detail);
+                let detail = format!("{}: {} after {before}", info.name, view.revision);
+                recorder.violation("a process's published revision never decreases", detail);
             }
-            take_down(face, &view, &recorder, &looks);
+            record_view(info, &view, &recorder, &stats);
         }
     }
 }
 
 /// Returns a control node's view and its run number. Returns `None` if the request fails or the node restarts meanwhile.
-async fn look<'a>(face: &'a Face, api: &Api<HttpWay>) -> Option<(&'a Face, u32, ClusterView)> {
-    let run = face.run.load(Ordering::Relaxed);
+async fn poll<'a>(info: &'a NodeInfo, api: &Api<HttpTransport>) -> Option<(&'a NodeInfo, u32, ClusterView)> {
+    let run = info.run.load(Ordering::Relaxed);
     let ask = Ask::get("/v1/cluster?consistency=stale&state_hash=true");
-    let reply = api.ask(&face.addr, &ask).await.ok()?;
+    let reply = api.ask(&info.addr, &ask).await.ok()?;
     let view = serde_json::from_value::<ClusterView>(reply.body).ok()?;
-    (face.run.load(Ordering::Relaxed) == run).then_some((face, run, view))
+    (info.run.load(Ordering::Relaxed) == run).then_some((info, run, view))
 }
 
-fn take_down(face: &Face, view: &ClusterView, recorder: &Recorder, looks: &Looks) {
-    let Some(own) = view.members.iter().find(|member| member.id.as_str() == face.name) else { return };
+fn record_view(info: &NodeInfo, view: &ClusterView, recorder: &Recorder, stats: &MonitorStats) {
+    let Some(own) = view.members.iter().find(|member| member.id.as_str() == info.name) else { return };
     let own = own.raft_id;
     // Trust only a node's claim to be the leader itself. It knows another leader only by name, and that name may now belong to a
     // new disk.
-    if view.leader.as_ref().is_some_and(|leader| leader.id.as_str() == face.name) {
+    if view.leader.as_ref().is_some_and(|leader| leader.id.as_str() == info.name) {
         recorder.node(own, Seen::Leads { term: view.term });
     }
     if let Some(hash) = &view.state_hash {
         recorder.node(own, Seen::State { index: view.revision.0, hash: hash_of(&[hash.as_bytes()]) });
     }
-    looks.note(own, view);
+    stats.note(own, view);
 }

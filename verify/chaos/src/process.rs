@@ -11,7 +11,10 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
-use ruvector_cluster_local::process::{Process, last_lines};
+use ruvector_cluster_local::process::{Process, binary, log_tail};
+use ruvector_cluster_witness::TakesDown;
+
+use crate::record::Recorder;
 
 /// The first argument that selects the exec wrapper.
 pub(crate) const AS_CHILD: &str = "as-child";
@@ -29,50 +32,80 @@ pub(crate) fn become_child(args: &[String]) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Starts `program`, appending its output to `log`.
-pub(crate) fn start(program: &Path, args: &[String], log: &Path) -> Result<Process> {
-    let mut command = Command::new(std::env::current_exe()?);
-    command.arg(AS_CHILD).arg(std::process::id().to_string()).arg(program).args(args);
-    // Use a separate process group, so that Ctrl-C reaches only this process.
-    command.process_group(0);
-    Process::start(command, log).with_context(|| format!("cannot start {}", program.display()))
+/// Returns the absolute path of the binary `name` in `dir`.
+pub(crate) fn program(dir: &Path, name: &str) -> Result<PathBuf> {
+    Ok(binary(dir, name)?.canonicalize()?)
 }
 
-/// A process's log file, with a cursor for incremental reads.
-pub(crate) struct Log {
-    pub(crate) path: PathBuf,
-    read: usize,
-    /// The offset at which the current process's output begins.
-    begun: usize,
+/// A node's process across restarts, and its log file. Dropping this kills the process.
+pub(crate) struct NodeProcess {
+    name: String,
+    process: Option<Process>,
+    log: PathBuf,
+    /// The log offset up to which panics have been reported.
+    checked: usize,
+    /// The log offset at which the current process's output begins.
+    started_at: usize,
 }
 
-impl Log {
-    pub(crate) fn new(path: PathBuf) -> Self {
-        Self { path, read: 0, begun: 0 }
+impl NodeProcess {
+    /// Starts no process. The log is `NAME.log` in `work`.
+    pub(crate) fn new(name: &str, work: &Path) -> Self {
+        let log = work.join(format!("{name}.log"));
+        Self { name: name.to_owned(), process: None, log, checked: 0, started_at: 0 }
     }
 
-    /// Returns the panic messages logged since the last call.
-    pub(crate) fn new_panics(&mut self) -> Vec<String> {
-        let bytes = std::fs::read(&self.path).unwrap_or_default();
-        let text = String::from_utf8_lossy(bytes.get(self.read..).unwrap_or_default()).into_owned();
-        self.read = bytes.len();
-        text.lines().filter(|line| line.contains("panicked at")).map(str::to_owned).collect()
+    /// Starts `program`, and returns its process id.
+    pub(crate) fn start(&mut self, program: &Path, args: &[String]) -> Result<u32> {
+        self.started_at = std::fs::metadata(&self.log).map_or(0, |data| data.len() as usize);
+        let mut command = Command::new(std::env::current_exe()?);
+        command.arg(AS_CHILD).arg(std::process::id().to_string()).arg(program).args(args);
+        // Use a separate process group, so that Ctrl-C reaches only this process.
+        command.process_group(0);
+        let process = Process::start(command, &self.log)
+            .with_context(|| format!("cannot start {}", program.display()))?;
+        Ok(self.process.insert(process).id())
     }
 
-    /// Marks the start of a new process's output.
-    pub(crate) fn begin(&mut self) {
-        self.begun = std::fs::metadata(&self.path).map_or(0, |data| data.len() as usize);
+    pub(crate) fn is_up(&self) -> bool {
+        self.process.is_some()
+    }
+
+    /// Kills the process with SIGKILL, and reaps it.
+    pub(crate) fn kill(&mut self) {
+        self.process = None;
+    }
+
+    /// Sends a signal, if the node is up.
+    pub(crate) fn signal(&self, signal: Signal) {
+        if let Some(process) = &self.process {
+            // This fails if the process has exited, which `check` detects.
+            process.signal(signal).ok();
+        }
+    }
+
+    /// Records a violation if the process has exited on its own or logged a panic. Drops the handle of an exited process.
+    pub(crate) fn check(&mut self, recorder: &Recorder) {
+        if let Some(status) = self.process.as_mut().and_then(|process| process.try_wait().ok().flatten()) {
+            let detail = format!("{}: {status}; its log ends with:\n{}", self.name, log_tail(&self.log, 6));
+            recorder.violation("no node exits unexpectedly", detail);
+            self.process = None;
+        }
+        let (text, end) = self.log_from(self.checked);
+        self.checked = end;
+        for line in text.lines().filter(|line| line.contains("panicked at")) {
+            recorder.violation("no node panics", format!("{}: {line}", self.name));
+        }
     }
 
     /// Whether the most recently started process has logged `text`.
-    pub(crate) fn says(&self, text: &str) -> bool {
-        let bytes = std::fs::read(&self.path).unwrap_or_default();
-        String::from_utf8_lossy(bytes.get(self.begun..).unwrap_or_default()).contains(text)
+    pub(crate) fn has_logged(&self, text: &str) -> bool {
+        self.log_from(self.started_at).0.contains(text)
     }
 
-    /// Returns the last lines of the log.
-    pub(crate) fn tail(&self) -> String {
-        let bytes = std::fs::read(&self.path).unwrap_or_default();
-        last_lines(&String::from_utf8_lossy(&bytes), 6)
+    /// Returns the log from `offset` on, and the offset of its end.
+    fn log_from(&self, offset: usize) -> (String, usize) {
+        let bytes = std::fs::read(&self.log).unwrap_or_default();
+        (String::from_utf8_lossy(bytes.get(offset..).unwrap_or_default()).into_owned(), bytes.len())
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 /// A gap between acknowledged writes is logged to the trace if it is at least this long.
 const LONG: Duration = Duration::from_secs(1);
 /// Maximum number of violations retained per rule.
-const KEPT_OF_A_RULE: usize = 5;
+const MAX_RETAINED_PER_RULE: usize = 5;
 
 /// Everything that was observed in a run.
 #[derive(Clone, Default)]
@@ -155,12 +155,12 @@ impl Recorder {
     }
 
     /// Records that the clients have paused, so that the pause does not count as a gap.
-    pub(crate) fn rests(&self) {
+    pub(crate) fn clients_paused(&self) {
         self.history().gaps.last = None;
     }
 
     /// Whether a violation has already been recorded.
-    pub(crate) fn is_broken(&self) -> bool {
+    pub(crate) fn has_violation(&self) -> bool {
         !self.history().violations.is_empty()
     }
 
@@ -210,7 +210,7 @@ impl TakesDown for Recorder {
         let detail = format!("at {time}: {detail}");
         eprintln!("VIOLATION  {rule}: {detail}");
         let mut history = self.history();
-        if history.violations.iter().filter(|known| known.rule == rule).count() < KEPT_OF_A_RULE {
+        if history.violations.iter().filter(|known| known.rule == rule).count() < MAX_RETAINED_PER_RULE {
             history.violations.push(Violation { rule, detail });
         }
     }
@@ -222,18 +222,18 @@ fn kind_of(act: &MetadataAct) -> (&'static str, &'static str) {
             let kind = if if_match.is_some() { "compare-and-set" } else { "write" };
             let outcome = match outcome {
                 WriteOutcome::Acknowledged { .. } => "acknowledged",
-                WriteOutcome::Refused { .. } => "refused",
+                WriteOutcome::Refused { .. } => "rejected",
                 WriteOutcome::Unknown => "unknown",
-                WriteOutcome::NotDone => "not done",
+                WriteOutcome::NotDone => "not applied",
             };
             (kind, outcome)
         }
-        MetadataAct::Read { consistency, answer } => {
+        MetadataAct::Read { consistency, answer: response } => {
             let kind = match consistency {
                 Consistency::Linearizable => "linearizable read",
                 Consistency::Stale => "stale read",
             };
-            (kind, if answer.is_some() { "answered" } else { "not answered" })
+            (kind, if response.is_some() { "succeeded" } else { "failed" })
         }
     }
 }
@@ -244,13 +244,11 @@ fn kind_of_data(act: &DataAct) -> (&'static str, &'static str) {
             let outcome = match outcome {
                 DataWriteOutcome::Acknowledged { .. } => "acknowledged",
                 DataWriteOutcome::Unknown => "unknown",
-                DataWriteOutcome::NotDone => "not done",
+                DataWriteOutcome::NotDone => "not applied",
             };
-            ("write of a point", outcome)
+            ("vector write", outcome)
         }
-        DataAct::Read(answer) => {
-            ("read of a point", if answer.is_some() { "answered" } else { "not answered" })
-        }
+        DataAct::Read(response) => ("vector read", if response.is_some() { "succeeded" } else { "failed" }),
     }
 }
 

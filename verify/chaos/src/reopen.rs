@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, Plan};
+use crate::cluster::Cluster;
 use crate::faults::Faults;
 use crate::load::Load;
 use crate::record::{Recorder, Trace};
@@ -18,7 +18,7 @@ use ruvector_cluster_witness::{Chance, TakesDown};
 const NODE: usize = 0;
 /// Within this time, a restarted node must have every write that was acknowledged before.
 const OPENING: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs `cycles` restarts. In a single-node cluster, this directory has the only copy of the acknowledged writes.
 ///
@@ -26,30 +26,28 @@ const LOOK: Duration = Duration::from_millis(5);
 /// If the cluster does not come up, or a process can't be started.
 pub(crate) async fn run(task: &Task, cycles: u64) -> Result<Summary> {
     let recorder = Recorder::new(Trace::to(&task.work.join("trace.log"))?);
-    let chance = Chance::new(task.seed);
-    let (programs, work, flags) = (task.programs.clone(), task.work.clone(), task.flags.clone());
-    let plan = Plan { programs, work, founders: task.control_nodes, spares: 0, flags };
-    let mut cluster = Cluster::prepare(plan, recorder.clone()).await?;
+    let rng = Chance::new(task.seed);
+    let mut cluster = Cluster::prepare(task.clone(), 0, recorder.clone()).await?;
     println!("seed {}, files in {}", task.seed, task.work.display());
     cluster.heal()?;
     cluster.wait_until_it_serves().await;
-    let mut load = Load::start(&cluster, task.clients, chance.fork()).await?;
-    load.begin_stretch()?;
+    let mut load = Load::start(&cluster, task.clients, rng.fork()).await?;
+    load.begin_round()?;
     recorder.disturbed(true);
-    let (mut faults, begun) = (Faults::new(chance.fork()), Instant::now());
+    let (mut faults, begun) = (Faults::new(rng.fork()), Instant::now());
     for cycle in 0..cycles {
         let acknowledged = recorder.acknowledged();
         cluster.kill(NODE);
         cluster.start(NODE)?;
         faults.reopened += 1;
         if cycle % 3 == 2 {
-            faults.in_the_midst().await;
+            faults.sleep_into_startup().await;
             faults.killed_opening += u64::from(!cluster.has_opened(NODE));
         } else {
             wait_until_it_has(&cluster, acknowledged).await;
-            chance.wait_ms(0, 100).await;
+            rng.wait_ms(0, 100).await;
         }
-        if recorder.is_broken() {
+        if recorder.has_violation() {
             break;
         }
     }
@@ -57,9 +55,9 @@ pub(crate) async fn run(task: &Task, cycles: u64) -> Result<Summary> {
     cluster.heal()?;
     let mut found = recorder.so_far().violations;
     if cluster.wait_until_it_serves().await {
-        found = load.end_stretch(&mut cluster).await?;
+        found = load.end_round(&mut cluster).await?;
     }
-    let mut summary = Summary::of(recorder.so_far(), &faults, &load.looks, found, Vec::new(), took);
+    let mut summary = Summary::of(recorder.so_far(), &faults, &load.stats, found, Vec::new(), took);
     summary.cycles = Some(faults.reopened);
     Ok(summary)
 }
@@ -69,14 +67,14 @@ async fn wait_until_it_has(cluster: &Cluster, acknowledged: u64) {
     loop {
         let seen = match cluster.view(NODE).await {
             Ok(view) if view.revision.0 >= acknowledged => return,
-            Ok(view) => format!("it is at {} of {acknowledged}", view.revision),
+            Ok(view) => format!("at revision {}, but {acknowledged} was acknowledged", view.revision),
             Err(error) => error,
         };
         if started.elapsed() > OPENING {
             let detail = format!("{OPENING:?} after its start: {seen}");
-            cluster.recorder.violation("a node that is opened again has what was acknowledged", detail);
+            cluster.recorder.violation("a restarted node has every acknowledged write", detail);
             return;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

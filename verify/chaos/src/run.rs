@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, Plan};
+use crate::cluster::Cluster;
 use crate::disk::SmallDisk;
 use crate::faults::{Faults, Kind};
 use crate::load::{DATA_NODES, Load};
@@ -17,7 +17,7 @@ use crate::vectors::VectorNodes;
 use ruvector_cluster_witness::Chance;
 
 /// Maximum interval between two checks of the history.
-const STRETCH: Duration = Duration::from_secs(300);
+const MAX_ROUND: Duration = Duration::from_secs(300);
 /// The interval between progress messages.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
@@ -25,11 +25,11 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 const NOT_IN_MIXED: [(Kind, &str); 2] = [
     (
         Kind::MemberReplaced,
-        "while the older build's node is away, the cluster goes on to commands that it does not know",
+        "while the older node is removed, the cluster enables commands that the older build does not support",
     ),
     (
         Kind::Partial,
-        "a leader of commit 1089ecb that lost its quorum keeps those that it reaches from voting",
+        "in commit 1089ecb, a leader without a quorum prevents the nodes that it reaches from voting",
     ),
 ];
 
@@ -37,11 +37,12 @@ const NOT_IN_MIXED: [(Kind, &str); 2] = [
 const MAX_VOTERS: usize = 5;
 /// Faults that need a free voter slot.
 const NOT_IN_LARGE: [(Kind, &str); 2] = [
-    (Kind::MemberAdded, "no more than 5 control nodes vote"),
+    (Kind::MemberAdded, "the cluster already has the maximum of 5 voters"),
     (Kind::MemberRemoved, "no control node was added"),
 ];
 
 /// The configuration of a run.
+#[derive(Clone)]
 pub(crate) struct Task {
     pub(crate) seed: u64,
     pub(crate) duration: Duration,
@@ -65,91 +66,90 @@ pub(crate) struct Task {
 /// If the cluster does not come up, or a process can't be started.
 pub(crate) async fn run(task: &Task) -> Result<Summary> {
     let recorder = Recorder::new(Trace::to(&task.work.join("trace.log"))?);
-    let chance = Chance::new(task.seed);
-    let (programs, work, flags) = (task.programs.clone(), task.work.clone(), task.flags.clone());
-    let plan = Plan { programs, work, founders: task.control_nodes, spares: 1, flags };
-    let mut cluster = Cluster::prepare(plan, recorder.clone()).await?;
+    let rng = Chance::new(task.seed);
+    let mut cluster = Cluster::prepare(task.clone(), 1, recorder.clone()).await?;
     let mut kinds = task.kinds.clone();
-    let mut not_permitted = Vec::new();
+    let mut skipped = Vec::new();
     if kinds.contains(&Kind::DiskFull) {
         match SmallDisk::mount(&task.work.join("small-disk")) {
             Ok(disk) => cluster.disk = Some(disk),
             Err(why) => {
                 kinds.retain(|kind| *kind != Kind::DiskFull);
-                not_permitted.push(format!("{}: {why}", Kind::DiskFull.name()));
+                skipped.push(format!("{}: {why}", Kind::DiskFull.name()));
             }
         }
     }
     let (is_mixed, is_large) = (task.programs.len() > 1, task.control_nodes >= MAX_VOTERS);
-    let left_out = NOT_IN_MIXED.iter().filter(|_| is_mixed).chain(NOT_IN_LARGE.iter().filter(|_| is_large));
-    for (left_out, why) in left_out {
-        if kinds.contains(left_out) {
-            kinds.retain(|kind| kind != left_out);
-            not_permitted.push(format!("{}: {why}", left_out.name()));
+    let unsupported =
+        NOT_IN_MIXED.iter().filter(|_| is_mixed).chain(NOT_IN_LARGE.iter().filter(|_| is_large));
+    for (unsupported, why) in unsupported {
+        if kinds.contains(unsupported) {
+            kinds.retain(|kind| kind != unsupported);
+            skipped.push(format!("{}: {why}", unsupported.name()));
         }
     }
     if task.vector_programs.is_empty() {
-        kinds.retain(|kind| !kind.is_of_data());
+        kinds.retain(|kind| !kind.targets_data_node());
     } else {
         let coordinators: Vec<String> = cluster.members().iter().map(|node| cluster.addr(*node)).collect();
         let nodes =
             VectorNodes::prepare(DATA_NODES, &task.vector_programs, &coordinators, &task.work, &recorder);
         cluster.vectors = Some(nodes);
     }
-    anyhow::ensure!(!kinds.is_empty(), "no fault is left to be tried: {}", not_permitted.join("; "));
+    anyhow::ensure!(!kinds.is_empty(), "all requested faults were skipped: {}", skipped.join("; "));
     println!("seed {}, files in {}", task.seed, task.work.display());
     cluster.heal()?;
     cluster.wait_until_it_serves().await;
-    let load = Load::start(&cluster, task.clients, chance.fork()).await?;
-    let faults = Faults::new(chance.fork());
+    let load = Load::start(&cluster, task.clients, rng.fork()).await?;
+    let faults = Faults::new(rng.fork());
     let begun = Instant::now();
-    let mut run = Run { cluster, load, faults, chance, kinds, begun, printed_at: begun };
+    let mut run = Run { cluster, load, faults, rng, kinds, begun, printed_at: begun };
     let mut found = Vec::new();
     while found.is_empty() && begun.elapsed() < task.duration {
-        run.stretch(begun + task.duration).await?;
-        found = run.end_stretch().await?;
+        run.run_round(begun + task.duration).await?;
+        found = run.end_round().await?;
     }
-    Ok(Summary::of(recorder.so_far(), &run.faults, &run.load.looks, found, not_permitted, begun.elapsed()))
+    Ok(Summary::of(recorder.so_far(), &run.faults, &run.load.stats, found, skipped, begun.elapsed()))
 }
 
 struct Run {
     cluster: Cluster,
     load: Load,
     faults: Faults,
-    chance: Chance,
+    rng: Chance,
     kinds: Vec<Kind>,
     begun: Instant,
     printed_at: Instant,
 }
 
 impl Run {
-    async fn stretch(&mut self, deadline: Instant) -> Result<()> {
-        let deadline = deadline.min(Instant::now() + STRETCH);
-        self.load.begin_stretch()?;
-        while Instant::now() < deadline && !self.cluster.recorder.is_broken() {
+    async fn run_round(&mut self, deadline: Instant) -> Result<()> {
+        let deadline = deadline.min(Instant::now() + MAX_ROUND);
+        self.load.begin_round()?;
+        while Instant::now() < deadline && !self.cluster.recorder.has_violation() {
             self.period().await?;
             self.print_progress();
         }
         Ok(())
     }
 
-    async fn end_stretch(&mut self) -> Result<Vec<ruvector_cluster_check::Violation>> {
-        if self.cluster.recorder.is_broken() {
+    async fn end_round(&mut self) -> Result<Vec<ruvector_cluster_check::Violation>> {
+        if self.cluster.recorder.has_violation() {
             // The run has already failed, so return its violations without reading the registers back.
             return Ok(self.cluster.recorder.so_far().violations);
         }
-        self.load.end_stretch(&mut self.cluster).await
+        self.load.end_round(&mut self.cluster).await
     }
 
     /// Injects one or two faults, then heals them.
     async fn period(&mut self) -> Result<()> {
-        self.chance.wait_ms(100, 800).await;
+        self.rng.wait_ms(100, 800).await;
         self.cluster.recorder.disturbed(true);
-        let first = self.chance.pick(&self.kinds).cloned();
+        let first = self.rng.pick(&self.kinds).cloned();
         for kind in first.into_iter().chain(self.second(first)) {
             self.faults.begin(&mut self.cluster, kind).await?;
-            if !kind.is_of_members() {
-                self.chance.wait_ms(100, 2_500).await;
+            if !kind.changes_membership() {
+                self.rng.wait_ms(100, 2_500).await;
             }
             self.cluster.check_processes();
         }
@@ -161,8 +161,8 @@ impl Run {
     }
 
     fn second(&self, first: Option<Kind>) -> Option<Kind> {
-        let alone = first.is_none_or(Kind::is_of_members) || self.chance.per_mille(500);
-        let second = self.chance.pick(&self.kinds).cloned().filter(|kind| !alone && !kind.is_of_members());
+        let alone = first.is_none_or(Kind::changes_membership) || self.rng.per_mille(500);
+        let second = self.rng.pick(&self.kinds).cloned().filter(|kind| !alone && !kind.changes_membership());
         // `Partial` requires a connected majority, which another fault may remove.
         second.filter(|kind| *kind != Kind::Partial)
     }
@@ -172,7 +172,7 @@ impl Run {
             return;
         }
         self.printed_at = Instant::now();
-        let (operations, elections) = (self.cluster.recorder.operations(), self.load.looks.elections());
+        let (operations, elections) = (self.cluster.recorder.operations(), self.load.stats.elections());
         let faults: u64 = self.faults.counts.values().sum();
         let seconds = self.begun.elapsed().as_secs();
         println!("{seconds:>5} s  {operations} operations, {faults} faults, {elections} elections");

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::Result;
-use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, SecurityDir, now_ms};
+use ruvector_cluster_security::{Access, Credentials, SecurityDir, now_ms};
 
 /// The output directory of `security init`, and the admin's credentials. They can be global, since a process does only one run.
 static SECURE: OnceLock<(PathBuf, Credentials)> = OnceLock::new();
@@ -26,9 +26,4 @@ pub(crate) fn flag(name: &str, file: &str) -> Option<String> {
 
 pub(crate) fn credentials() -> Option<&'static Credentials> {
     SECURE.get().map(|(_, credentials)| credentials)
-}
-
-/// Returns a TLS client with its own connection pool, or `None` if the run is not secure.
-pub(crate) fn https(kind: NodeKind) -> Option<Https> {
-    credentials().map(|credentials| Https::new(credentials, kind))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ruvector_cluster_check::Violation;
 
 use crate::faults::{Faults, Kind};
-use crate::monitor::Looks;
+use crate::monitor::MonitorStats;
 use crate::record::History;
 
 /// The results of a run.
@@ -22,7 +22,7 @@ pub(crate) struct Summary {
     elections: usize,
     compared: usize,
     watched: usize,
-    not_permitted: Vec<String>,
+    skipped: Vec<String>,
     pub(crate) violations: Vec<Violation>,
 }
 
@@ -30,9 +30,9 @@ impl Summary {
     pub(crate) fn of(
         history: History,
         faults: &Faults,
-        looks: &Looks,
+        stats: &MonitorStats,
         violations: Vec<Violation>,
-        not_permitted: Vec<String>,
+        skipped: Vec<String>,
         took: Duration,
     ) -> Self {
         Self {
@@ -41,11 +41,11 @@ impl Summary {
             faults: faults.counts.clone(),
             reopened: faults.reopened,
             killed_opening: faults.killed_opening,
-            elections: looks.elections(),
-            compared: looks.compared(),
+            elections: stats.elections(),
+            compared: stats.compared(),
             watched: history.watches.iter().map(|watch| watch.items.len()).sum(),
             history,
-            not_permitted,
+            skipped,
             violations,
         }
     }
@@ -64,19 +64,19 @@ impl fmt::Display for Summary {
         for (kind, count) in &self.faults {
             row(&format!("  {}", kind.name()), count.to_string())?;
         }
-        for what in &self.not_permitted {
-            row("  left out", what.clone())?;
+        for what in &self.skipped {
+            row("  skipped", what.clone())?;
         }
         if let Some(cycles) = self.cycles {
-            row("cycles a second", format!("{:.2}", cycles as f64 / self.took.as_secs_f64()))?;
+            row("restarts per second", format!("{:.2}", cycles as f64 / self.took.as_secs_f64()))?;
         }
         let opening = self.killed_opening;
-        row("kills and reopenings", format!("{}, {opening} of them while it opened", self.reopened))?;
+        row("kills and restarts", format!("{}, {opening} of them during startup", self.reopened))?;
         row("elections", self.elections.to_string())?;
-        row("states compared", self.compared.to_string())?;
+        row("state hashes compared", self.compared.to_string())?;
         row("watch events", self.watched.to_string())?;
-        row("longest write gap, faults", format!("{:.3?}", self.history.gaps.disturbed))?;
-        row("longest write gap, none", format!("{:.3?}", self.history.gaps.calm))?;
+        row("longest write gap, with faults", format!("{:.3?}", self.history.gaps.disturbed))?;
+        row("longest write gap, without faults", format!("{:.3?}", self.history.gaps.calm))?;
         row("violations", self.violations.len().to_string())?;
         for violation in &self.violations {
             writeln!(f, "VIOLATION  {violation}")?;

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use rustix::process::Signal;
-use ruvector_cluster_local::process::Process;
-use ruvector_cluster_witness::{Chance, TakesDown};
+use ruvector_cluster_local::flags;
+use ruvector_cluster_local::ports::PortPair;
+use ruvector_cluster_witness::Chance;
 
 use crate::points::DIMENSIONS;
-use crate::ports::PortPair;
-use crate::process::{self, Log};
+use crate::process::NodeProcess;
 use crate::record::Recorder;
 
 struct VectorNode {
@@ -17,8 +17,7 @@ struct VectorNode {
     ports: PortPair,
     program: PathBuf,
     args: Vec<String>,
-    log: Log,
-    process: Option<Process>,
+    process: NodeProcess,
 }
 
 /// All data node processes. Dropping this kills them.
@@ -39,19 +38,17 @@ impl VectorNodes {
     ) -> Self {
         let node = |n: u32, program: &PathBuf| {
             let (name, ports) = (format!("d{n}"), PortPair::reserve());
-            let folder = work.join(&name).to_string_lossy().into_owned();
-            let flags = [
-                ("--node-id", name.clone()),
-                ("--listen", ports.addr()),
-                ("--coordinators", coordinators.join(",")),
-                ("--data-dir", folder),
-                ("--dimensions", DIMENSIONS.to_string()),
-                ("--rack", format!("r{n}")),
-            ];
-            let args = flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]);
-            let args = args.chain(crate::secure::flag("--access", "join.json")).collect();
-            let log = Log::new(work.join(format!("{name}.log")));
-            VectorNode { name, ports, program: program.clone(), args, log, process: None }
+            let mut args = flags::vector_node(
+                &name,
+                &ports.addr(),
+                &work.join(&name),
+                &coordinators.join(","),
+                DIMENSIONS,
+            );
+            args.extend(["--rack".to_owned(), format!("r{n}")]);
+            args.extend(crate::secure::flag("--access", "join.json"));
+            let process = NodeProcess::new(&name, work);
+            VectorNode { name, ports, program: program.clone(), args, process }
         };
         let nodes = (1..=count).zip(programs.iter().cycle()).map(|(n, program)| node(n, program)).collect();
         Self { nodes, recorder: recorder.clone() }
@@ -63,35 +60,35 @@ impl VectorNodes {
     }
 
     /// Kills a random node with SIGKILL.
-    pub(crate) fn kill(&mut self, chance: &Chance) -> bool {
+    pub(crate) fn kill(&mut self, rng: &Chance) -> bool {
         self.check();
-        let Some(at) = self.any(chance) else { return false };
+        let Some(at) = self.any(rng) else { return false };
         self.recorder.trace().note(&format!("kill {}", self.nodes[at].name));
-        self.nodes[at].process = None;
+        self.nodes[at].process.kill();
         true
     }
 
     /// Pauses a random node with SIGSTOP.
-    pub(crate) fn pause(&self, chance: &Chance) -> bool {
-        let Some(node) = self.any(chance).map(|at| &self.nodes[at]) else { return false };
+    pub(crate) fn pause(&self, rng: &Chance) -> bool {
+        let Some(node) = self.any(rng).map(|at| &self.nodes[at]) else { return false };
         self.recorder.trace().note(&format!("pause {}", node.name));
-        // This fails if the process has exited, which `check` detects.
-        node.process.iter().for_each(|process| drop(process.signal(Signal::STOP)));
+        node.process.signal(Signal::STOP);
         true
     }
 
-    fn any(&self, chance: &Chance) -> Option<usize> {
-        let up: Vec<usize> = (0..self.nodes.len()).filter(|at| self.nodes[*at].process.is_some()).collect();
-        chance.pick(&up).copied()
+    fn any(&self, rng: &Chance) -> Option<usize> {
+        let up: Vec<usize> = (0..self.nodes.len()).filter(|at| self.nodes[*at].process.is_up()).collect();
+        rng.pick(&up).copied()
     }
 
     /// Resumes or restarts all nodes.
     pub(crate) fn heal(&mut self) -> Result<()> {
         self.check();
         for node in &mut self.nodes {
-            match &node.process {
-                Some(process) => drop(process.signal(Signal::CONT)),
-                None => node.process = Some(process::start(&node.program, &node.args, &node.log.path)?),
+            if node.process.is_up() {
+                node.process.signal(Signal::CONT);
+            } else {
+                node.process.start(&node.program, &node.args)?;
             }
         }
         Ok(())
@@ -99,15 +96,6 @@ impl VectorNodes {
 
     /// Records a violation for each unexpected exit or panic.
     pub(crate) fn check(&mut self) {
-        for node in &mut self.nodes {
-            if let Some(status) = node.process.as_mut().and_then(|process| process.ended().ok().flatten()) {
-                let detail = format!("{}: {status}; its log ends:\n{}", node.name, node.log.tail());
-                self.recorder.violation("no data node ends by itself", detail);
-                node.process = None;
-            }
-            for line in node.log.new_panics() {
-                self.recorder.violation("no data node panics", format!("{}: {line}", node.name));
-            }
-        }
+        self.nodes.iter_mut().for_each(|node| node.process.check(&self.recorder));
     }
 }

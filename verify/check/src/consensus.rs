@@ -26,17 +26,17 @@ pub const COMMITTED_CHANGED: &str = "a committed entry never changes";
 /// Rule 3.
 pub const STATE_DIFFERS: &str = "equal applied index means equal state";
 /// Rule 4.
-pub const TERM_WENT_BACK: &str = "a term never goes back";
+pub const TERM_WENT_BACK: &str = "a term never decreases";
 /// Rule 4.
 pub const VOTE_CHANGED: &str = "a node votes once in a term";
 /// Rule 5.
-pub const COMMITTED_WENT_BACK: &str = "the commit index never goes back";
+pub const COMMITTED_WENT_BACK: &str = "the commit index never decreases";
 /// Rule 5.
-pub const APPLIED_WENT_BACK: &str = "the applied index never goes back";
+pub const APPLIED_WENT_BACK: &str = "the applied index never decreases";
 /// Rule 6.
-pub const APPLIED_UNCOMMITTED: &str = "only what is committed is applied";
+pub const APPLIED_UNCOMMITTED: &str = "only committed entries are applied";
 /// Rule 7.
-pub const LOG_LOST: &str = "what is committed and on disk stays there";
+pub const LOG_LOST: &str = "a committed, persisted entry is never lost";
 
 /// Returns every violation of the module's rules. Records are checked in the order of their event numbers.
 #[must_use]

@@ -21,21 +21,21 @@ use super::history::{DataAct, DataOp, DataRead, DataWriteOutcome, Event};
 use super::zones::Register;
 
 /// Rule 1.
-pub const POSITIONS: &str = "positions are given once, and rise with the epoch";
+pub const POSITIONS: &str = "positions are unique and increase with the epoch";
 /// Rule 2.
 pub const WRITE_ORDER: &str = "positions of writes agree with real time";
 /// Rule 3.
-pub const LOST: &str = "what was acknowledged or read does not vanish";
+pub const LOST: &str = "a write that was acknowledged or read is never lost";
 /// Rule 4.
-pub const ORDER: &str = "some order of a key's operations explains every answer";
+pub const ORDER: &str = "each key's history is linearizable";
 /// Rule 5.
-pub const PHANTOM: &str = "only what was written is read, where it was written";
+pub const PHANTOM: &str = "a read returns a written value, at that write's position";
 /// Rule 6.
-pub const OLD_EPOCH: &str = "nothing is answered under an epoch that ended before it was asked";
+pub const OLD_EPOCH: &str = "no request is served under an epoch that ended before it was sent";
 /// Rule 7.
 pub const TWO_PRIMARIES: &str = "an epoch of a shard has one primary";
 /// The history is malformed: two writes have the same value.
-pub const MALFORMED: &str = "a value names its data write";
+pub const MALFORMED: &str = "each data write has a unique value";
 /// An acknowledged write was never checked by a later read.
 pub const NOT_READ_BACK: &str = "every key is read after its last acknowledged write";
 
@@ -126,7 +126,7 @@ impl<'a> Shard<'a> {
                 continue;
             };
             if *write.outcome == DataWriteOutcome::NotDone {
-                found.push(Violation::new(PHANTOM, format!("its write was not done: {op:?}")));
+                found.push(Violation::new(PHANTOM, format!("its write had no effect: {op:?}")));
             }
             let Some(here) = read.position else { continue };
             if *write.position.get_or_insert(here) != here {
@@ -160,7 +160,10 @@ impl<'a> Shard<'a> {
             let Some((by, epoch)) = answered(op) else { continue };
             let first = *primaries.entry(epoch).or_insert(by);
             if first != by {
-                found.push(Violation::new(TWO_PRIMARIES, format!("{first} answered too: {op:?}")));
+                found.push(Violation::new(
+                    TWO_PRIMARIES,
+                    format!("{first} also served in this epoch: {op:?}"),
+                ));
             }
         }
     }

@@ -21,7 +21,7 @@ use ruvector_cluster_protocol::ids::Revision;
 
 use super::Violation;
 use super::history::{Consistency, Event, MetadataAct, MetadataOp, MetadataRead, Span, WriteOutcome};
-use super::writes::{Fate, Write, writes};
+use super::writes::{Effect, Write, writes};
 pub use super::writes::{MALFORMED, REPEAT_DIFFERS};
 
 /// Rule 1: two writes share a revision.
@@ -33,9 +33,9 @@ pub const STALE: &str = "a linearizable read is not stale";
 /// Rule 3.
 pub const VALUE: &str = "a read returns the value as of its revisions";
 /// Rules 3 and 4: a read returned a value that no write could have produced.
-pub const PHANTOM: &str = "only what was written is read";
+pub const PHANTOM: &str = "a read returns only written values";
 /// Rule 6.
-pub const CONDITION: &str = "a conditional write takes effect only on the row that it names";
+pub const CONDITION: &str = "a conditional write takes effect only at the expected revision";
 /// An acknowledged write was never checked by a later read.
 pub const NOT_READ_BACK: &str = "every register is read after its last acknowledged write";
 
@@ -103,14 +103,19 @@ fn place_unknown<'a>(all: &mut [Write<'a>], reads: &[Read<'a>], found: &mut Vec<
             found.push(Violation::new(PHANTOM, format!("never written: {:?}", read.op)));
             continue;
         };
-        if write.fate == Fate::Never {
-            found.push(Violation::new(PHANTOM, format!("its write was refused or not done: {:?}", read.op)));
+        if write.effect == Effect::Never {
+            found.push(Violation::new(
+                PHANTOM,
+                format!("its write was rejected or had no effect: {:?}", read.op),
+            ));
         }
         if read.span.returned < write.call {
-            found
-                .push(Violation::new(PHANTOM, format!("written only from {} on: {:?}", write.call, read.op)));
+            found.push(Violation::new(
+                PHANTOM,
+                format!("its write was not called until event {}: {:?}", write.call, read.op),
+            ));
         }
-        if write.fate == Fate::Maybe {
+        if write.effect == Effect::Maybe {
             let here = read.answer.row_revision;
             write.revision = Some(write.revision.map_or(here, |before| before.min(here)));
         }
@@ -123,7 +128,7 @@ struct Registers<'a>(BTreeMap<&'a str, Vec<(Revision, &'a str)>>);
 impl<'a> Registers<'a> {
     fn of(all: &[Write<'a>], found: &mut Vec<Violation>) -> Self {
         let mut taken = BTreeMap::new();
-        for write in all.iter().filter(|write| write.fate == Fate::Done) {
+        for write in all.iter().filter(|write| write.effect == Effect::Done) {
             let Some(revision) = write.revision else { continue };
             if let Some(other) = taken.insert(revision, write.value) {
                 let detail = format!("revision {revision}: {other} and {}", write.value);
@@ -131,10 +136,10 @@ impl<'a> Registers<'a> {
             }
         }
         let mut effects: BTreeMap<&str, Vec<(Revision, bool, &str)>> = BTreeMap::new();
-        for write in all.iter().filter(|write| write.fate != Fate::Never) {
+        for write in all.iter().filter(|write| write.effect != Effect::Never) {
             let Some(revision) = write.revision else { continue };
             // An unknown write's revision is an upper bound, so it sorts before an acknowledged write at the same revision.
-            effects.entry(write.key).or_default().push((revision, write.fate == Fate::Done, write.value));
+            effects.entry(write.key).or_default().push((revision, write.effect == Effect::Done, write.value));
         }
         let sorted = effects.into_iter().map(|(key, mut effects)| {
             effects.sort_unstable();
@@ -169,7 +174,7 @@ impl<'a> Registers<'a> {
     }
 
     fn check_conditions(&self, all: &[Write<'_>], found: &mut Vec<Violation>) {
-        for write in all.iter().filter(|write| write.fate != Fate::Never) {
+        for write in all.iter().filter(|write| write.effect != Effect::Never) {
             let (Some(seen), Some(revision)) = (write.if_match, write.revision) else { continue };
             let history = self.history(write.key);
             let from = history.partition_point(|(at, _)| *at <= seen);
@@ -178,7 +183,7 @@ impl<'a> Registers<'a> {
                 found.push(Violation::new(CONDITION, format!("{between:?} came before {write:?}")));
             }
             if seen >= revision {
-                found.push(Violation::new(CONDITION, format!("it names a later revision: {write:?}")));
+                found.push(Violation::new(CONDITION, format!("it expects a later revision: {write:?}")));
             }
         }
     }
@@ -208,7 +213,7 @@ fn check_refused_conditions(ops: &[MetadataOp], reads: &[Read<'_>], found: &mut 
         let stood = first.get(&row).is_some_and(|first| *first < op.span.call)
             && last.get(&row).is_some_and(|last| *last > op.span.returned);
         if stood && code == "precondition_failed" {
-            found.push(Violation::new(CONDITION, format!("the row stood at that revision: {op:?}")));
+            found.push(Violation::new(CONDITION, format!("the row was at the expected revision: {op:?}")));
         }
     }
 }
@@ -245,7 +250,7 @@ fn check_real_time<'a>(
     for (at, point) in points {
         match point {
             Point::Returned(revision) => returned = returned.max((revision, at)),
-            Point::Write(write) if write.fate != Fate::Never => {
+            Point::Write(write) if write.effect != Effect::Never => {
                 if write.revision.is_some_and(|revision| revision <= returned.0) {
                     let detail = format!("{returned:?} (revision, event) came before {write:?}");
                     found.push(Violation::new(WRITE_ORDER, detail));

@@ -81,7 +81,7 @@ pub fn judge(
             return None;
         }
         // The change is valid if it keeps the rule under either way of counting nodes that are down.
-        let judged = [Counted::All, Counted::OnNodesThatAreUp].map(|counted| {
+        let results = [Counted::All, Counted::OnNodesThatAreUp].map(|counted| {
             let left = outside_any_one(sites, level, counted, after);
             let most = replication_factor.saturating_sub(1);
             let needed = match before {
@@ -90,7 +90,7 @@ pub fn judge(
             };
             (left < needed).then_some((left, needed))
         });
-        let [Some(_), Some((left, needed))] = judged else { return None };
+        let [Some(_), Some((left, needed))] = results else { return None };
         let level = format!("{level:?}").to_lowercase();
         Some(format!("{left} copies outside one {level}, not {needed}: {before:?} became {after:?}"))
     })
@@ -202,7 +202,7 @@ impl RackWatch {
     }
 
     /// Checks the final placement of all copies, once the cluster has settled.
-    pub fn judge_rest(&mut self) {
+    pub fn check_final_placement(&mut self) {
         for (shard, copies) in self.copies.clone() {
             let broken = judge(&self.sites, self.replication_factor, &[], &copies);
             self.note(self.revision, shard, broken);

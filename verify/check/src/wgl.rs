@@ -17,10 +17,10 @@ use ruvector_cluster_protocol::ids::ShardId;
 
 use super::Violation;
 use super::history::{Consistency, DataAct, DataOp, DataWriteOutcome, Event, MetadataAct, MetadataOp};
-use super::writes::{Fate, writes};
+use super::writes::{Effect, writes};
 
 /// The register's history is not linearizable.
-pub const NOT_LINEARIZABLE: &str = "some order of the operations explains every answer";
+pub const NOT_LINEARIZABLE: &str = "the history is linearizable";
 /// The search exceeded its bounds.
 pub const TOO_LARGE: &str = "a register's history is small enough to be searched";
 
@@ -47,7 +47,7 @@ pub fn check_metadata(ops: &[MetadataOp], bounds: Bounds) -> Vec<Violation> {
     // The `linearizable` checker already reports malformed histories.
     let all = writes(ops, &mut Vec::new());
     let mut registers: BTreeMap<&str, Vec<Op<'_>>> = BTreeMap::new();
-    for write in all.iter().filter(|write| write.fate != Fate::Never) {
+    for write in all.iter().filter(|write| write.effect != Effect::Never) {
         let op = Op { call: write.call, returned: write.returned, act: Act::Write(write.value) };
         registers.entry(write.key).or_default().push(op);
     }
@@ -112,7 +112,7 @@ fn verdict(register: &str, mut ops: Vec<Op<'_>>, bounds: Bounds) -> Option<Viola
         Found::Order => None,
         Found::None => {
             let stuck = search.deepest.map(|at| ops[at]);
-            Some(Violation::new(NOT_LINEARIZABLE, format!("{register}: nothing leads past {stuck:?}")))
+            Some(Violation::new(NOT_LINEARIZABLE, format!("{register}: no linearization includes {stuck:?}")))
         }
         Found::TooLarge => Some(Violation::new(TOO_LARGE, format!("{register}: {} steps", bounds.steps))),
     }

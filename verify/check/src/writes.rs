@@ -8,13 +8,13 @@ use super::Violation;
 use super::history::{Event, MetadataAct, MetadataOp, WriteOutcome};
 
 /// Retries with the same idempotency key got different responses.
-pub const REPEAT_DIFFERS: &str = "a repeated request gets the answer that it had";
+pub const REPEAT_DIFFERS: &str = "a retried request gets its original response";
 /// The history is malformed: a value or an idempotency key is used for two different writes.
-pub const MALFORMED: &str = "a value names its write";
+pub const MALFORMED: &str = "each write has a unique value";
 
 /// Whether a write took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Effect {
     Done,
     Maybe,
     Never,
@@ -30,7 +30,7 @@ pub(super) struct Write<'a> {
     pub(super) call: Event,
     /// When it was first acknowledged. Without an acknowledgement, it may take effect at any later time.
     pub(super) returned: Event,
-    pub(super) fate: Fate,
+    pub(super) effect: Effect,
     pub(super) revision: Option<Revision>,
     refusal: Option<&'a str>,
 }
@@ -51,7 +51,7 @@ pub(super) fn writes<'a>(ops: &'a [MetadataOp], found: &mut Vec<Violation>) -> V
                 if_match: *if_match,
                 call: op.span.call,
                 returned: Event::MAX,
-                fate: Fate::Never,
+                effect: Effect::Never,
                 revision: None,
                 refusal: None,
             });
@@ -77,12 +77,12 @@ fn fold<'a>(write: &mut Write<'a>, op: &MetadataOp, outcome: &'a WriteOutcome, f
     match outcome {
         WriteOutcome::Acknowledged { revision } => {
             if let Some(code) = write.refusal {
-                found.push(differs(format!("refused with {code}")));
+                found.push(differs(format!("rejected with {code}")));
             }
             if let Some(before) = write.revision.filter(|before| before != revision) {
                 found.push(differs(format!("revision {before}")));
             }
-            write.fate = Fate::Done;
+            write.effect = Effect::Done;
             write.revision.get_or_insert(*revision);
             write.returned = write.returned.min(op.span.returned);
         }
@@ -91,15 +91,15 @@ fn fold<'a>(write: &mut Write<'a>, op: &MetadataOp, outcome: &'a WriteOutcome, f
                 found.push(differs(format!("revision {before}")));
             }
             if let Some(before) = write.refusal.filter(|before| before != code) {
-                found.push(differs(format!("refused with {before}")));
+                found.push(differs(format!("rejected with {before}")));
             }
             write.refusal = Some(code);
-            if write.fate == Fate::Maybe {
-                write.fate = Fate::Never;
+            if write.effect == Effect::Maybe {
+                write.effect = Effect::Never;
             }
         }
-        WriteOutcome::Unknown if write.fate == Fate::Never && write.refusal.is_none() => {
-            write.fate = Fate::Maybe;
+        WriteOutcome::Unknown if write.effect == Effect::Never && write.refusal.is_none() => {
+            write.effect = Effect::Maybe;
         }
         WriteOutcome::Unknown | WriteOutcome::NotDone => {}
     }

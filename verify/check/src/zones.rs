@@ -60,7 +60,9 @@ impl<'a> Register<'a> {
             match (cluster.written, cluster.first_read) {
                 (None, _) => wrong.push(format!("{value:?} was read and never written")),
                 (Some(call), Some(read)) if read < call => {
-                    wrong.push(format!("{value:?} was read by {read} and written only from {call} on"));
+                    wrong.push(format!(
+                        "{value:?} was read by event {read}, but its write was not called until event {call}"
+                    ));
                 }
                 _ => {}
             }
@@ -74,14 +76,19 @@ impl<'a> Register<'a> {
         forward.sort_unstable();
         for pair in forward.windows(2) {
             if pair[0].1 > pair[1].0 {
-                wrong.push(format!("{:?} and {:?} (from, to, value) stood at one time", pair[0], pair[1]));
+                wrong.push(format!(
+                    "{:?} and {:?} (from, to, value) were both current at the same time",
+                    pair[0], pair[1]
+                ));
             }
         }
         for zone in backward {
             let after = forward.partition_point(|other| other.0 < zone.0);
             let around = after.checked_sub(1).map(|at| forward[at]).filter(|other| other.1 > zone.1);
             if let Some(around) = around {
-                wrong.push(format!("{zone:?} fell into {around:?} (from, to, value), and left no trace"));
+                wrong.push(format!(
+                    "{zone:?} lies within {around:?} (from, to, value), but did not overwrite it"
+                ));
             }
         }
         wrong

@@ -20,7 +20,7 @@ pub(crate) struct Digit {
 
 /// Reads the decompressed file.
 pub(crate) fn read(path: &Path) -> Result<Vec<Digit>> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("can't read {}", path.display()))?;
+    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let digits: Result<Vec<Digit>> = text.lines().enumerate().map(|(n, line)| parse(n, line)).collect();
     let digits = digits.with_context(|| path.display().to_string())?;
     ensure!(!digits.is_empty(), "{} is empty", path.display());
@@ -30,9 +30,9 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Digit>> {
 fn parse(n: usize, line: &str) -> Result<Digit> {
     let numbers: Result<Vec<u8>, _> = line.split(',').map(|text| text.trim().parse::<u8>()).collect();
     let numbers = numbers.with_context(|| format!("line {}", n + 1))?;
-    ensure!(numbers.len() == DIMENSIONS + 1, "line {} has {} numbers", n + 1, numbers.len());
+    ensure!(numbers.len() == DIMENSIONS + 1, "line {} has {} numbers, expected 65", n + 1, numbers.len());
     let (pixels, label) = numbers.split_at(DIMENSIONS);
-    ensure!(label[0] <= 9, "line {} shows a {}", n + 1, label[0]);
+    ensure!(label[0] <= 9, "line {} has the label {}, expected 0 to 9", n + 1, label[0]);
     let vector = pixels.iter().map(|grey| f32::from(*grey)).collect();
     Ok(Digit { id: format!("digit-{n}"), vector, label: label[0] })
 }

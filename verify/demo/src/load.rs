@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use ruvector_cluster_witness::ledger::{Ledger, Written};
+use ruvector_cluster_witness::vectors::Found;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::data::{DataClient, Found, point};
+use crate::data::{DataClient, point};
 use crate::digits::{DIMENSIONS, Digit};
-use crate::ledger::{Ledger, Tally};
+use crate::tally::Tally;
 
 /// Writers, each with keys of its own.
 const WRITERS: usize = 2;
@@ -57,13 +59,18 @@ pub(crate) struct Load {
 struct Worker {
     number: usize,
     client: DataClient,
-    ledger: Ledger,
+    ledger: Ledger<String>,
     tally: Tally,
     digits: Arc<Vec<Digit>>,
 }
 
 impl Load {
-    pub(crate) fn start(client: &DataClient, ledger: &Ledger, tally: &Tally, digits: &[Digit]) -> Self {
+    pub(crate) fn start(
+        client: &DataClient,
+        ledger: &Ledger<String>,
+        tally: &Tally,
+        digits: &[Digit],
+    ) -> Self {
         let digits = Arc::new(digits.to_vec());
         let worker = |number: usize| Worker {
             number,
@@ -74,13 +81,13 @@ impl Load {
         };
         let mut workers = JoinSet::new();
         for number in 0..WRITERS {
-            workers.spawn(worker(number).write_on());
+            workers.spawn(worker(number).write_loop());
         }
         for number in WRITERS..WRITERS + READERS {
-            workers.spawn(worker(number).read_on());
+            workers.spawn(worker(number).read_loop());
         }
         for number in WRITERS + READERS..WRITERS + READERS + SEARCHERS {
-            workers.spawn(worker(number).search_on());
+            workers.spawn(worker(number).search_loop());
         }
         Self { workers }
     }
@@ -104,7 +111,7 @@ impl Load {
     pub(crate) fn check(&mut self) -> Result<()> {
         match self.workers.try_join_next() {
             None => Ok(()),
-            Some(ended) => ended.context("a worker of the load")?.context("a worker of the load gave up"),
+            Some(ended) => ended.context("a load worker panicked")?.context("a load worker failed"),
         }
     }
 
@@ -115,23 +122,23 @@ impl Load {
 }
 
 impl Worker {
-    async fn write_on(self) -> Result<()> {
+    async fn write_loop(self) -> Result<()> {
         for turn in 0.. {
             let key = format!("live-{}-{}", self.number, turn % KEYS);
             let version = self.ledger.attempt(&key);
             let points = [point(&key, &vector_of(&key, version), metadata_of(version))];
             self.client.write(self.number + turn, &points).await?;
-            self.ledger.acknowledge(&key, version);
+            self.ledger.settle(&key, version, Written::Yes);
             tokio::time::sleep(PAUSE).await;
         }
         Ok(())
     }
 
-    async fn read_on(self) -> Result<()> {
+    async fn read_loop(self) -> Result<()> {
         for turn in 0.. {
             // A step that is coprime to the number of keys reaches every key.
             match self.ledger.any(turn * 37 + self.number) {
-                Some(key) if turn % 2 == 0 => self.read_live(turn, &key).await?,
+                Some(key) if turn % 2 == 0 => self.read_live(turn, key).await?,
                 _ => read_digit(&self.client, &self.tally, &self.digits, self.number, turn).await?,
             }
             tokio::time::sleep(PAUSE).await;
@@ -139,25 +146,25 @@ impl Worker {
         Ok(())
     }
 
-    async fn read_live(&self, turn: usize, key: &str) -> Result<()> {
-        let least = self.ledger.versions(key).acknowledged;
-        let found = self.client.read(self.number + turn, key).await?;
-        let most = self.ledger.versions(key).attempted;
-        let version = found.as_ref().and_then(|found| version_of(key, &found.vector));
+    async fn read_live(&self, turn: usize, key: String) -> Result<()> {
+        let least = self.ledger.versions(&key).acknowledged;
+        let found = self.client.read(self.number + turn, &key).await?;
+        let most = self.ledger.versions(&key).attempted;
+        let version = found.as_ref().and_then(|found| version_of(&key, &found.vector));
         if !version.is_some_and(|version| (least..=most).contains(&version)) {
             self.tally
-                .wrong(format!("{key}: version {version:?} found, {least} to {most} expected: {found:?}"));
+                .wrong(format!("{key}: expected version {least} to {most}, found {version:?}: {found:?}"));
         }
         Ok(())
     }
 
-    async fn search_on(self) -> Result<()> {
+    async fn search_loop(self) -> Result<()> {
         for turn in 0.. {
             let digit = &self.digits[(turn * 103) % self.digits.len()];
             let found = self.client.search(self.number + turn, &digit.vector, 3).await?;
             let is_itself = found.first().is_some_and(|nearest| nearest.score.abs() < TOLERANCE);
             if found.len() != 3 || !is_itself {
-                self.tally.wrong(format!("the nearest to {} are {found:?}", digit.id));
+                self.tally.wrong(format!("the search for {} returned {found:?}", digit.id));
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -175,7 +182,7 @@ async fn read_digit(
     let digit = &digits[(turn * 101 + number) % digits.len()];
     let found = client.read(number + turn, &digit.id).await?;
     if !is_digit(found.as_ref(), digit) {
-        tally.wrong(format!("{} was answered {found:?}", digit.id));
+        tally.wrong(format!("the read of {} returned {found:?}", digit.id));
     }
     Ok(())
 }

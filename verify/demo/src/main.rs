@@ -6,12 +6,12 @@
 
 mod data;
 mod digits;
-mod ledger;
 mod load;
 mod racks;
 mod script;
 mod shard_requests;
 mod summary;
+mod tally;
 mod verify;
 
 use std::path::PathBuf;
@@ -25,28 +25,28 @@ use tokio::time::timeout;
 
 use crate::script::Demo;
 use ruvector_cluster_local::interruption::{INTERRUPTED, INTERRUPTED_WITHIN, STOP_WITHIN, interruption};
-use ruvector_cluster_local::narrator::Narrator;
 use ruvector_cluster_local::processes::{Processes, Setup};
+use ruvector_cluster_local::progress::ProgressLog;
 
 /// Timeout for the whole demo. It takes under a minute with release builds, and about two with other builds on busy processors.
 const WITHIN: Duration = Duration::from_secs(600);
 
-/// Runs the demo on binaries that are built already. `scripts/demo.sh` builds them and calls this.
+/// Runs the demo with prebuilt binaries. `scripts/demo.sh` builds them and calls this program.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Where `ruvector-cluster` and `vector-node` are.
+    /// The directory that contains `ruvector-cluster` and `vector-node`.
     #[arg(long)]
     bin_dir: PathBuf,
-    /// The digits, unpacked: 64 numbers and the digit a line.
+    /// The uncompressed CSV file of digits. Each line has 64 pixel values and a label.
     #[arg(long)]
     digits: PathBuf,
-    /// Where the nodes keep their files and logs.
+    /// The directory for the nodes' data and logs.
     #[arg(long)]
     work_dir: PathBuf,
-    /// Leaves the cluster running.
+    /// Leave the cluster running afterwards.
     #[arg(long)]
     keep: bool,
-    /// With TLS, tokens and roles.
+    /// Enable TLS, tokens and roles.
     #[arg(long)]
     secure: bool,
 }
@@ -65,12 +65,13 @@ async fn main() -> ExitCode {
 async fn run(args: Args) -> Result<ExitCode> {
     let digits = digits::read(&args.digits)?;
     let mut processes = Processes::new(&args.bin_dir, &args.work_dir, setup())?;
-    let narrator = Narrator::start();
-    let credentials = args.secure.then(|| secure(&mut processes, narrator)).transpose()?;
-    let play = async { Demo::start(narrator, &digits, &mut processes, credentials).await?.play().await };
+    let progress = ProgressLog::start();
+    let credentials = args.secure.then(|| secure(&mut processes, progress)).transpose()?;
+    let run_steps =
+        async { Demo::start(progress, &digits, &mut processes, credentials).await?.run_steps().await };
     let ended = tokio::select! {
-        ended = timeout(WITHIN, play) => {
-            Some(ended.unwrap_or_else(|_| Err(anyhow!("the demo did not end within {WITHIN:?}"))))
+        ended = timeout(WITHIN, run_steps) => {
+            Some(ended.unwrap_or_else(|_| Err(anyhow!("the demo did not finish within {WITHIN:?}"))))
         }
         () = interruption()? => None,
     };
@@ -81,39 +82,44 @@ async fn run(args: Args) -> Result<ExitCode> {
         let within = if ended.is_some() { STOP_WITHIN } else { INTERRUPTED_WITHIN };
         let slow = processes.stop_all(within).await;
         if !slow.is_empty() && ended.is_some() {
-            narrator.say(format!("{} did not stop within {within:?} and were killed", slow.join(", ")));
+            progress.print(format!(
+                "killed {} after waiting {within:?} for a graceful shutdown",
+                slow.join(", ")
+            ));
         }
     }
     match ended {
         None => {
-            narrator.say("interrupted: every process is stopped");
+            progress.print("interrupted; all nodes have been stopped");
             Ok(ExitCode::from(INTERRUPTED))
         }
         Some(Err(error)) => {
-            eprint!("{}", processes.last_words());
+            eprint!("{}", processes.log_tails());
             Err(error)
         }
-        Some(Ok(verdict)) => {
-            verdict.print();
+        Some(Ok(summary)) => {
+            summary.print();
             if is_kept {
-                print!("{}", processes.how_to_reach());
+                print!("{}", processes.usage_hint());
             }
-            Ok(if verdict.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+            Ok(if summary.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
     }
 }
 
 fn setup() -> Setup {
-    // One joins later.
+    // Five data nodes start at once, and one joins later.
     Setup { vector_nodes: 6, dimensions: digits::DIMENSIONS, control_args: Vec::new() }
 }
 
 /// Does what `security init` does, and returns the admin's credentials.
-fn secure(processes: &mut Processes, narrator: Narrator) -> Result<Credentials> {
+fn secure(processes: &mut Processes, progress: ProgressLog) -> Result<Credentials> {
     let out = PathBuf::from(processes.folder("sec"));
     SecurityDir::init(&out, &processes.coordinators(), now_ms())?;
-    narrator
-        .say(format!("all nodes speak TLS, and the client has a token: the files are in {}", out.display()));
+    progress.print(format!(
+        "TLS and token authentication are enabled; the certificates and tokens are in {}",
+        out.display()
+    ));
     let credentials = Credentials::of_client(&Access::read_file(&out.join("admin.json"))?)?;
     processes.set_security(Some(out));
     Ok(credentials)

@@ -41,7 +41,7 @@ impl RackFollower {
     /// Returns the number of revisions checked, and the violations at those revisions and in the final placement.
     pub(crate) fn result(&self) -> (usize, Vec<String>) {
         let mut seen = self.lock().clone();
-        seen.judge_rest();
+        seen.check_final_placement();
         (seen.revisions, seen.violations.into_iter().map(|violation| violation.detail).collect())
     }
 }

@@ -13,6 +13,7 @@ use ruvector_cluster_protocol::wire::{
     ShardMap,
 };
 use ruvector_cluster_security::Credentials;
+use ruvector_cluster_witness::ledger::Ledger;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -21,19 +22,19 @@ use tokio::time::Instant;
 
 use crate::data::{DataClient, point};
 use crate::digits::Digit;
-use crate::ledger::{Gap, Ledger, Tally};
 use crate::load::Load;
 use crate::racks::RackFollower;
 use crate::summary::Summary;
+use crate::tally::{Gap, Tally};
 use crate::verify::verify;
-use ruvector_cluster_local::narrator::{Narrator, count, spell};
 use ruvector_cluster_local::processes::{CONTROL_NODES, Processes};
+use ruvector_cluster_local::progress::{ProgressLog, format_count, format_duration};
 
-mod even;
+mod balance;
 
 /// The racks of d1 to d5, and of d6, which joins later. There is one more rack than copies, so that a node can leave any rack.
 const RACKS: [&str; 6] = ["r1", "r2", "r3", "r4", "r1", "r2"];
-/// Vector nodes at the start.
+/// The number of data nodes at the start.
 const FIRST: u16 = 5;
 /// Points per request while loading.
 const BATCH: usize = 100;
@@ -41,11 +42,11 @@ const BATCH: usize = 100;
 /// takes a minute.
 const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 /// The cluster counts as settled once nothing has moved for this long, and for [`PLANS_APART`] times the duration of a plan.
-const AT_REST: Duration = Duration::from_millis(500);
+const SETTLE_TIME: Duration = Duration::from_millis(500);
 /// Between two plans the coordinator waits ten times a plan's duration, and one may have started just before the last change.
 const PLANS_APART: u32 = 25;
 /// The polling interval.
-const LOOK: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 #[derive(Deserialize)]
 struct Migrations {
@@ -62,14 +63,14 @@ fn control_client(coordinators: Vec<String>, credentials: Option<&Credentials>) 
 
 /// The running demo.
 pub(crate) struct Demo<'a> {
-    narrator: Narrator,
+    progress: ProgressLog,
     digits: &'a [Digit],
     processes: &'a mut Processes,
     control: ControlClient,
     credentials: Option<Credentials>,
     client: DataClient,
     tally: Tally,
-    ledger: Ledger,
+    ledger: Ledger<String>,
     racks: RackFollower,
     load: Option<Load>,
     gap: Option<Gap>,
@@ -80,21 +81,21 @@ pub(crate) struct Demo<'a> {
 impl<'a> Demo<'a> {
     /// Starts the control nodes and waits for their leader.
     pub(crate) async fn start(
-        narrator: Narrator,
+        progress: ProgressLog,
         digits: &'a [Digit],
         processes: &'a mut Processes,
         credentials: Option<Credentials>,
     ) -> Result<Self> {
         let coordinators = processes.coordinators();
-        narrator.say(format!("3 control nodes start: {}", coordinators.join(", ")));
+        progress.print(format!("starting 3 control nodes: {}", coordinators.join(", ")));
         for n in 1..=CONTROL_NODES {
             processes.start_control(n)?;
         }
         let control = control_client(coordinators, credentials.as_ref())?;
         let view = wait_for_leader(processes, &control, None).await?;
-        let leader = view.leader.context("it was waited for")?;
-        narrator.say(format!(
-            "{} leads the control cluster; {} shards, {} copies each",
+        let leader = view.leader.context("the control cluster has no leader")?;
+        progress.print(format!(
+            "{} is the Raft leader; the cluster has {} shards with {} copies each",
             leader.id, view.num_shards, view.replication_factor
         ));
 
@@ -105,7 +106,7 @@ impl<'a> Demo<'a> {
         let racks = RackFollower::start(control.clone());
         let ledger = Ledger::default();
         Ok(Self {
-            narrator,
+            progress,
             digits,
             processes,
             control,
@@ -121,18 +122,18 @@ impl<'a> Demo<'a> {
     }
 
     /// Runs all steps, and returns the summary.
-    pub(crate) async fn play(mut self) -> Result<Summary> {
-        self.start_vector_nodes().await.context("starting the vector nodes")?;
+    pub(crate) async fn run_steps(mut self) -> Result<Summary> {
+        self.start_vector_nodes().await.context("starting the data nodes")?;
         self.load_digits().await.context("loading the digits")?;
-        self.narrator.say("a client begins to read, write and search without pause");
+        self.progress.print("starting a client that continuously reads, writes and searches");
         self.load = Some(Load::start(&self.client, &self.ledger, &self.tally, self.digits));
-        self.join_a_node().await.context("joining a node")?;
+        self.join_a_node().await.context("adding a data node")?;
         self.kill_the_leader().await.context("killing the leader")?;
-        self.kill_a_vector_node().await.context("killing a vector node")?;
+        self.kill_a_vector_node().await.context("killing a data node")?;
         self.migrate_a_shard().await.context("migrating a shard")?;
         self.drain_a_node().await.context("draining a node")?;
-        self.heat_a_node().await.context("spreading a skewed load")?;
-        self.finish().await.context("looking at what is left")
+        self.create_hotspot().await.context("rebalancing a skewed load")?;
+        self.finish().await.context("verifying the data")
     }
 
     async fn start_vector_nodes(&mut self) -> Result<()> {
@@ -140,10 +141,10 @@ impl<'a> Demo<'a> {
         for n in 1..=FIRST {
             self.processes.start_vector(n, RACKS[usize::from(n) - 1])?;
         }
-        self.narrator.say("5 vector nodes start: d1 and d5 in rack r1, d2 in r2, d3 in r3, d4 in r4");
-        self.wait_for_rest(u64::from(FIRST)).await?;
+        self.progress.print("starting 5 data nodes: d1 and d5 in rack r1, d2 in r2, d3 in r3, d4 in r4");
+        self.wait_until_settled(u64::from(FIRST)).await?;
         self.client.refresh(&self.control).await;
-        self.narrator.say(format!("every shard has its copies in sync after {}", spell(started.elapsed())));
+        self.progress.print_after(started, "all shard copies are in sync");
         Ok(())
     }
 
@@ -153,8 +154,8 @@ impl<'a> Demo<'a> {
             let points: Vec<Value> = batch.iter().map(point_of).collect();
             self.client.write(turn, &points).await?;
         }
-        let loaded = count(self.digits.len());
-        self.narrator.say(format!("{loaded} digit vectors are written in {}", spell(started.elapsed())));
+        let loaded = format_count(self.digits.len());
+        self.progress.print_after(started, format!("wrote {loaded} vectors (handwritten digits)"));
         Ok(())
     }
 
@@ -162,20 +163,20 @@ impl<'a> Demo<'a> {
         let started = Instant::now();
         self.processes.start_vector(6, RACKS[5])?;
         let is_there = async |control: &ControlClient| get_some::<Node>(control, "/v1/nodes/d6").await;
-        self.wait("d6 to be registered", is_there).await?;
+        self.wait("d6 to register", is_there).await?;
         let copies = self.copies().await?;
-        self.narrator.say(format!("d6 joins, in rack r2: {copies}"));
+        self.progress.print(format!("added data node d6 in rack r2; before rebalancing: {copies}"));
         let holds_some = async |control: &ControlClient| {
             let node: Node = get(control, "/v1/nodes/d6").await?;
             Ok((!node.shards.is_empty()).then_some(()))
         };
-        self.wait("d6 to be given a copy", holds_some).await?;
-        self.wait_for_rest(6).await?;
+        self.wait("d6 to be assigned a copy", holds_some).await?;
+        self.wait_until_settled(6).await?;
         let node: Node = get(&self.control, "/v1/nodes/d6").await?;
         let (copies, primaries) = (node.shards.len(), node.primaries);
-        let (took, now) = (spell(started.elapsed()), self.copies().await?);
-        self.narrator
-            .say(format!("d6 holds {copies} copies and leads {primaries} shards after {took}: {now}"));
+        let (took, now) = (format_duration(started.elapsed()), self.copies().await?);
+        self.progress
+            .print(format!("d6 holds {copies} copies ({primaries} as primary) after {took}; now: {now}"));
         Ok(())
     }
 
@@ -183,10 +184,10 @@ impl<'a> Demo<'a> {
         let old = leader_of(&get(&self.control, "/v1/cluster").await?)?;
         let started = Instant::now();
         self.processes.kill(old.id.as_str())?;
-        self.narrator.say(format!("{}, the Raft leader, is killed with SIGKILL", old.id));
+        self.progress.print(format!("killed the Raft leader {} with SIGKILL", old.id));
         let view = wait_for_leader(self.processes, &self.control, Some(&old.id)).await?;
         let new = leader_of(&view)?;
-        self.narrator.say(format!("{} leads and answers after {}", new.id, spell(started.elapsed())));
+        self.progress.print_after(started, format!("{} is the new leader and serves requests", new.id));
 
         let started = Instant::now();
         self.processes.restart(old.id.as_str())?;
@@ -194,56 +195,51 @@ impl<'a> Demo<'a> {
         let itself = control_client(vec![addr], self.credentials.as_ref())?;
         let caught_up = async |_: &ControlClient| {
             let call = Call::get("/v1/cluster").query("consistency", "stale").within(1_000, 1_000);
-            let seen = itself.send::<ClusterView>(&call).await.ok().map(|answer| answer.body);
+            let seen = itself.send::<ClusterView>(&call).await.ok().map(|response| response.body);
             Ok(seen.filter(|seen| seen.revision >= view.revision))
         };
         self.wait("the killed control node to catch up", caught_up).await?;
-        self.narrator.say(format!(
-            "{}, started again, has caught up after {}",
-            old.id,
-            spell(started.elapsed())
-        ));
+        self.progress.print_after(started, format!("restarted {}; it caught up", old.id));
         Ok(())
     }
 
     async fn kill_a_vector_node(&mut self) -> Result<()> {
-        self.wait_for_rest(6).await?;
+        self.wait_until_settled(6).await?;
         let victim = NodeId::new("d2")?;
         let leads = async |control: &ControlClient| {
             let map: ShardMap = get(control, "/v1/map").await?;
             let led = shards_led_by(&map, &victim);
             Ok((!led.is_empty()).then_some((map, led)))
         };
-        let (map, led) = self.wait("d2 to lead shards", leads).await?;
+        let (map, led) = self.wait("d2 to become a primary", leads).await?;
         let from = Instant::now();
         self.processes.kill(victim.as_str())?;
-        self.narrator.say(format!("{victim}, which leads {} shards, is killed with SIGKILL", led.len()));
+        self.progress.print(format!("killed {victim}, the primary of {} shards, with SIGKILL", led.len()));
         let moved = async |control: &ControlClient| {
             let map: ShardMap = get(control, "/v1/map").await?;
             Ok(shards_led_by(&map, &victim).is_empty().then_some(()))
         };
-        self.wait("the shards of the killed node to be led by others", moved).await?;
-        let verdict = spell(from.elapsed());
-        self.answer_for(&led, map.num_shards).await?;
+        self.wait("the killed node's shards to fail over", moved).await?;
+        let promoted = format_duration(from.elapsed());
+        self.write_to_shards(&led, map.num_shards).await?;
         // The gap lasts until the client also knows that the node is down. Its list of nodes lags by a few hundred ms.
         self.client.refresh(&self.control).await;
         let gap = Gap { from, to: Instant::now() };
         self.gap = Some(gap);
-        let answered = spell(gap.to - gap.from);
-        self.narrator.say(format!(
-            "in-sync copies lead them after {verdict}, and answer for all of them after {answered}"
+        let writable = format_duration(gap.to - gap.from);
+        self.progress.print(format!(
+            "in-sync replicas were promoted after {promoted}; all affected shards accept writes after {writable}"
         ));
 
         let started = Instant::now();
         self.processes.restart(victim.as_str())?;
-        self.wait_for_rest(6).await?;
-        self.narrator
-            .say(format!("{victim}, started again, is in sync again after {}", spell(started.elapsed())));
+        self.wait_until_settled(6).await?;
+        self.progress.print_after(started, format!("restarted {victim}; its copies are in sync"));
         Ok(())
     }
 
     /// Rewrites one digit in each of `shards` with its current value, which requires the shard's primary to respond.
-    async fn answer_for(&self, shards: &[ShardId], num_shards: u32) -> Result<()> {
+    async fn write_to_shards(&self, shards: &[ShardId], num_shards: u32) -> Result<()> {
         let writes = shards.iter().map(|shard| {
             let digit = self.digits.iter().find(|digit| shard_of_key(&digit.id, num_shards) == *shard);
             async move {
@@ -264,43 +260,43 @@ impl<'a> Demo<'a> {
             let request = MigrateRequest { shard, to: to.clone(), from: None, if_epoch: None };
             let call = Call::write(Method::POST, "/v1/migrations", &request)?;
             match control.send::<Migration>(&call).await {
-                Ok(answer) => Ok(Some((answer.body, shard, from, to))),
+                Ok(response) => Ok(Some((response.body, shard, from, to))),
                 // The coordinator has just begun to move it.
                 Err(error) if error.status() == Some(409) => Ok(None),
                 Err(error) => Err(error.into()),
             }
         };
         let (migration, shard, from, to) = self.wait("a migration to be accepted", begin).await?;
-        self.narrator.say(format!("shard {shard} and its primaryship move from {from} to {to}"));
+        self.progress.print(format!("migrating the primary of shard {shard} from {from} to {to}"));
         let path = format!("/v1/migrations/{}", migration.id);
         let ended = async |control: &ControlClient| {
             let migration: Migration = get(control, &path).await?;
             Ok(migration.phase.is_ended().then_some(migration))
         };
-        let ended = self.wait("the migration to end", ended).await?;
+        let ended = self.wait("the migration to finish", ended).await?;
         ensure!(ended.phase == Phase::Done, "the migration was aborted: {:?}", ended.error);
         let map: ShardMap = get(&self.control, "/v1/map").await?;
-        ensure!(shards_led_by(&map, &to).contains(&shard), "{to} does not lead shard {shard}");
-        self.narrator.say(format!("{to} leads shard {shard} after {}", spell(started.elapsed())));
+        ensure!(shards_led_by(&map, &to).contains(&shard), "{to} is not the primary of shard {shard}");
+        self.progress.print_after(started, format!("{to} is the primary of shard {shard}"));
         Ok(())
     }
 
     async fn drain_a_node(&mut self) -> Result<()> {
-        self.wait_for_rest(6).await?;
+        self.wait_until_settled(6).await?;
         let started = Instant::now();
         let before: Node = get(&self.control, "/v1/nodes/d5").await?;
         let call = Call::write(Method::POST, "/v1/nodes/d5/drain", &json!({}))?;
         self.control.send::<Value>(&call).await?;
         let (held, copies) = (before.shards.len(), self.copies().await?);
-        self.narrator.say(format!("d5, which holds {held} copies, is drained; on the others {copies}"));
+        self.progress.print(format!("draining d5, which holds {held} copies; the other nodes have {copies}"));
         let emptied = async |control: &ControlClient| {
             let node: Node = get(control, "/v1/nodes/d5").await?;
             Ok((node.intent == Intent::Drained && node.shards.is_empty()).then_some(()))
         };
         self.wait("d5 to be empty", emptied).await?;
-        self.wait_for_rest(6).await?;
-        let (took, copies) = (spell(started.elapsed()), self.copies().await?);
-        self.narrator.say(format!("d5 holds nothing after {took}: {copies}"));
+        self.wait_until_settled(6).await?;
+        let (took, copies) = (format_duration(started.elapsed()), self.copies().await?);
+        self.progress.print(format!("d5 is empty after {took}; now: {copies}"));
         Ok(())
     }
 
@@ -309,56 +305,55 @@ impl<'a> Demo<'a> {
             load.check()?;
             load.stop().await;
         }
-        self.narrator.say("the client stops; every vector is read again");
+        self.progress.print("stopped the client; reading every vector back");
         let totals = self.tally.totals(self.gap);
         let verified = verify(&self.client, self.digits, &self.ledger).await?;
         let end = get::<ShardMap>(&self.control, "/v1/map").await?.revision;
         let racks = &self.racks;
         let watched = async |_: &ControlClient| Ok((racks.revision() >= end).then(|| racks.result()));
-        let seen =
-            wait(self.processes, &mut None, &self.control, "the watch to reach the end", watched).await?;
+        let seen = wait(self.processes, &mut None, &self.control, "the watch to catch up", watched).await?;
         let (revisions, rack_violations) = seen;
         let gap = self.gap.map(|gap| gap.to - gap.from);
         Ok(Summary { verified, totals, gap, revisions, rack_violations })
     }
 
     /// Waits until `nodes` nodes are alive, all copies are in sync, and nothing has moved for a while.
-    async fn wait_for_rest(&mut self, nodes: u64) -> Result<()> {
-        let (mut since, mut at_rest) = (Instant::now(), AT_REST);
+    async fn wait_until_settled(&mut self, nodes: u64) -> Result<()> {
+        let (mut since, mut settle_time) = (Instant::now(), SETTLE_TIME);
         let rest = async |control: &ControlClient| {
             let health: Health = get(control, "/v1/health").await?;
             let active: Migrations = get(control, "/v1/migrations?active=true").await?;
-            let is_whole =
+            let is_complete =
                 health.status == HealthStatus::Healthy && health.shards.active == health.shards.total;
-            if !is_whole || health.healthy_nodes != nodes || !active.migrations.is_empty() {
+            if !is_complete || health.healthy_nodes != nodes || !active.migrations.is_empty() {
                 since = Instant::now();
-            } else if since.elapsed() >= at_rest {
-                let asked = Instant::now();
+            } else if since.elapsed() >= settle_time {
+                let sent = Instant::now();
                 let call = Call::write(Method::POST, "/v1/rebalance", &json!({ "dry_run": true }))?;
                 control.send::<Plan>(&call).await?;
-                at_rest = at_rest.max(asked.elapsed() * PLANS_APART);
+                settle_time = settle_time.max(sent.elapsed() * PLANS_APART);
             }
-            Ok((since.elapsed() >= at_rest).then_some(()))
+            Ok((since.elapsed() >= settle_time).then_some(()))
         };
-        self.wait(&format!("{nodes} healthy nodes and no migration under way"), rest).await
+        self.wait(&format!("{nodes} healthy nodes and no migration in flight"), rest).await
     }
 
     async fn wait<T>(
         &mut self,
         what: &str,
-        look: impl AsyncFnMut(&ControlClient) -> Result<Option<T>>,
+        poll: impl AsyncFnMut(&ControlClient) -> Result<Option<T>>,
     ) -> Result<T> {
-        wait(self.processes, &mut self.load, &self.control, what, look).await
+        wait(self.processes, &mut self.load, &self.control, what, poll).await
     }
 }
 
-/// Polls `look` until it returns a value. Fails on timeout, or if a process or the load has stopped.
+/// Calls `poll` until it returns a value. Fails on timeout, or if a process or the load has stopped.
 async fn wait<T>(
     processes: &mut Processes,
     load: &mut Option<Load>,
     control: &ControlClient,
     what: &str,
-    mut look: impl AsyncFnMut(&ControlClient) -> Result<Option<T>>,
+    mut poll: impl AsyncFnMut(&ControlClient) -> Result<Option<T>>,
 ) -> Result<T> {
     let started = Instant::now();
     loop {
@@ -366,14 +361,14 @@ async fn wait<T>(
         if let Some(load) = load {
             load.check()?;
         }
-        if let Some(found) = look(control).await? {
+        if let Some(found) = poll(control).await? {
             return Ok(found);
         }
         if started.elapsed() > STEP_TIMEOUT {
             let health: Value = get(control, "/v1/health").await.unwrap_or_default();
-            bail!("waited {} for {what}; health is {health}", spell(STEP_TIMEOUT));
+            bail!("timed out after {} waiting for {what}; health: {health}", format_duration(STEP_TIMEOUT));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -385,7 +380,7 @@ async fn wait_for_leader(
 ) -> Result<ClusterView> {
     wait(processes, &mut None, control, "a leader", async |control: &ControlClient| {
         let call = Call::get("/v1/cluster").within(1_000, 1_000);
-        let view = control.send::<ClusterView>(&call).await.ok().map(|answer| answer.body);
+        let view = control.send::<ClusterView>(&call).await.ok().map(|response| response.body);
         let is_new = |view: &ClusterView| view.leader.as_ref().is_some_and(|leader| Some(&leader.id) != old);
         Ok(view.filter(is_new))
     })
@@ -404,7 +399,7 @@ async fn get<T: DeserializeOwned>(control: &ControlClient, path: &str) -> Result
 /// Like `get`, but returns `None` for a 404.
 async fn get_some<T: DeserializeOwned>(control: &ControlClient, path: &str) -> Result<Option<T>> {
     match control.send(&Call::get(path)).await {
-        Ok(answer) => Ok(Some(answer.body)),
+        Ok(response) => Ok(Some(response.body)),
         Err(error) if error.status() == Some(404) => Ok(None),
         Err(error) => Err(error).with_context(|| path.to_owned()),
     }

@@ -112,12 +112,12 @@ mod tests {
 
     #[test]
     fn requests_count_for_their_shard() {
-        let asked = ShardRequests::new(4);
-        let before = asked.counts();
-        asked.read("a");
-        asked.wrote("a");
-        asked.searched();
-        let now = asked.counts();
+        let requests = ShardRequests::new(4);
+        let before = requests.counts();
+        requests.read("a");
+        requests.wrote("a");
+        requests.searched();
+        let now = requests.counts();
         let sums = now.0.iter().zip(&before.0).map(|(now, before)| now.0 + now.1 - before.0 - before.1);
         let mut sums: Vec<u64> = sums.collect();
         sums.sort_unstable();

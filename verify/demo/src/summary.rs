@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use crate::ledger::{Operation, Totals};
+use crate::tally::Totals;
 use crate::verify::Verified;
-use ruvector_cluster_local::narrator::{count, spell};
+use ruvector_cluster_local::progress::{format_count, format_duration};
+use ruvector_cluster_witness::vectors::Kind;
 
 /// Number of cases printed per kind of violation.
-const TOLD: usize = 5;
+const MAX_PRINTED: usize = 5;
 
 /// All results of the demo.
 #[derive(Clone, Debug)]
@@ -16,7 +17,7 @@ pub(crate) struct Summary {
     pub(crate) verified: Verified,
     /// What the client observed during the run.
     pub(crate) totals: Totals,
-    /// The time from the kill of a vector node until all its shards served again.
+    /// The time from the kill of a data node until all its shards served again.
     pub(crate) gap: Option<Duration>,
     /// The number of map revisions checked.
     pub(crate) revisions: usize,
@@ -25,7 +26,7 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    /// Returns whether nothing was lost or wrong, no request failed outside the gap, and the rack rule always held.
+    /// Returns whether nothing was lost or wrong, no request failed outside the failover, and the rack rule always held.
     pub(crate) fn is_clean(&self) -> bool {
         let verified = &self.verified;
         let is_kept = verified.found == verified.expected && verified.expected > 0;
@@ -37,59 +38,69 @@ impl Summary {
     /// Prints the final summary.
     pub(crate) fn print(&self) {
         let Self { verified, totals, .. } = self;
-        let of = |operation| count(totals.answered.get(&operation).copied().unwrap_or(0));
+        let of = |operation| format_count(totals.answered.get(&operation).copied().unwrap_or(0));
         let answered: usize = totals.answered.values().sum();
         let failed = totals.failed_in_gap + totals.failed_outside;
         let agreeing = verified.searches - verified.disagreeing.len();
-        let gap = self.gap.map_or_else(|| "none".to_owned(), spell);
+        let gap = self.gap.map_or_else(|| "none".to_owned(), format_duration);
         println!();
-        println!("vectors expected     {}", count(verified.expected));
+        println!("vectors expected     {}", format_count(verified.expected));
         println!(
             "vectors found        {}; lost {}, wrong {}",
-            count(verified.found),
+            format_count(verified.found),
             verified.lost.len(),
             verified.wrong.len()
         );
-        println!("nearest neighbours   {agreeing} of {} searches agree with brute force", verified.searches);
         println!(
-            "requests sent        {}: {} reads, {} writes, {} searches answered; wrong {}",
-            count(answered + failed),
-            of(Operation::Read),
-            of(Operation::Write),
-            of(Operation::Search),
+            "nearest neighbours   {agreeing} of {} searches match a brute-force search",
+            verified.searches
+        );
+        println!(
+            "requests sent        {}: {} reads, {} writes, {} searches succeeded; wrong results {}",
+            format_count(answered + failed),
+            of(Kind::Read),
+            of(Kind::Write),
+            of(Kind::Search),
             totals.wrong
         );
         println!(
-            "requests failed      {}: {} in the gap of {gap} that killing a primary cost, {} outside it",
-            count(failed),
-            count(totals.failed_in_gap),
-            count(totals.failed_outside)
+            "requests failed      {}: {} during the data node failover ({gap}), {} at other times",
+            format_count(failed),
+            format_count(totals.failed_in_gap),
+            format_count(totals.failed_outside)
         );
         println!(
-            "longest gap          {} until one operation was answered; {} without any answer at all",
-            spell(totals.longest_wait),
-            spell(totals.longest_silence)
+            "longest wait         {} for one operation, with retries; {} without any successful response",
+            format_duration(totals.longest_wait),
+            format_duration(totals.longest_silence)
         );
         println!(
-            "rack violations      {} at {} revisions",
+            "rack violations      {} in {} revisions of the shard map",
             self.rack_violations.len(),
-            count(self.revisions)
+            format_count(self.revisions)
         );
-        self.print_what_is_wrong();
-        println!("{}", if self.is_clean() { "fine: nothing lost, nothing wrong" } else { "FAILED" });
+        self.print_violations();
+        println!(
+            "{}",
+            if self.is_clean() {
+                "OK: no acknowledged write was lost, and no result was wrong"
+            } else {
+                "FAILED"
+            }
+        );
     }
 
-    fn print_what_is_wrong(&self) {
+    fn print_violations(&self) {
         let kinds: [(&str, &[String]); 6] = [
             ("lost", &self.verified.lost),
-            ("wrong at the end", &self.verified.wrong),
-            ("not what brute force finds", &self.verified.disagreeing),
-            ("wrong under way", &self.totals.wrong_words),
-            ("failed outside the gap", &self.totals.outside),
-            ("racks", &self.rack_violations),
+            ("wrong value in the final read", &self.verified.wrong),
+            ("search differs from brute force", &self.verified.disagreeing),
+            ("wrong result under load", &self.totals.wrong_examples),
+            ("failed outside the failover", &self.totals.outside),
+            ("rack violation", &self.rack_violations),
         ];
         for (kind, cases) in kinds {
-            for case in cases.iter().take(TOLD) {
+            for case in cases.iter().take(MAX_PRINTED) {
                 println!("  {kind}: {case}");
             }
         }
@@ -110,7 +121,7 @@ mod tests {
             failed_outside: 0,
             outside: Vec::new(),
             wrong: 0,
-            wrong_words: Vec::new(),
+            wrong_examples: Vec::new(),
             longest_silence: Duration::ZERO,
             longest_wait: Duration::ZERO,
         };

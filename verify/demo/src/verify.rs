@@ -2,20 +2,20 @@
 
 use anyhow::Result;
 use futures::{StreamExt, TryStreamExt};
+use ruvector_cluster_witness::ledger::Ledger;
 
 use crate::data::DataClient;
 use crate::digits::Digit;
-use crate::ledger::Ledger;
 use crate::load::{TOLERANCE, is_digit, metadata_of, version_of};
 
 /// Concurrent requests.
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 /// Digits whose neighbours are compared.
 const SEARCHES: usize = 200;
 /// Neighbours of each.
 const NEIGHBOURS: usize = 10;
 
-/// What was found.
+/// The result of the final check.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Verified {
     /// Vectors that were acknowledged.
@@ -32,38 +32,41 @@ pub(crate) struct Verified {
     pub(crate) disagreeing: Vec<String>,
 }
 
-enum Judgement {
+enum KeyState {
     Found,
     Lost(String),
     Wrong(String),
 }
 
 /// Verifies all vectors and a sample of searches.
-pub(crate) async fn verify(client: &DataClient, digits: &[Digit], ledger: &Ledger) -> Result<Verified> {
+pub(crate) async fn verify(
+    client: &DataClient,
+    digits: &[Digit],
+    ledger: &Ledger<String>,
+) -> Result<Verified> {
     let mut verified = Verified::default();
     let loaded = futures::stream::iter(digits.iter().enumerate())
-        .map(|(turn, digit)| judge_digit(client, turn, digit));
-    let judged: Vec<Judgement> = loaded.buffer_unordered(AT_ONCE).try_collect().await?;
-    judged.into_iter().for_each(|judgement| verified.take(judgement));
+        .map(|(turn, digit)| check_digit(client, turn, digit));
+    let states: Vec<KeyState> = loaded.buffer_unordered(CONCURRENCY).try_collect().await?;
+    states.into_iter().for_each(|state| verified.take(state));
 
     let written = ledger.all().into_iter().filter(|(_, versions)| versions.acknowledged > 0);
     let written = futures::stream::iter(written.enumerate()).map(async |(turn, (key, versions))| {
-        let Some(found) = client.read(turn, &key).await? else { return Ok(Judgement::Lost(key)) };
+        let Some(found) = client.read(turn, &key).await? else { return Ok(KeyState::Lost(key)) };
         let version = version_of(&key, &found.vector);
-        let is_kept =
-            version.is_some_and(|version| (versions.acknowledged..=versions.attempted).contains(&version));
-        let is_whole = version.is_some_and(|version| found.metadata == metadata_of(version));
-        Ok::<_, anyhow::Error>(if is_kept && is_whole {
-            Judgement::Found
+        let is_kept = version.is_some_and(|version| versions.allow(versions.acknowledged, version));
+        let is_complete = version.is_some_and(|version| found.metadata == metadata_of(version));
+        Ok::<_, anyhow::Error>(if is_kept && is_complete {
+            KeyState::Found
         } else {
-            Judgement::Wrong(format!(
-                "{key}: version {version:?}, and {} was acknowledged",
+            KeyState::Wrong(format!(
+                "{key}: found version {version:?}, but {} was acknowledged",
                 versions.acknowledged
             ))
         })
     });
-    let judged: Vec<Judgement> = written.buffer_unordered(AT_ONCE).try_collect().await?;
-    judged.into_iter().for_each(|judgement| verified.take(judgement));
+    let states: Vec<KeyState> = written.buffer_unordered(CONCURRENCY).try_collect().await?;
+    states.into_iter().for_each(|state| verified.take(state));
 
     for turn in 0..SEARCHES.min(digits.len()) {
         let digit = &digits[turn * digits.len() / SEARCHES.min(digits.len())];
@@ -80,21 +83,21 @@ pub(crate) async fn verify(client: &DataClient, digits: &[Digit], ledger: &Ledge
 }
 
 impl Verified {
-    fn take(&mut self, judgement: Judgement) {
+    fn take(&mut self, state: KeyState) {
         self.expected += 1;
-        match judgement {
-            Judgement::Found => self.found += 1,
-            Judgement::Lost(what) => self.lost.push(what),
-            Judgement::Wrong(what) => self.wrong.push(what),
+        match state {
+            KeyState::Found => self.found += 1,
+            KeyState::Lost(what) => self.lost.push(what),
+            KeyState::Wrong(what) => self.wrong.push(what),
         }
     }
 }
 
-async fn judge_digit(client: &DataClient, turn: usize, digit: &Digit) -> Result<Judgement> {
+async fn check_digit(client: &DataClient, turn: usize, digit: &Digit) -> Result<KeyState> {
     Ok(match client.read(turn, &digit.id).await? {
-        None => Judgement::Lost(digit.id.clone()),
-        found if is_digit(found.as_ref(), digit) => Judgement::Found,
-        Some(found) => Judgement::Wrong(format!("{}: {found:?}", digit.id)),
+        None => KeyState::Lost(digit.id.clone()),
+        found if is_digit(found.as_ref(), digit) => KeyState::Found,
+        Some(found) => KeyState::Wrong(format!("{}: {found:?}", digit.id)),
     })
 }
 

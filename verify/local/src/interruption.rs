@@ -8,21 +8,21 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::processes::Processes;
 
-/// Nodes that were asked to stop are killed after that.
+/// How long nodes may take to exit after SIGTERM before they are killed.
 pub const STOP_WITHIN: Duration = Duration::from_secs(10);
-/// The same when somebody waits for the prompt.
+/// The shorter timeout that applies after an interruption.
 pub const INTERRUPTED_WITHIN: Duration = Duration::from_millis(500);
-/// As a shell reports a process that SIGINT ended.
+/// The exit code after an interruption, as a shell reports it for SIGINT.
 pub const INTERRUPTED: u8 = 130;
 
-/// Resolves when somebody wants the program to end.
+/// Returns a future that resolves on SIGINT, SIGTERM or SIGHUP.
 ///
 /// # Errors
-/// When signals can't be handled.
+/// If the signal handlers can't be installed.
 pub fn interruption() -> Result<impl Future<Output = ()>> {
-    let mut int = signal(SignalKind::interrupt()).context("SIGINT can't be handled")?;
-    let mut term = signal(SignalKind::terminate()).context("SIGTERM can't be handled")?;
-    let mut hangup = signal(SignalKind::hangup()).context("SIGHUP can't be handled")?;
+    let mut int = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
+    let mut term = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
+    let mut hangup = signal(SignalKind::hangup()).context("cannot handle SIGHUP")?;
     Ok(async move {
         tokio::select! {
             _ = int.recv() => {}
@@ -32,11 +32,11 @@ pub fn interruption() -> Result<impl Future<Output = ()>> {
     })
 }
 
-/// Runs `work` until it ends or somebody interrupts it, and ends every process; where it failed, the end of their logs is printed.
-/// The exit code is that of an interrupted program, or what `conclude` makes of its result.
+/// Runs `work` until it completes or is interrupted, then stops all processes. If `work` fails, prints the end of their logs.
+/// Returns [`INTERRUPTED`], or the exit code that `conclude` derives from the result.
 ///
 /// # Errors
-/// What `work` failed with, or when signals can't be handled.
+/// If `work` fails, or the signal handlers can't be installed.
 pub async fn run_and_stop<T>(
     mut processes: Processes,
     work: impl AsyncFnOnce(&mut Processes) -> Result<T>,
@@ -47,7 +47,7 @@ pub async fn run_and_stop<T>(
         () = interruption()? => None,
     };
     if let Some(Err(_)) = &ended {
-        eprint!("{}", processes.last_words());
+        eprint!("{}", processes.log_tails());
     }
     processes.stop_all(if ended.is_some() { STOP_WITHIN } else { INTERRUPTED_WITHIN }).await;
     match ended {

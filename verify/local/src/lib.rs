@@ -1,9 +1,16 @@
 //! Runs nodes as local processes on loopback, for tests, chaos runs, the demo and the benchmarks.
 //!
-//! [`process`] manages one process. [`processes`] manages a cluster: it starts, kills and pauses nodes, and always stops them at
-//! the end. `narrator` prints timestamped progress lines. The crate contains no data node code.
+//! [`process`] starts, signals and reaps one process, [`ports`] reserves its ports, and [`flags`] builds its command line.
+//! [`processes`] runs a whole cluster on fixed ports, and always stops it at the end. [`progress`] prints timestamped lines.
 
+pub mod flags;
 pub mod interruption;
-pub mod narrator;
+pub mod ports;
 pub mod process;
 pub mod processes;
+pub mod progress;
+
+/// The path under which bench/control uses [`progress::format_count`].
+pub mod narrator {
+    pub use crate::progress::format_count as count;
+}

@@ -14,21 +14,22 @@ use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 use tokio::time::Instant;
 
-use crate::process::{Process, last_lines};
+use crate::flags;
+use crate::process::{Process, binary, log_tail};
 
-/// Control nodes.
+/// The number of control nodes.
 pub const CONTROL_NODES: u16 = 3;
-/// How much of a log is shown when something fails.
+/// How many lines of each log are printed after a failure.
 const LAST_LINES: usize = 12;
 
-/// What is to be started.
+/// The configuration of a cluster.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Vector nodes at most, those that join later included.
+    /// The maximum number of data nodes, including those that join later.
     pub vector_nodes: u16,
     /// Components of each vector.
     pub dimensions: usize,
-    /// Given to each control node, besides its name, address, folder and seeds.
+    /// Extra flags for every control node.
     pub control_args: Vec<String>,
 }
 
@@ -40,11 +41,11 @@ struct Node {
     process: Option<Process>,
 }
 
-/// All of them.
+/// The processes of a cluster. Dropping this kills them.
 pub struct Processes {
     bin_dir: PathBuf,
     work_dir: PathBuf,
-    /// Control nodes listen on this + 1 and so on; vector nodes on this + 101 and so on.
+    /// Control node `n` listens on this port + `n`, and data node `n` on this port + 100 + `n`.
     base_port: u16,
     setup: Setup,
     nodes: Vec<Node>,
@@ -53,18 +54,18 @@ pub struct Processes {
 }
 
 impl Processes {
-    /// Nothing runs yet.
+    /// Creates the work directory and chooses ports. Starts no process.
     ///
     /// # Errors
-    /// When the folder can't be made, or no ports are free.
+    /// If the directory can't be created, or no ports are free.
     pub fn new(bin_dir: &Path, work_dir: &Path, setup: Setup) -> Result<Self> {
-        fs::create_dir_all(work_dir).with_context(|| format!("can't make {}", work_dir.display()))?;
+        fs::create_dir_all(work_dir).with_context(|| format!("cannot create {}", work_dir.display()))?;
         let (bin_dir, work_dir) = (bin_dir.to_path_buf(), work_dir.canonicalize()?);
         let base_port = free_base_port(setup.vector_nodes)?;
         Ok(Self { bin_dir, work_dir, base_port, setup, nodes: Vec::new(), security: None })
     }
 
-    /// Other flags for the control nodes that are started from now on.
+    /// Replaces the extra flags for the control nodes that are started from now on.
     pub fn set_control_args(&mut self, control_args: Vec<String>) {
         self.setup.control_args = control_args;
     }
@@ -78,88 +79,79 @@ impl Processes {
         self.security.as_ref().map(|folder| format!("{flag}={}", folder.join(file).display()))
     }
 
-    /// Addresses of all control nodes, started or not.
+    /// Returns the addresses of all control nodes, whether or not they are running.
     pub fn coordinators(&self) -> Vec<String> {
         (1..=CONTROL_NODES).map(|n| self.control_addr(n)).collect()
     }
 
-    /// Where control node `n` listens, started or not.
+    /// Returns the address of control node `n`.
     pub fn control_addr(&self, n: u16) -> String {
         format!("127.0.0.1:{}", self.base_port + n)
     }
 
-    /// Starts control node `n`, from 1.
+    /// Starts control node `n`, counted from 1.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// If the process can't be started.
     pub fn start_control(&mut self, n: u16) -> Result<()> {
         let name = format!("n{n}");
         let seeds = self.coordinators().join(",");
         let addr = self.control_addr(n);
-        let folder = self.folder(&name);
-        let args =
-            ["server", "--node-id", &name, "--listen", &addr, "--data-dir", &folder, "--seeds", &seeds];
-        let own = args.map(str::to_owned).into_iter().chain(self.security_flag("--security-dir", "control"));
-        let args = own.chain(self.setup.control_args.iter().cloned()).collect();
-        self.start(Node { name, addr, program: self.bin_dir.join("ruvector-cluster"), args, process: None })
+        let mut args = vec!["server".to_owned()];
+        args.extend(flags::control_node(&name, &addr, &self.work_dir.join(&name), &seeds));
+        args.extend(self.security_flag("--security-dir", "control"));
+        args.extend(self.setup.control_args.iter().cloned());
+        self.start_program(&name, &addr, &binary(&self.bin_dir, "ruvector-cluster")?, args)
     }
 
-    /// Starts another program, which listens on `addr`; a name that begins with `n` is stopped last.
+    /// Starts a program that listens on `addr`. [`Self::stop_all`] stops names that begin with `d` first, then those with `n`.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// If the process can't be started.
     pub fn start_program(&mut self, name: &str, addr: &str, program: &Path, args: Vec<String>) -> Result<()> {
         let (name, addr, program) = (name.to_owned(), addr.to_owned(), program.to_path_buf());
-        self.start(Node { name, addr, program, args, process: None })
+        self.nodes.retain(|known| known.name != name);
+        self.nodes.push(Node { name, addr, program, args, process: None });
+        self.spawn(self.nodes.len() - 1)
     }
 
-    /// The process id of a node that runs.
+    /// Returns the process id of a node.
     ///
     /// # Errors
-    /// When it does not run.
+    /// If the node is not running.
     pub fn pid(&self, name: &str) -> Result<u32> {
         Ok(self.running(name)?.id())
     }
 
-    /// Starts vector node `n`, from 1, in `rack`.
+    /// Starts data node `n`, counted from 1, in `rack`.
     ///
     /// # Errors
-    /// When it can't be started.
+    /// If the process can't be started.
     pub fn start_vector(&mut self, n: u16, rack: &str) -> Result<()> {
         let name = format!("d{n}");
         let coordinators = self.coordinators().join(",");
         let addr = self.vector_addr(n);
-        let folder = self.folder(&name);
-        let dimensions = self.setup.dimensions.to_string();
-        let args =
-            ["--node-id", &name, "--listen", &addr, "--coordinators", &coordinators, "--data-dir", &folder];
-        let more = ["--dimensions", &dimensions, "--rack", rack];
-        let args = args.iter().chain(&more).map(|arg| (*arg).to_owned());
-        let args = args.chain(self.security_flag("--access", "join.json")).collect();
-        self.start(Node { name, addr, program: self.bin_dir.join("vector-node"), args, process: None })
+        let data_dir = self.work_dir.join(&name);
+        let mut args = flags::vector_node(&name, &addr, &data_dir, &coordinators, self.setup.dimensions);
+        args.extend(["--rack".to_owned(), rack.to_owned()]);
+        args.extend(self.security_flag("--access", "join.json"));
+        self.start_program(&name, &addr, &binary(&self.bin_dir, "vector-node")?, args)
     }
 
-    /// Where vector node `n` listens, started or not.
+    /// Returns the address of data node `n`.
     pub fn vector_addr(&self, n: u16) -> String {
         format!("127.0.0.1:{}", self.base_port + 100 + n)
     }
 
-    /// Where a node keeps its files.
+    /// Returns a node's data directory.
     pub fn folder(&self, name: &str) -> String {
         self.work_dir.join(name).to_string_lossy().into_owned()
     }
 
-    fn start(&mut self, node: Node) -> Result<()> {
-        self.nodes.retain(|known| known.name != node.name);
-        self.nodes.push(node);
-        let last = self.nodes.len() - 1;
-        self.spawn(last)
-    }
-
-    /// Starts a killed node again, as it was.
+    /// Restarts a killed node with the same flags.
     ///
     /// # Errors
-    /// When there was none, or it can't be started.
+    /// If the node is unknown or can't be started.
     pub fn restart(&mut self, name: &str) -> Result<()> {
         let index = self.index(name)?;
         self.spawn(index)
@@ -171,88 +163,86 @@ impl Processes {
         let mut command = Command::new(&node.program);
         command.args(&node.args).process_group(0);
         let process = Process::start(command, &log);
-        node.process = Some(process.with_context(|| format!("can't start {}", node.program.display()))?);
+        node.process = Some(process.with_context(|| format!("cannot start {}", node.program.display()))?);
         self.write_pids()
     }
 
     fn write_pids(&self) -> Result<()> {
         let ids: Vec<String> =
             self.nodes.iter().filter_map(|node| Some(node.process.as_ref()?.id().to_string())).collect();
-        fs::write(self.work_dir.join("pids"), ids.join("\n") + "\n").context("can't write the pids")
+        fs::write(self.work_dir.join("pids"), ids.join("\n") + "\n").context("cannot write the pids file")
     }
 
     fn running(&self, name: &str) -> Result<&Process> {
         let process = self.nodes[self.index(name)?].process.as_ref();
-        process.with_context(|| format!("{name} does not run"))
+        process.with_context(|| format!("{name} is not running"))
     }
 
     fn index(&self, name: &str) -> Result<usize> {
-        self.nodes.iter().position(|node| node.name == name).with_context(|| format!("there is no {name}"))
+        self.nodes.iter().position(|node| node.name == name).with_context(|| format!("unknown node {name}"))
     }
 
-    /// SIGSTOP: it is there, and does nothing.
+    /// Pauses a node with SIGSTOP.
     ///
     /// # Errors
-    /// When it does not run.
+    /// If the node is not running.
     pub fn pause(&self, name: &str) -> Result<()> {
         self.signal(name, Signal::STOP)
     }
 
-    /// SIGCONT: a paused node goes on where it was.
+    /// Resumes a paused node with SIGCONT.
     ///
     /// # Errors
-    /// When it does not run.
+    /// If the node is not running.
     pub fn resume(&self, name: &str) -> Result<()> {
         self.signal(name, Signal::CONT)
     }
 
     fn signal(&self, name: &str, signal: Signal) -> Result<()> {
-        self.running(name)?.signal(signal).with_context(|| format!("{name} can't be signalled"))
+        self.running(name)?.signal(signal).with_context(|| format!("cannot signal {name}"))
     }
 
-    /// SIGKILL, and waits until the process is gone.
+    /// Kills a node with SIGKILL, and waits until it has exited.
     ///
     /// # Errors
-    /// When it does not run.
+    /// If the node is not running.
     pub fn kill(&mut self, name: &str) -> Result<()> {
         let index = self.index(name)?;
         let process = self.nodes[index].process.take();
-        process.with_context(|| format!("{name} does not run"))?.kill();
+        process.with_context(|| format!("{name} is not running"))?.kill();
         self.write_pids()
     }
 
-    /// Fails when a node that should run has ended.
+    /// Checks that no node has exited unexpectedly.
     ///
     /// # Errors
-    /// Which one, and how.
+    /// Names the first node that has, and its exit status.
     pub fn check(&mut self) -> Result<()> {
         for node in &mut self.nodes {
             if let Some(process) = &mut node.process
-                && let Some(status) = process.ended()?
+                && let Some(status) = process.try_wait()?
             {
-                bail!("{} ended by itself: {status}", node.name);
+                bail!("{} exited unexpectedly: {status}", node.name);
             }
         }
         Ok(())
     }
 
-    /// SIGTERM to all, vector nodes first; SIGKILL to who is there `within` that time, whose names are returned.
+    /// Sends SIGTERM to all nodes, data nodes first. Kills those that do not exit `within` that time, and returns their names.
     pub async fn stop_all(&mut self, within: Duration) -> Vec<String> {
         let mut slow = Vec::new();
         for prefix in ["d", "n"] {
             let deadline = Instant::now() + within;
             for node in self.nodes.iter().filter(|node| node.name.starts_with(prefix)) {
                 if let Some(process) = &node.process {
-                    // One that is gone needs no signal.
+                    // This fails only if the process has already exited.
                     process.signal(Signal::TERM).ok();
                 }
             }
             for node in self.nodes.iter_mut().filter(|node| node.name.starts_with(prefix)) {
                 let Some(mut process) = node.process.take() else { continue };
-                while Instant::now() < deadline && matches!(process.ended(), Ok(None)) {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-                if matches!(process.ended(), Ok(None)) {
+                let remaining = deadline.saturating_duration_since(Instant::now());
+                if matches!(process.wait(remaining).await, Ok(None)) {
                     slow.push(node.name.clone());
                 }
             }
@@ -261,17 +251,17 @@ impl Processes {
         slow
     }
 
-    /// Lets them run on when their starter ends.
+    /// Leaves all nodes running after this process exits.
     pub fn keep(&mut self) {
-        self.nodes.iter_mut().filter_map(|node| node.process.take()).for_each(Process::release);
+        self.nodes.iter_mut().filter_map(|node| node.process.take()).for_each(Process::detach);
     }
 
-    /// For who wants to use the cluster that is kept.
-    pub fn how_to_reach(&self) -> String {
-        let mut out = String::from("\nthe cluster is left running:\n");
+    /// Describes how to reach and stop a cluster that was left running.
+    pub fn usage_hint(&self) -> String {
+        let mut out = String::from("\nthe cluster is still running:\n");
         let scheme = if self.security.is_some() { "https" } else { "http" };
         for node in &self.nodes {
-            let kind = if node.name.starts_with('n') { "control node" } else { "vector node" };
+            let kind = if node.name.starts_with('n') { "control node" } else { "data node" };
             writeln!(out, "  {kind} {}  {scheme}://{}", node.name, node.addr).ok();
         }
         let (control, folder) = (self.control_addr(1), self.work_dir.display());
@@ -280,23 +270,22 @@ impl Processes {
             None => format!("curl http://{control}/v1/health"),
         };
         writeln!(out, "  try:  {example}").ok();
-        writeln!(out, "  end it:  kill $(cat {folder}/pids) && rm -r {folder}").ok();
+        writeln!(out, "  stop it:  kill $(cat {folder}/pids) && rm -r {folder}").ok();
         out
     }
 
-    /// The end of each node's log.
-    pub fn last_words(&self) -> String {
+    /// Returns the end of each node's log.
+    pub fn log_tails(&self) -> String {
         let mut out = String::new();
         for node in &self.nodes {
             let path = self.work_dir.join(format!("{}.log", node.name));
-            let log = fs::read_to_string(&path).unwrap_or_default();
-            writeln!(out, "---- {}\n{}", path.display(), last_lines(&log, LAST_LINES)).ok();
+            writeln!(out, "---- {}\n{}", path.display(), log_tail(&path, LAST_LINES)).ok();
         }
         out
     }
 }
 
-/// A base where all ports are free: 7000, or a later round number.
+/// Returns the first base port (7000, 9000, ...) at which all ports of the cluster are free.
 fn free_base_port(vector_nodes: u16) -> Result<u16> {
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let ports = |base: u16| {

@@ -10,7 +10,7 @@ use http::{HeaderMap, Method};
 use serde_json::Value;
 
 /// The request timeout.
-const PATIENCE: Duration = Duration::from_millis(3_000);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(3_000);
 
 /// A streamed response body.
 pub type Body = BoxStream<'static, Result<Bytes, NoReply>>;
@@ -113,13 +113,13 @@ pub enum NoReply {
 /// A client for single requests to control nodes.
 #[derive(Clone)]
 pub struct Api<W> {
-    way: W,
+    transport: W,
 }
 
 impl<W: Way> Api<W> {
-    /// Creates a client that uses the transport `way`.
-    pub fn new(way: W) -> Self {
-        Self { way }
+    /// Creates a client that uses the transport `transport`.
+    pub fn new(transport: W) -> Self {
+        Self { transport }
     }
 
     /// Sends the request once to the control node at `addr`.
@@ -127,12 +127,12 @@ impl<W: Way> Api<W> {
     /// # Errors
     /// [`NoReply`].
     pub async fn ask(&self, addr: &str, ask: &Ask) -> Result<Reply, NoReply> {
-        tokio::time::timeout(PATIENCE, self.exchange(addr, ask)).await.unwrap_or(Err(NoReply::Silence))
+        tokio::time::timeout(REQUEST_TIMEOUT, self.exchange(addr, ask)).await.unwrap_or(Err(NoReply::Silence))
     }
 
     async fn exchange(&self, addr: &str, ask: &Ask) -> Result<Reply, NoReply> {
         let request = ask.request(addr).map_err(|_| NoReply::Refused)?;
-        let (parts, mut pieces) = self.way.send(request).await?.into_parts();
+        let (parts, mut pieces) = self.transport.send(request).await?.into_parts();
         let mut body = BytesMut::new();
         while let Some(piece) = pieces.next().await {
             // The response headers arrived, so the request was delivered.

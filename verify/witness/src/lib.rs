@@ -1,15 +1,20 @@
-//! Clients and watchers of a control cluster that record a history for the checkers in `verify/check/`.
+//! Clients and watchers of a cluster that record a history for the checkers in `verify/check/`.
 //!
-//! The same code runs over real sockets and over a simulated network in virtual time. The caller passes in the transport
+//! The clients of control nodes run over real sockets and over a simulated network in virtual time. The caller passes in the transport
 //! ([`Way`]) and the history recorder ([`TakesDown`]). Each client runs one operation at a time, chosen by its random number
 //! generator ([`Chance`]). All timing uses tokio's clock.
+//!
+//! [`vectors`] is the client of `vector-node` processes, and [`ledger`] tracks which of its writes were acknowledged. The demo,
+//! the chaos runs and the migration benchmark share both.
 //!
 //! Invariant: a request is recorded as not done only if that is certain (`verify/check/src/history.rs` has the other rules).
 //! This crate knows nothing of the cluster's internals, and leaves checking the history to the checkers.
 
 pub mod api;
 pub mod chance;
+pub mod ledger;
 pub mod registers;
+pub mod vectors;
 pub mod watcher;
 
 use std::hash::Hasher;

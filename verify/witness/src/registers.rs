@@ -27,7 +27,7 @@ pub const POLICY_PATH: &str = "/v1/rebalance/policy";
 /// Clients write only values from this one up. The policy's initial value is lower.
 const LOWEST_VALUE: u64 = 1_000_000;
 /// Number of completed requests that a client retains to replay later.
-const KEPT: usize = 16;
+const MAX_REPLAYABLE: usize = 16;
 /// The number of concurrent readers in a burst, and the number of reads of each.
 const BURST: (u32, u32) = (4, 6);
 
@@ -69,16 +69,16 @@ pub struct Registers<R> {
 pub struct Client<W, R> {
     shared: Registers<R>,
     api: Api<W>,
-    chance: Chance,
+    rng: Chance,
     process: u32,
     written: u64,
     /// The last row revision seen for each register, for conditional writes.
     seen: BTreeMap<String, u64>,
     /// Completed writes, to be replayed.
-    kept: Vec<Kept>,
+    completed: Vec<Completed>,
 }
 
-struct Kept {
+struct Completed {
     register: String,
     value: String,
     ask: Ask,
@@ -87,17 +87,17 @@ struct Kept {
 
 impl<W: Way, R: TakesDown> Client<W, R> {
     /// Creates a client. `process` must be unique within the run.
-    pub fn new(shared: Registers<R>, way: W, chance: Chance, process: u32) -> Self {
-        let api = Api::new(way);
-        Self { shared, api, chance, process, written: 0, seen: BTreeMap::new(), kept: Vec::new() }
+    pub fn new(shared: Registers<R>, transport: W, rng: Chance, process: u32) -> Self {
+        let api = Api::new(transport);
+        Self { shared, api, rng, process, written: 0, seen: BTreeMap::new(), completed: Vec::new() }
     }
 
     /// Reads and writes until it is stopped.
     pub async fn run(mut self) {
         let habits = self.shared.habits;
         while !self.shared.stop.load(Ordering::Relaxed) {
-            self.chance.wait_ms(1, habits.pause_ms).await;
-            let drawn = self.chance.between(0, 99);
+            self.rng.wait_ms(1, habits.pause_ms).await;
+            let drawn = self.rng.between(0, 99);
             let below = |kinds: usize| drawn < habits.percent[..kinds].iter().sum::<u64>();
             if below(1) {
                 self.write().await;
@@ -115,14 +115,14 @@ impl<W: Way, R: TakesDown> Client<W, R> {
 
     /// Writes and reads each register once at the control node `addr`. Returns whether all operations succeeded.
     pub async fn round(&mut self, addr: &str) -> bool {
-        let mut fine = true;
+        let mut all_succeeded = true;
         for register in self.registers() {
             let (value, ask) = self.new_write(&register, None);
             let outcome = self.send(&register, &value, &ask, Some(addr)).await;
-            fine &= matches!(outcome, WriteOutcome::Acknowledged { .. });
-            fine &= self.read_at(&register, Consistency::Linearizable, addr).await;
+            all_succeeded &= matches!(outcome, WriteOutcome::Acknowledged { .. });
+            all_succeeded &= self.read_at(&register, Consistency::Linearizable, addr).await;
         }
-        fine
+        all_succeeded
     }
 
     /// Creates a sub-client with its own process number, for an operation that runs concurrently.
@@ -130,11 +130,11 @@ impl<W: Way, R: TakesDown> Client<W, R> {
         Self {
             shared: self.shared.clone(),
             api: self.api.clone(),
-            chance: self.chance.clone(),
+            rng: self.rng.clone(),
             process: self.process * 100 + n,
             written: 0,
             seen: BTreeMap::new(),
-            kept: Vec::new(),
+            completed: Vec::new(),
         }
     }
 
@@ -143,16 +143,16 @@ impl<W: Way, R: TakesDown> Client<W, R> {
     }
 
     fn any_register(&self) -> String {
-        self.chance.pick(&self.registers()).cloned().unwrap_or_else(|| POLICY.to_owned())
+        self.rng.pick(&self.registers()).cloned().unwrap_or_else(|| POLICY.to_owned())
     }
 
     fn any_addr(&self) -> String {
         let addrs = self.shared.addrs.lock().unwrap_or_else(PoisonError::into_inner);
-        self.chance.pick(&addrs).cloned().unwrap_or_default()
+        self.rng.pick(&addrs).cloned().unwrap_or_default()
     }
 
     fn late_addr(&self) -> Option<String> {
-        self.chance.pick(&self.shared.late.lock().unwrap_or_else(PoisonError::into_inner)).cloned()
+        self.rng.pick(&self.shared.late.lock().unwrap_or_else(PoisonError::into_inner)).cloned()
     }
 
     fn new_write(&mut self, register: &str, if_match: Option<u64>) -> (String, Ask) {
@@ -167,7 +167,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
         };
         let mut ask = Ask::write(method, path_of(register), Some(body));
         ask.if_match = if_match;
-        if self.chance.per_mille(800) {
+        if self.rng.per_mille(800) {
             ask.key = Some(format!("c{}-{}", self.process, self.written));
         }
         (number.to_string(), ask)
@@ -175,9 +175,9 @@ impl<W: Way, R: TakesDown> Client<W, R> {
 
     async fn write(&mut self) {
         let register = self.any_register();
-        let is_conditional = self.chance.per_mille(self.shared.habits.conditional_per_mille);
+        let is_conditional = self.rng.per_mille(self.shared.habits.conditional_per_mille);
         let fresh_per_mille = self.shared.habits.fresh_per_mille;
-        if is_conditional && fresh_per_mille > 0 && self.chance.per_mille(fresh_per_mille) {
+        if is_conditional && fresh_per_mille > 0 && self.rng.per_mille(fresh_per_mille) {
             let addr = self.any_addr();
             self.read_at(&register, Consistency::Linearizable, &addr).await;
         }
@@ -186,25 +186,29 @@ impl<W: Way, R: TakesDown> Client<W, R> {
         let outcome = self.send(&register, &value, &ask, None).await;
         let is_final = matches!(outcome, WriteOutcome::Acknowledged { .. } | WriteOutcome::Refused { .. });
         if is_final && ask.key.is_some() {
-            if self.kept.len() == KEPT {
-                self.kept.remove(0);
+            if self.completed.len() == MAX_REPLAYABLE {
+                self.completed.remove(0);
             }
-            self.kept.push(Kept { register, value, ask, outcome });
+            self.completed.push(Completed { register, value, ask, outcome });
         }
     }
 
     /// Replays a completed write with its idempotency key. It must get the same response and have no effect.
     async fn repeat(&mut self) {
-        let last = self.kept.len().saturating_sub(1) as u64;
-        let at = usize::try_from(self.chance.between(0, last)).unwrap_or(0);
-        let Some(kept) = self.kept.get(at) else { return };
-        let (register, value, ask, first) =
-            (kept.register.clone(), kept.value.clone(), kept.ask.clone(), kept.outcome.clone());
+        let last = self.completed.len().saturating_sub(1) as u64;
+        let at = usize::try_from(self.rng.between(0, last)).unwrap_or(0);
+        let Some(completed) = self.completed.get(at) else { return };
+        let (register, value, ask, first) = (
+            completed.register.clone(),
+            completed.value.clone(),
+            completed.ask.clone(),
+            completed.outcome.clone(),
+        );
         let outcome = self.send(&register, &value, &ask, None).await;
         let is_final = matches!(outcome, WriteOutcome::Acknowledged { .. } | WriteOutcome::Refused { .. });
         if is_final && outcome != first {
-            let detail = format!("{ask:?} was answered {first:?}, and then {outcome:?}");
-            self.shared.recorder.violation("one-answer-for-each-key", detail);
+            let detail = format!("{ask:?} first returned {first:?}, then {outcome:?}");
+            self.shared.recorder.violation("a replayed request gets its original response", detail);
         }
     }
 
@@ -218,7 +222,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
             let (mut reader, register, addr) = (self.lane(n), &register, &addr);
             async move {
                 for _ in 0..BURST.1 {
-                    let pause = reader.chance.between(0, 2_000);
+                    let pause = reader.rng.between(0, 2_000);
                     tokio::time::sleep(Duration::from_micros(pause)).await;
                     reader.read_at(register, Consistency::Linearizable, addr).await;
                 }
@@ -235,12 +239,12 @@ impl<W: Way, R: TakesDown> Client<W, R> {
     /// Sends a write and records its outcome. Retries a few times if the write has an idempotency key.
     async fn send(&mut self, register: &str, value: &str, ask: &Ask, at: Option<&str>) -> WriteOutcome {
         let call = self.shared.recorder.event();
-        let tries = if ask.key.is_some() { self.chance.between(1, 6) } else { 1 };
+        let tries = if ask.key.is_some() { self.rng.between(1, 6) } else { 1 };
         let mut outcome = WriteOutcome::NotDone;
         for _ in 0..tries {
             let addr = at.map_or_else(|| self.any_addr(), str::to_owned);
             let answer = self.api.ask(&addr, ask).await;
-            match judge(&answer) {
+            match outcome_of(&answer) {
                 // An earlier attempt may have been delivered, and the network may have duplicated a request that has a key.
                 WriteOutcome::NotDone if ask.key.is_some() && answer.is_ok() => {
                     outcome = WriteOutcome::Unknown
@@ -255,7 +259,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
                     break;
                 }
             }
-            self.chance.wait_ms(1, self.shared.habits.retry_ms).await;
+            self.rng.wait_ms(1, self.shared.habits.retry_ms).await;
         }
         let act = MetadataAct::Write {
             value: value.to_owned(),
@@ -263,7 +267,7 @@ impl<W: Way, R: TakesDown> Client<W, R> {
             idempotency: ask.key.clone(),
             outcome: outcome.clone(),
         };
-        self.take_down(register, call, act);
+        self.record(register, call, act);
         outcome
     }
 
@@ -281,11 +285,11 @@ impl<W: Way, R: TakesDown> Client<W, R> {
             self.seen.insert(register.to_owned(), read.row_revision.0);
         }
         let answered = answer.is_some();
-        self.take_down(register, call, MetadataAct::Read { consistency, answer });
+        self.record(register, call, MetadataAct::Read { consistency, answer });
         answered
     }
 
-    fn take_down(&self, register: &str, call: u64, act: MetadataAct) {
+    fn record(&self, register: &str, call: u64, act: MetadataAct) {
         let span = Span { call, returned: self.shared.recorder.event() };
         let op = MetadataOp { process: self.process, span, key: register.to_owned(), act };
         self.shared.recorder.metadata(op);
@@ -315,7 +319,7 @@ fn read_of(register: &str, reply: &Reply) -> Option<MetadataRead> {
 }
 
 /// Derives a write's outcome from its response (docs/reference/errors.md).
-fn judge(answer: &Result<Reply, NoReply>) -> WriteOutcome {
+fn outcome_of(answer: &Result<Reply, NoReply>) -> WriteOutcome {
     match answer {
         Err(NoReply::Refused) => WriteOutcome::NotDone,
         Err(NoReply::Silence) => WriteOutcome::Unknown,

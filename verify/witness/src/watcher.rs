@@ -15,13 +15,13 @@ use crate::chance::Chance;
 use crate::hash_of;
 
 /// The watcher drops a connection that has been idle for this long.
-const SILENCE: Duration = Duration::from_secs(4);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// One watcher.
 pub struct Watcher<W> {
     addrs: Arc<Mutex<Vec<String>>>,
-    way: W,
-    chance: Chance,
+    transport: W,
+    rng: Chance,
     /// The events so far. They can be read while the watcher runs.
     pub record: Arc<Mutex<WatchRecord>>,
     revision: Option<u64>,
@@ -30,9 +30,9 @@ pub struct Watcher<W> {
 impl<W: Way> Watcher<W> {
     /// Creates a watcher with the number `stream`.
     #[must_use]
-    pub fn new(addrs: Arc<Mutex<Vec<String>>>, way: W, chance: Chance, stream: u32) -> Self {
+    pub fn new(addrs: Arc<Mutex<Vec<String>>>, transport: W, rng: Chance, stream: u32) -> Self {
         let record = WatchRecord { stream, generation: 0, items: Vec::new() };
-        Self { addrs, way, chance, record: Arc::new(Mutex::new(record)), revision: None }
+        Self { addrs, transport, rng, record: Arc::new(Mutex::new(record)), revision: None }
     }
 
     /// Watches forever.
@@ -40,12 +40,12 @@ impl<W: Way> Watcher<W> {
         loop {
             let addr = {
                 let addrs = self.addrs.lock().unwrap_or_else(PoisonError::into_inner);
-                self.chance.pick(&addrs).cloned().unwrap_or_default()
+                self.rng.pick(&addrs).cloned().unwrap_or_default()
             };
             // Drop healthy connections too, to exercise resumption.
-            let stay = Duration::from_millis(self.chance.between(500, 10_000));
+            let stay = Duration::from_millis(self.rng.between(500, 10_000));
             drop(tokio::time::timeout(stay, self.follow(&addr)).await);
-            self.chance.wait_ms(1, 200).await;
+            self.rng.wait_ms(1, 200).await;
         }
     }
 
@@ -57,8 +57,8 @@ impl<W: Way> Watcher<W> {
         let query = self.revision.map_or_else(String::new, |from| format!("?from={from}"));
         let request = http::Request::get(format!("http://{addr}/v1/watch{query}"));
         let request = request.header("accept", "text/event-stream").body(Bytes::new()).ok()?;
-        let answer = tokio::time::timeout(SILENCE, self.way.send(request)).await.ok()?.ok()?;
-        match answer.status().as_u16() {
+        let response = tokio::time::timeout(IDLE_TIMEOUT, self.transport.send(request)).await.ok()?.ok()?;
+        match response.status().as_u16() {
             200 => {}
             410 => {
                 self.revision = None;
@@ -70,13 +70,13 @@ impl<W: Way> Watcher<W> {
         if let Some(from) = self.revision {
             self.note(WatchItem::From(Revision(from)));
         }
-        self.read(answer.into_body()).await
+        self.read(response.into_body()).await
     }
 
     async fn read(&mut self, mut body: Body) -> Option<()> {
         let mut reader = EventReader::default();
         loop {
-            let piece = tokio::time::timeout(SILENCE, body.next()).await.ok()??.ok()?;
+            let piece = tokio::time::timeout(IDLE_TIMEOUT, body.next()).await.ok()??.ok()?;
             for event in reader.push(&piece).ok()? {
                 self.take(&event)?;
             }

@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use ruvector_cluster_local::{flags, process};
 use serde_json::{Value, json};
 
 use super::*;
@@ -213,8 +214,7 @@ async fn excess_searches_are_shed_without_affecting_other_requests() {
 
 /// The binary, run with a limit on open files. Killed when dropped.
 struct Limited {
-    process: std::process::Child,
-    log: std::path::PathBuf,
+    process: process::Process,
     addr: String,
     _ports: crate::PortPair,
 }
@@ -223,40 +223,17 @@ impl Limited {
     /// `limits` are arguments for `ulimit`.
     fn start(limits: &str, coordinator: &Coordinator, dir: &Path) -> Self {
         let ports = crate::PortPair::reserve();
-        let free = ports.addr();
-        let (log, data) = (dir.join("log"), dir.join("data"));
-        let process = std::process::Command::new("sh")
-            .args([
-                "-c",
-                &format!("ulimit {limits} && exec \"$0\" \"$@\""),
-                env!("CARGO_BIN_EXE_vector-node"),
-            ])
-            .args([
-                "--node-id",
-                "d1",
-                "--listen",
-                &free,
-                "--coordinators",
-                &coordinator.addr,
-                "--dimensions",
-                "8",
-            ])
-            .args(["--data-dir", data.to_str().unwrap()])
-            .stderr(std::fs::File::create(&log).unwrap())
-            .spawn()
-            .unwrap();
-        Self { process, log, addr: free, _ports: ports }
+        let addr = ports.addr();
+        let mut command = std::process::Command::new("sh");
+        let script = format!("ulimit {limits} && exec \"$0\" \"$@\"");
+        command.args(["-c", &script, env!("CARGO_BIN_EXE_vector-node")]);
+        command.args(flags::vector_node("d1", &addr, &dir.join("data"), &coordinator.addr, DIMENSIONS));
+        let process = process::Process::start(command, &dir.join("log")).unwrap();
+        Self { process, addr, _ports: ports }
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap()
-    }
-}
-
-impl Drop for Limited {
-    fn drop(&mut self) {
-        self.process.kill().unwrap();
-        self.process.wait().unwrap();
+        self.process.log()
     }
 }
 

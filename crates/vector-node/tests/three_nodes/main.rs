@@ -5,9 +5,6 @@ mod coordinator;
 mod deletes;
 mod input;
 mod limits;
-#[path = "../../../../tests/support/ports.rs"]
-#[allow(unreachable_pub, reason = "shared with the cluster's tests")]
-mod ports;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,8 +14,8 @@ use std::time::Duration;
 
 use clap::Parser;
 use coordinator::Coordinator;
-use ports::PortPair;
 use ruvector_cluster_data_node::testing::CoordinatorOptions;
+use ruvector_cluster_local::ports::PortPair;
 use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{Phase, Role, Shard};

@@ -28,15 +28,15 @@ impl Faults {
             "peer_url": cluster.peer_url(new),
         });
         let ask = Ask::write(Method::POST, "/v1/members", Some(body));
-        let asked = if self.chance.per_mille(500) {
-            let taken_in = cluster.insist(&ask, OPERATOR, |reply| reply.status == 200);
-            tokio::join!(taken_in, self.disturb(cluster)).0.map(drop)
+        let requested = if self.rng.per_mille(500) {
+            let added = cluster.retry_until(&ask, OPERATOR, |reply| reply.status == 200);
+            tokio::join!(added, self.disturb(cluster)).0.map(drop)
         } else {
             self.disturb(cluster).await;
             Ok(())
         };
         cluster.set_member(new, true);
-        Ok(self.has_ended(cluster, asked))
+        Ok(self.has_ended(cluster, requested))
     }
 
     /// Removes the control node that joined last, and deletes its files.
@@ -66,35 +66,35 @@ impl Faults {
         let ask = Ask { method: Method::DELETE, ..Ask::get(format!("/v1/members/{}", cluster.name(node))) };
         // `not_found` also counts: an earlier attempt may have succeeded without a response.
         let gone = |reply: &Reply| reply.status == 200 || reply.code() == "not_found";
-        let removed = cluster.insist(&ask, OPERATOR, gone);
+        let removed = cluster.retry_until(&ask, OPERATOR, gone);
         tokio::join!(removed, self.disturb(cluster)).0.map(drop)
     }
 
     fn has_ended(&self, cluster: &Cluster, change: Result<(), String>) -> bool {
         if let Err(last) = &change {
             let detail = format!("after {OPERATOR:?}: {last}");
-            cluster.recorder.violation("a change of the membership ends", detail);
+            cluster.recorder.violation("a membership change completes", detail);
         }
         change.is_ok()
     }
 
     /// Injects a brief, small fault and heals it.
     async fn disturb(&self, cluster: &Cluster) {
-        self.chance.wait_ms(0, 300).await;
-        match self.chance.between(0, 3) {
+        self.rng.wait_ms(0, 300).await;
+        match self.rng.between(0, 3) {
             0 => {}
             1 => {
                 self.delay(cluster);
-                self.chance.wait_ms(100, 1_500).await;
+                self.rng.wait_ms(100, 1_500).await;
             }
             2 => {
                 self.some_links(cluster, Link::Drop);
-                self.chance.wait_ms(100, 1_500).await;
+                self.rng.wait_ms(100, 1_500).await;
             }
             _ => {
                 if let Some(leader) = cluster.leader().await {
                     cluster.pause(leader);
-                    self.chance.wait_ms(100, 1_500).await;
+                    self.rng.wait_ms(100, 1_500).await;
                     cluster.resume(leader);
                 }
             }

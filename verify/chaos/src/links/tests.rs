@@ -4,7 +4,7 @@ use super::*;
 async fn echoing() -> (Links, TcpStream) {
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
     // The ports stay reserved until the process ends.
-    let free = || Box::leak(Box::new(crate::ports::PortPair::reserve())).port;
+    let free = || Box::leak(Box::new(ruvector_cluster_local::ports::PortPair::reserve())).port;
     let end = |peer_port, pid| End { peer_port, proxy_port: free(), pid: AtomicU32::new(pid) };
     let echo = end(target.local_addr().unwrap().port(), 0);
     let proxy_port = echo.proxy_port;
@@ -19,12 +19,12 @@ async fn echoing() -> (Links, TcpStream) {
 }
 
 /// Sends a byte. Returns `Some(true)` for an echo, `Some(false)` if the connection ended, and `None` on a timeout.
-async fn ask(stream: &mut TcpStream, patience: Duration) -> Option<bool> {
-    let mut answer = [0];
+async fn ask(stream: &mut TcpStream, timeout: Duration) -> Option<bool> {
+    let mut response = [0];
     if stream.write_all(b"x").await.is_err() {
         return Some(false);
     }
-    let read = tokio::time::timeout(patience, stream.read(&mut answer)).await.ok()?;
+    let read = tokio::time::timeout(timeout, stream.read(&mut response)).await.ok()?;
     Some(read.is_ok_and(|n| n == 1))
 }
 
@@ -50,8 +50,8 @@ async fn dropping_link_delivers_after_healing() {
         links.set(from, to, Link::Drop);
         assert_eq!(ask(&mut stream, SOON).await, None);
         links.heal();
-        let mut answer = [0];
-        let read = tokio::time::timeout(LATE, stream.read(&mut answer)).await.unwrap();
+        let mut response = [0];
+        let read = tokio::time::timeout(LATE, stream.read(&mut response)).await.unwrap();
         assert_eq!(read.unwrap(), 1);
     }
 }

@@ -16,15 +16,18 @@ const STANDING: Standing =
     Standing { run: 1, term: 3, vote: Some(7), committed: 10, applied: 10, durable: 10, caught_up: true };
 
 /// Checks one node that is observed in these states at events 1 and 2.
-fn judge(first: Standing, second: Standing) -> Vec<super::Violation> {
+fn check_pair(first: Standing, second: Standing) -> Vec<super::Violation> {
     check(&[record(2, 1, Seen::Standing(second)), record(1, 1, Seen::Standing(first))])
 }
 
 #[test]
 fn monotonic_progress_is_accepted() {
-    assert_kept(&judge(STANDING, Standing { term: 4, vote: None, committed: 12, applied: 11, ..STANDING }));
-    assert_kept(&judge(Standing { vote: None, ..STANDING }, STANDING));
-    assert_kept(&judge(STANDING, Standing { run: 2, ..STANDING }));
+    assert_kept(&check_pair(
+        STANDING,
+        Standing { term: 4, vote: None, committed: 12, applied: 11, ..STANDING },
+    ));
+    assert_kept(&check_pair(Standing { vote: None, ..STANDING }, STANDING));
+    assert_kept(&check_pair(STANDING, Standing { run: 2, ..STANDING }));
     let other = record(2, 2, Seen::Standing(Standing { term: 1, committed: 0, applied: 0, ..STANDING }));
     assert_kept(&check(&[record(1, 1, Seen::Standing(STANDING)), other]));
 }
@@ -54,10 +57,10 @@ fn states_that_differ_at_one_index_are_refused() {
 #[test]
 fn a_term_or_a_vote_that_goes_back_is_refused() {
     for run in [1, 2] {
-        assert_broken(&judge(STANDING, Standing { run, term: 2, ..STANDING }), &[TERM_WENT_BACK]);
-        assert_broken(&judge(STANDING, Standing { run, vote: Some(8), ..STANDING }), &[VOTE_CHANGED]);
+        assert_broken(&check_pair(STANDING, Standing { run, term: 2, ..STANDING }), &[TERM_WENT_BACK]);
+        assert_broken(&check_pair(STANDING, Standing { run, vote: Some(8), ..STANDING }), &[VOTE_CHANGED]);
         // `None` means that the node follows the term's leader.
-        assert_kept(&judge(STANDING, Standing { run, vote: None, ..STANDING }));
+        assert_kept(&check_pair(STANDING, Standing { run, vote: None, ..STANDING }));
     }
 }
 
@@ -65,18 +68,18 @@ fn a_term_or_a_vote_that_goes_back_is_refused() {
 fn indices_that_go_back_in_a_run_are_refused() {
     for caught_up in [false, true] {
         let now = Standing { caught_up, ..STANDING };
-        assert_broken(&judge(STANDING, Standing { applied: 9, ..now }), &[APPLIED_WENT_BACK]);
+        assert_broken(&check_pair(STANDING, Standing { applied: 9, ..now }), &[APPLIED_WENT_BACK]);
         let both = Standing { committed: 9, applied: 9, ..now };
-        assert_broken(&judge(STANDING, both), &[APPLIED_WENT_BACK, COMMITTED_WENT_BACK]);
+        assert_broken(&check_pair(STANDING, both), &[APPLIED_WENT_BACK, COMMITTED_WENT_BACK]);
     }
 }
 
 #[test]
 fn indices_may_lag_after_restart_until_caught_up() {
     let restarted = Standing { run: 2, committed: 8, applied: 8, caught_up: false, ..STANDING };
-    assert_kept(&judge(STANDING, restarted));
+    assert_kept(&check_pair(STANDING, restarted));
     let caught_up = Standing { caught_up: true, ..restarted };
-    assert_broken(&judge(STANDING, caught_up), &[APPLIED_WENT_BACK, COMMITTED_WENT_BACK]);
+    assert_broken(&check_pair(STANDING, caught_up), &[APPLIED_WENT_BACK, COMMITTED_WENT_BACK]);
     // The first run's indices still count after an intermediate run that had not caught up.
     let seen = |at, standing| record(at, 1, Seen::Standing(standing));
     assert_broken(
@@ -87,13 +90,13 @@ fn indices_may_lag_after_restart_until_caught_up() {
 
 #[test]
 fn applying_uncommitted_entry_is_refused() {
-    assert_broken(&judge(STANDING, Standing { applied: 11, ..STANDING }), &[APPLIED_UNCOMMITTED]);
+    assert_broken(&check_pair(STANDING, Standing { applied: 11, ..STANDING }), &[APPLIED_UNCOMMITTED]);
 }
 
 #[test]
 fn a_committed_entry_that_leaves_the_disk_is_refused() {
     let restarted = Standing { run: 2, committed: 8, applied: 8, durable: 9, caught_up: false, ..STANDING };
-    assert_broken(&judge(STANDING, restarted), &[LOG_LOST]);
+    assert_broken(&check_pair(STANDING, restarted), &[LOG_LOST]);
     // It was committed before it was on this node's disk.
-    assert_kept(&judge(Standing { durable: 9, ..STANDING }, restarted));
+    assert_kept(&check_pair(Standing { durable: 9, ..STANDING }, restarted));
 }

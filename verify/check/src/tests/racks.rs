@@ -128,7 +128,7 @@ fn watch_is_checked_per_change() {
     watch.take(&event(3, &[shard(&["a", "b", "c"], &[])]));
     watch.take(&event(4, &[shard(&["d", "a", "b", "c"], &[])]));
     watch.take(&event(5, &[shard(&["d", "b", "c"], &[])]));
-    watch.judge_rest();
+    watch.check_final_placement();
     assert_kept(&watch.violations);
     assert_eq!((watch.revision, watch.revisions), (Revision(5), 5));
     watch.take(&event(6, &[shard(&["d", "b", "a"], &[])]));
@@ -142,6 +142,6 @@ fn lost_copy_only_violates_the_final_check() {
     watch.take(&event(4, &[shard(&["a", "b"], &["c"])]));
     watch.take(&event(5, &[shard(&["a", "b", "d"], &[])]));
     assert_kept(&watch.violations);
-    watch.judge_rest();
+    watch.check_final_placement();
     assert_broken(&watch.violations, &["racks"]);
 }

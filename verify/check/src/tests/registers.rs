@@ -279,7 +279,7 @@ proptest! {
 
     /// Brute force decides whether a read with a replaced value is a violation. The revision-based checker may find more.
     #[test]
-    fn a_corrupted_read_is_judged_as_by_brute_force(
+    fn checkers_match_brute_force_on_a_corrupted_read(
         plan in prop::collection::vec(planned(false), 2..7),
         which in any::<prop::sample::Index>(),
         other in any::<prop::sample::Index>(),
@@ -310,7 +310,7 @@ proptest! {
 
     /// Reads return arbitrary values at arbitrary times. This produces violations that replacing one value can't.
     #[test]
-    fn arbitrary_histories_are_judged_as_by_brute_force(
+    fn checkers_match_brute_force_on_arbitrary_histories(
         spans in prop::collection::vec((0_u64..12, 1_u64..8, 0_usize..4, any::<prop::sample::Index>()), 1..7),
     ) {
         let mut ops = Vec::new();
@@ -378,7 +378,7 @@ fn exceeding_the_bounds_is_a_violation() {
 
 /// Ten thousand operations on one register by five clients, near the default bounds.
 #[test]
-fn a_long_history_is_judged_within_the_bounds() {
+fn a_long_history_is_checked_within_the_bounds() {
     let kinds = [Kind::Write, Kind::Read, Kind::UnknownDone, Kind::Read, Kind::Read, Kind::UnknownLost];
     let spread = |at: usize, by: u64| 1 + (at as u64 * by) % 2_500;
     let plan: Vec<Planned> =

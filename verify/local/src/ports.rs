@@ -4,30 +4,33 @@ use std::fs::{self, File};
 
 use tokio::net::TcpSocket;
 
-/// The first port of the first block; blocks of 1,000 clients' ports alternate with blocks of peers' ports.
+/// The lowest port. Blocks of 1,000 client ports alternate with blocks of 1,000 peer ports.
 const FIRST: u16 = 10_000;
 /// How many blocks of 2,000 ports lie between [`FIRST`] and the ephemeral range (32,768 on Linux).
 const BLOCKS: u16 = 11;
 
-/// Two ports that no other test uses while this lives.
+/// Two ports that no other test uses until this is dropped.
 #[derive(Debug)]
 pub struct PortPair {
-    /// For clients; control nodes listen for their peers on this plus 1,000.
+    /// The client port. A control node listens for its peers on this port plus 1,000.
     pub port: u16,
-    /// Unlocked when it is closed, also by the process's death.
+    /// The lock is released when the file is closed, even if the process is killed.
     _lock: File,
 }
 
 impl PortPair {
-    /// Takes a free pair.
+    /// Reserves a free pair.
+    ///
+    /// # Panics
+    /// If no pair is free, or a lock file or socket can't be created.
     pub fn reserve() -> Self {
         let folder = std::env::temp_dir().join("ruvector-cluster-ports");
-        fs::create_dir_all(&folder).unwrap();
+        fs::create_dir_all(&folder).expect("the temporary directory is writable");
         let pairs = BLOCKS * 1_000;
-        let start = u16::try_from(std::process::id() * 37 % u32::from(pairs)).unwrap();
+        let start = u16::try_from(std::process::id() * 37 % u32::from(pairs)).expect("the remainder fits");
         for n in (0..pairs).map(|n| (start + n) % pairs) {
             let port = FIRST + (n / 1_000) * 2_000 + n % 1_000;
-            let lock = File::create(folder.join(port.to_string())).unwrap();
+            let lock = File::create(folder.join(port.to_string())).expect("the lock file can be created");
             if lock.try_lock().is_ok() && is_free(port) && is_free(port + 1_000) {
                 return Self { port, _lock: lock };
             }
@@ -35,7 +38,7 @@ impl PortPair {
         panic!("no free pair of ports in {}", folder.display());
     }
 
-    /// `127.0.0.1:port`.
+    /// Returns `127.0.0.1:port`.
     pub fn addr(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
@@ -43,8 +46,8 @@ impl PortPair {
 
 /// Binds without listening. A child that another test is spawning inherits the socket, and a listener would keep the port busy.
 fn is_free(port: u16) -> bool {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.set_reuseaddr(true).unwrap();
+    let socket = TcpSocket::new_v4().expect("a socket can be created");
+    socket.set_reuseaddr(true).expect("SO_REUSEADDR is supported");
     socket.bind(([127, 0, 0, 1], port).into()).is_ok()
 }
 

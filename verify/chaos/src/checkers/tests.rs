@@ -16,12 +16,12 @@ fn write(call: u64, value: &str, revision: Option<u64>) -> MetadataOp {
 }
 
 fn read(call: u64, value: &str, row: u64, cluster: u64) -> MetadataOp {
-    let answer = MetadataRead {
+    let response = MetadataRead {
         value: Some(value.into()),
         row_revision: Revision(row),
         cluster_revision: Revision(cluster),
     };
-    let act = MetadataAct::Read { consistency: Consistency::Linearizable, answer: Some(answer) };
+    let act = MetadataAct::Read { consistency: Consistency::Linearizable, answer: Some(response) };
     MetadataOp { process: 2, span: Span::new(call, call + 1), key: "d1".into(), act }
 }
 
@@ -47,13 +47,13 @@ fn sound() -> History {
 
 #[track_caller]
 fn assert_found(history: &History, rule: &str) {
-    let found = judge(history);
+    let found = check_all(history);
     assert!(found.iter().any(|violation| violation.rule == rule), "{rule} not in {found:?}");
 }
 
 #[test]
 fn a_sound_history_is_accepted() {
-    assert_eq!(judge(&sound()), []);
+    assert_eq!(check_all(&sound()), []);
 }
 
 #[test]

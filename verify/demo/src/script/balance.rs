@@ -16,12 +16,12 @@ use super::{Demo, get, shards_led_by};
 use crate::data::Nodes;
 use crate::digits::Digit;
 use crate::shard_requests::Spread;
-use ruvector_cluster_local::narrator::{count, spell};
+use ruvector_cluster_local::progress::{format_count, format_duration};
 
 /// The skewed load counts as detected once a node is reported at this multiple of its share.
-const KNOWN_FACTOR: Thousandths = Thousandths(1_300);
+const HOTSPOT_FACTOR: Thousandths = Thousandths(1_300);
 /// The load counts as balanced once the hottest node is at most this multiple of the mean.
-const SPREAD_FACTOR: f64 = 1.2;
+const BALANCED_FACTOR: f64 = 1.2;
 /// How long requests are counted to measure each node's load.
 const COUNTED: Duration = Duration::from_secs(3);
 
@@ -34,64 +34,69 @@ impl Demo<'_> {
         for node in map.shards.iter().flat_map(|shard| shard.primary.iter().chain(&shard.replicas)) {
             held.entry(node.clone()).and_modify(|held| *held += 1);
         }
-        let Spread { most, least, factor, .. } = Spread::of(&held).context("there are no copies")?;
-        Ok(format!("{least} to {most} copies a node, the fullest {factor:.2} times the mean"))
+        let Spread { most, least, factor, .. } = Spread::of(&held).context("no node holds a copy")?;
+        Ok(format!("{least} to {most} copies per node (maximum {factor:.2} times the mean)"))
     }
 
     /// Adds readers that target only one node's primaries, then rebalances that load.
-    pub(super) async fn heat_a_node(&mut self) -> Result<()> {
+    pub(super) async fn create_hotspot(&mut self) -> Result<()> {
         let hot = NodeId::new("d1")?;
         let map: ShardMap = get(&self.control, "/v1/map").await?;
         let led = shards_led_by(&map, &hot);
-        ensure!(!led.is_empty(), "{hot} leads no shard");
+        ensure!(!led.is_empty(), "{hot} is not the primary of any shard");
         let is_hot = |digit: &&Digit| led.contains(&shard_of_key(&digit.id, map.num_shards));
         let wanted: Vec<Digit> = self.digits.iter().filter(is_hot).cloned().collect();
-        let readers = self.load.as_mut().context("the load runs")?.focus(&self.client, &self.tally, &wanted);
+        let readers =
+            self.load.as_mut().context("the load is not running")?.focus(&self.client, &self.tally, &wanted);
         let shards = led.len();
-        self.narrator.say(format!("{readers} more readers want only what the {shards} shards of {hot} hold"));
+        self.progress.print(format!(
+            "creating a hotspot: {readers} more readers query only the {shards} shards whose primary is {hot}"
+        ));
 
         let started = Instant::now();
         let known = async |control: &ControlClient| {
             let hotspots: Hotspots = get(control, "/v1/hotspots").await?;
-            Ok(hotspots.nodes.into_iter().next().filter(|node| node.factor >= KNOWN_FACTOR))
+            Ok(hotspots.nodes.into_iter().next().filter(|node| node.factor >= HOTSPOT_FACTOR))
         };
-        let shown = self.wait("the hot node to be shown", known).await?;
-        let (took, factor) = (spell(started.elapsed()), shown.factor);
-        self.narrator
-            .say(format!("GET /v1/hotspots after {took}: {} carries {factor} times its share", shown.id));
+        let shown = self.wait("the hotspot to be reported", known).await?;
+        let (took, factor) = (format_duration(started.elapsed()), shown.factor);
+        self.progress.print(format!(
+            "GET /v1/hotspots after {took}: {} has {factor} times its fair share of the load",
+            shown.id
+        ));
         let before = self.fullest().await?;
-        self.narrator.say(format!(
-            "of the client's requests {} fell on {} within {}, {:.2} times the mean",
-            count(before.most as usize),
+        self.progress.print(format!(
+            "measured by the client: {} requests went to {} in {}, {:.2} times the mean",
+            format_count(before.most as usize),
             before.fullest,
-            spell(COUNTED),
+            format_duration(COUNTED),
             before.factor
         ));
-        self.spread_the_load().await
+        self.rebalance_load().await
     }
 
-    async fn spread_the_load(&mut self) -> Result<()> {
+    async fn rebalance_load(&mut self) -> Result<()> {
         let started = Instant::now();
         let mut moves = 0;
         let after = loop {
             let call = Call::write(Method::POST, "/v1/rebalance", &json!({}))?;
             moves += self.control.send::<Plan>(&call).await?.body.moves.len();
-            self.wait_for_rest(6).await?;
+            self.wait_until_settled(6).await?;
             let after = self.fullest().await?;
-            if after.factor <= SPREAD_FACTOR {
+            if after.factor <= BALANCED_FACTOR {
                 break after;
             }
             ensure!(
                 started.elapsed() < super::STEP_TIMEOUT,
-                "{} still carries {:.2} times the mean",
+                "{} still has {:.2} times the mean load",
                 after.fullest,
                 after.factor
             );
         };
-        self.narrator.say(format!(
-            "POST /v1/rebalance: after {moves} moves and {} {} fell on {}, {:.2} times the mean",
-            spell(started.elapsed()),
-            count(after.most as usize),
+        self.progress.print(format!(
+            "POST /v1/rebalance made {moves} moves in {}; now {} requests go to the busiest node {}, {:.2} times the mean",
+            format_duration(started.elapsed()),
+            format_count(after.most as usize),
             after.fullest,
             after.factor
         ));
@@ -100,13 +105,14 @@ impl Demo<'_> {
 
     /// Measures how the client's current requests are distributed over the nodes.
     async fn fullest(&mut self) -> Result<Spread> {
-        let before = self.client.asked().counts();
+        let before = self.client.requests().counts();
         let until = Instant::now() + COUNTED;
         self.wait("the requests to be counted", async |_| Ok((Instant::now() >= until).then_some(())))
             .await?;
         let map: ShardMap = get(&self.control, "/v1/map").await?;
         let nodes = self.nodes_in_use().await?;
-        Spread::of(&self.client.asked().counts().by_node(&before, &map, &nodes)).context("nothing was asked")
+        Spread::of(&self.client.requests().counts().by_node(&before, &map, &nodes))
+            .context("the client sent no requests")
     }
 
     async fn nodes_in_use(&self) -> Result<Vec<NodeId>> {

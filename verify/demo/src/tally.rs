@@ -1,24 +1,14 @@
-//! Tracks the acknowledged versions of the keys that the load writes, and counts all requests.
+//! Counts the client's requests, and separates failures during the failover from all others.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use ruvector_cluster_witness::vectors::Kind;
 use tokio::time::Instant;
 
 /// Maximum number of descriptions retained for failures, and for wrong responses. All are counted.
-const KEPT: usize = 10;
-
-/// The kind of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Operation {
-    /// One vector by its id.
-    Read,
-    /// Some vectors.
-    Write,
-    /// A nearest-neighbour search over all shards.
-    Search,
-}
+const MAX_RETAINED: usize = 10;
 
 /// A request that failed.
 #[derive(Clone, Debug)]
@@ -39,7 +29,7 @@ pub(crate) struct Gap {
 
 #[derive(Debug, Default)]
 struct Counts {
-    answered: BTreeMap<Operation, usize>,
+    answered: BTreeMap<Kind, usize>,
     failures: Vec<Failure>,
     wrong: Vec<String>,
     wrong_count: usize,
@@ -58,7 +48,7 @@ pub(crate) struct Tally {
 #[derive(Clone, Debug)]
 pub(crate) struct Totals {
     /// Answered operations by kind: reads, writes, searches.
-    pub(crate) answered: BTreeMap<Operation, usize>,
+    pub(crate) answered: BTreeMap<Kind, usize>,
     /// Requests that failed in the gap.
     pub(crate) failed_in_gap: usize,
     /// Requests that failed at another time.
@@ -68,7 +58,7 @@ pub(crate) struct Totals {
     /// The number of wrong responses.
     pub(crate) wrong: usize,
     /// Descriptions of some of those.
-    pub(crate) wrong_words: Vec<String>,
+    pub(crate) wrong_examples: Vec<String>,
     /// The longest interval without any successful response.
     pub(crate) longest_silence: Duration,
     /// The longest duration of one operation, including its retries.
@@ -81,7 +71,7 @@ impl Tally {
     }
 
     /// Records the success of an operation that started at `begun`.
-    pub(crate) fn answered(&self, operation: Operation, begun: Instant) {
+    pub(crate) fn answered(&self, operation: Kind, begun: Instant) {
         let now = Instant::now();
         let mut counts = self.lock();
         *counts.answered.entry(operation).or_default() += 1;
@@ -93,7 +83,7 @@ impl Tally {
     }
 
     /// Records a failed request.
-    pub(crate) fn failed(&self, operation: Operation, sent: Instant, why: &str) {
+    pub(crate) fn failed(&self, operation: Kind, sent: Instant, why: &str) {
         let why = format!("{operation:?} at {why}");
         self.lock().failures.push(Failure { sent, ended: Instant::now(), why });
     }
@@ -102,7 +92,7 @@ impl Tally {
     pub(crate) fn wrong(&self, what: String) {
         let mut counts = self.lock();
         counts.wrong_count += 1;
-        if counts.wrong.len() < KEPT {
+        if counts.wrong.len() < MAX_RETAINED {
             counts.wrong.push(what);
         }
     }
@@ -117,63 +107,12 @@ impl Tally {
             answered: counts.answered.clone(),
             failed_in_gap: counts.failures.len() - outside.len(),
             failed_outside: outside.len(),
-            outside: outside.iter().take(KEPT).map(|failure| failure.why.clone()).collect(),
+            outside: outside.iter().take(MAX_RETAINED).map(|failure| failure.why.clone()).collect(),
             wrong: counts.wrong_count,
-            wrong_words: counts.wrong.clone(),
+            wrong_examples: counts.wrong.clone(),
             longest_silence: counts.longest_silence,
             longest_wait: counts.longest_wait,
         }
-    }
-}
-
-/// The write progress of one key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Versions {
-    /// The highest acknowledged.
-    pub(crate) acknowledged: u32,
-    /// The highest sent.
-    pub(crate) attempted: u32,
-}
-
-/// The keys that the load writes; clones share it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Ledger {
-    keys: Arc<Mutex<BTreeMap<String, Versions>>>,
-}
-
-impl Ledger {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Versions>> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns the next version of `key`, and records it as attempted. Each key has one writer, which awaits the acknowledgement.
-    pub(crate) fn attempt(&self, key: &str) -> u32 {
-        let mut keys = self.lock();
-        let versions = keys.entry(key.to_owned()).or_default();
-        versions.attempted = versions.acknowledged + 1;
-        versions.attempted
-    }
-
-    /// Records that `version` of `key` was acknowledged.
-    pub(crate) fn acknowledge(&self, key: &str, version: u32) {
-        self.lock().entry(key.to_owned()).or_default().acknowledged = version;
-    }
-
-    /// Returns the write progress of `key`.
-    pub(crate) fn versions(&self, key: &str) -> Versions {
-        self.lock().get(key).copied().unwrap_or_default()
-    }
-
-    /// Picks a key by `choice`, and returns it if it has an acknowledged version.
-    pub(crate) fn any(&self, choice: usize) -> Option<String> {
-        let keys = self.lock();
-        let (key, versions) = keys.iter().nth(choice % keys.len().max(1))?;
-        (versions.acknowledged > 0).then(|| key.clone())
-    }
-
-    /// Every key.
-    pub(crate) fn all(&self) -> BTreeMap<String, Versions> {
-        self.lock().clone()
     }
 }
 
@@ -192,17 +131,5 @@ mod tests {
         let totals = tally.totals(Some(Gap { from: at(10), to: at(20) }));
         assert_eq!((totals.failed_in_gap, totals.failed_outside), (3, 2));
         assert_eq!(tally.totals(None).failed_outside, 5);
-    }
-
-    #[test]
-    fn a_version_counts_as_acknowledged_only_once_it_is() {
-        let ledger = Ledger::default();
-        assert_eq!(ledger.any(3), None);
-        assert_eq!(ledger.attempt("k"), 1);
-        assert_eq!(ledger.any(3), None);
-        ledger.acknowledge("k", 1);
-        assert_eq!(ledger.attempt("k"), 2);
-        assert_eq!(ledger.versions("k"), Versions { acknowledged: 1, attempted: 2 });
-        assert_eq!(ledger.any(3), Some("k".to_owned()));
     }
 }

@@ -27,16 +27,16 @@ impl Throughput {
     }
 
     /// Formats the throughput in MiB/s.
-    pub(crate) fn spell(self) -> String {
+    pub(crate) fn describe(self) -> String {
         format!("{:.1} MiB/s", self.0 / f64::from(1 << 20))
     }
 }
 
 /// Measures sequential 1 MiB writes, each synced before the next.
 pub(crate) fn disk(folder: &Path) -> Result<Throughput> {
-    let path = folder.join("yardstick");
+    let path = folder.join("disk-probe");
     let written = write_pieces(&path).context("measuring the disk");
-    fs::remove_file(&path).context("removing what was measured with")?;
+    fs::remove_file(&path).context("removing the disk probe file")?;
     written
 }
 
@@ -61,10 +61,10 @@ pub(crate) fn loopback() -> Result<Throughput> {
         (0..LOOPBACK_PIECES).try_for_each(|_| stream.write_all(&piece))
     });
     let (mut stream, _) = listener.accept()?;
-    let (mut room, mut received) = (vec![0; PIECE], 0);
+    let (mut buffer, mut received) = (vec![0; PIECE], 0);
     let began = Instant::now();
     loop {
-        match stream.read(&mut room)? {
+        match stream.read(&mut buffer)? {
             0 => break,
             count => received += count as u64,
         }
@@ -75,7 +75,7 @@ pub(crate) fn loopback() -> Result<Throughput> {
 }
 
 /// Describes the machine in one line: cores, kernel, and the file system of `folder`.
-pub(crate) fn machine(folder: &Path) -> String {
+pub(crate) fn describe(folder: &Path) -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn both_yardsticks_measure_something() {
+    fn disk_and_loopback_throughput_are_positive() {
         let folder = tempfile::tempdir().unwrap();
         assert!(disk(folder.path()).unwrap().0 > 0.0);
         assert!(loopback().unwrap().0 > 0.0);

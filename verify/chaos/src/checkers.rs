@@ -11,7 +11,7 @@ use crate::record::History;
 const BOUNDS: Bounds = Bounds { ops: 400_000, steps: 20_000_000 };
 
 /// Returns all violations in the history.
-pub(crate) fn judge(history: &History) -> Vec<Violation> {
+pub(crate) fn check_all(history: &History) -> Vec<Violation> {
     let mut found = history.violations.clone();
     found.extend(consensus::check(&history.nodes));
     found.extend(linearizable::check(&history.metadata));

@@ -1,0 +1,171 @@
+//! The HTTP client of `vector-node`. It sends each request once, to one node, and never retries.
+
+use std::time::Duration;
+
+use reqwest::{RequestBuilder, StatusCode};
+use ruvector_cluster_check::history::{DataAct, DataRead, DataWriteOutcome};
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position};
+use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::ledger::Written;
+
+/// Longer than the 10 s for which a data node may hold a request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The kind of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// Reads one point by its id.
+    Read,
+    /// Writes points.
+    Write,
+    /// A nearest-neighbour search over all shards.
+    Search,
+}
+
+/// A response with a success status or 404.
+#[derive(Debug)]
+pub struct Response {
+    /// Whether the status is 404.
+    pub is_not_found: bool,
+    /// The value of `X-Shard-Epoch`.
+    pub epoch: Option<Epoch>,
+    /// The parsed body, or a JSON string with the raw text if it does not parse.
+    pub body: Value,
+}
+
+/// A request that failed.
+#[derive(Debug)]
+pub struct Failure {
+    /// The status and body, or the transport error.
+    pub reason: String,
+    /// [`Written::No`] if a write of one point certainly had no effect, otherwise [`Written::Unknown`].
+    pub outcome: Written,
+}
+
+/// The body of a response to a read.
+#[derive(Debug, Deserialize)]
+pub struct Found {
+    /// The stored vector.
+    pub vector: Vec<f32>,
+    /// The stored metadata, or null.
+    #[serde(default)]
+    pub metadata: Value,
+}
+
+/// The body of a response to a search.
+#[derive(Debug, Deserialize)]
+pub struct SearchResults {
+    /// The neighbours, nearest first.
+    pub results: Vec<Neighbour>,
+    /// How many shards contributed.
+    pub shards_searched: u32,
+}
+
+/// One result of a search.
+#[derive(Debug, Deserialize)]
+pub struct Neighbour {
+    /// The point's id.
+    pub id: String,
+    /// The Euclidean distance from the query.
+    pub score: f64,
+}
+
+/// A client for any data node. Clones share the connection pool.
+#[derive(Clone)]
+pub struct VectorClient {
+    http: reqwest::Client,
+    tls: Option<Https>,
+}
+
+impl VectorClient {
+    /// Creates a client, which uses TLS and a token if it has `credentials`.
+    ///
+    /// # Errors
+    /// If the HTTP client can't be set up.
+    pub fn new(credentials: Option<&Credentials>) -> reqwest::Result<Self> {
+        let http = reqwest::Client::builder().no_proxy().retry(reqwest::retry::never()).build()?;
+        Ok(Self { http, tls: credentials.map(|credentials| Https::new(credentials, NodeKind::Data)) })
+    }
+
+    /// Writes points through the node at `addr`. Returns the epoch in the acknowledgement.
+    ///
+    /// # Errors
+    /// Unless all points were acknowledged.
+    pub async fn write(&self, addr: &str, points: &[Value]) -> Result<Option<Epoch>, Failure> {
+        let request = self.http.post(format!("http://{addr}/v1/vectors")).json(&json!({ "points": points }));
+        let Response { body, epoch, .. } = self.send(request).await?;
+        if body["written"] == points.len() {
+            Ok(epoch)
+        } else {
+            Err(Failure { reason: format!("unexpected response: {body}"), outcome: Written::Unknown })
+        }
+    }
+
+    /// Reads a point through the node at `addr`.
+    ///
+    /// # Errors
+    /// If there is no response, or its status is neither a success nor 404.
+    pub async fn read(&self, addr: &str, id: &str) -> Result<Response, Failure> {
+        self.send(self.http.get(format!("http://{addr}/v1/vectors/{id}"))).await
+    }
+
+    /// Searches for the `k` nearest neighbours through the node at `addr`. The body should parse as [`SearchResults`].
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn search(&self, addr: &str, vector: &[f32], k: usize) -> Result<Response, Failure> {
+        let body = json!({ "vector": vector, "k": k });
+        self.send(self.http.post(format!("http://{addr}/v1/search")).json(&body)).await
+    }
+
+    async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {
+        let response = send(self.tls.as_ref(), request.timeout(REQUEST_TIMEOUT)).await.map_err(|error| {
+            let outcome = if error.may_be_delivered() { Written::Unknown } else { Written::No };
+            Failure { reason: with_causes(&error), outcome }
+        })?;
+        let status = response.status();
+        let epoch =
+            response.headers().get("x-shard-epoch").and_then(|value| value.to_str().ok()?.parse().ok());
+        let text = response.text().await;
+        let text =
+            text.map_err(|error| Failure { reason: with_causes(&error), outcome: Written::Unknown })?;
+        let is_not_found = status == StatusCode::NOT_FOUND;
+        if !status.is_success() && !is_not_found {
+            // A 503 guarantees that nothing was done only for a single point. A batch may have been partly written.
+            let outcome =
+                if status == StatusCode::SERVICE_UNAVAILABLE { Written::No } else { Written::Unknown };
+            return Err(Failure { reason: format!("{status} {text}"), outcome });
+        }
+        let body = serde_json::from_str(&text).unwrap_or(Value::String(text));
+        Ok(Response { is_not_found, epoch: epoch.map(Epoch), body })
+    }
+}
+
+/// Describes a write for the history. Responses name neither the serving node nor the position, so the record has placeholders.
+/// Only checkers that ignore both may use it: `wgl::check_data` and `data::check_read_back`.
+pub fn write_act(value: u32, outcome: Written, epoch: Option<Epoch>) -> DataAct {
+    let position = Position { epoch: epoch.unwrap_or_default(), n: 0 };
+    let outcome = match outcome {
+        Written::Yes => DataWriteOutcome::Acknowledged { by: placeholder_node(), position },
+        Written::No => DataWriteOutcome::NotDone,
+        Written::Unknown => DataWriteOutcome::Unknown,
+    };
+    DataAct::Write { value: value.to_string(), outcome }
+}
+
+/// Describes a successful read for the history, with the same placeholders as [`write_act`].
+pub fn read_result(value: Option<String>, epoch: Option<Epoch>) -> DataRead {
+    DataRead { by: placeholder_node(), epoch: epoch.unwrap_or_default(), value, position: None }
+}
+
+fn placeholder_node() -> NodeId {
+    NodeId::new("any").expect("it is a valid node id")
+}
+
+fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
+    let chain = std::iter::successors(Some(error), |&error| error.source());
+    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
