@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{DefaultBodyLimit, Path as Part, State};
+use axum::extract::{DefaultBodyLimit, State};
 use axum::routing::post;
 use bytes::Bytes;
 use ruvector_cluster_data_node::node::{
@@ -226,10 +226,10 @@ struct Embedded {
 
 async fn peer(
     State(node): State<DataNode<Memory>>,
-    Part(path): Part<String>,
+    head: http::request::Parts,
     body: Bytes,
 ) -> http::Response<Body> {
-    node.answer(&path, &body).await.map(Body::from)
+    node.answer_peer(&head, &body).await.map(Body::from)
 }
 
 impl Embedded {

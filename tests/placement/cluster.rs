@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use ruvector_cluster::leader_view::LeaderView;
 use ruvector_cluster::metadata::{
     COMMAND_VERSION, Change, Command, Envelope, MAX_BATCH, Metadata, Register, Settings, Wish, apply,
 };
 use ruvector_cluster::placement::Planned;
-use ruvector_cluster::soft::Soft;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
     HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, MigrationKind, Move, PatchNodeRequest, Report,
@@ -153,7 +153,7 @@ impl Cluster {
     }
 
     /// The replicated state, made by commands, and what the nodes' heartbeats said.
-    pub(crate) fn state(&self) -> (Metadata, Soft) {
+    pub(crate) fn state(&self) -> (Metadata, LeaderView) {
         let mut log = Log { metadata: Metadata::new(), index: 0 };
         log.apply(Command::Found {
             cluster_id: "c".to_owned(),
@@ -240,7 +240,7 @@ impl Cluster {
         }
     }
 
-    fn soft(&self) -> Soft {
+    fn soft(&self) -> LeaderView {
         let mut held: Vec<Vec<HeldShard>> = vec![Vec::new(); self.nodes.len()];
         for (id, shard) in (0..).map(ShardId).zip(&self.shards) {
             for (place, node) in shard.copies.iter().enumerate() {
@@ -255,7 +255,7 @@ impl Cluster {
                 });
             }
         }
-        let mut soft = Soft::default();
+        let mut soft = LeaderView::default();
         for (place, shards) in held.into_iter().enumerate() {
             let beat = HeartbeatRequest {
                 incarnation: Incarnation(1),

@@ -1,10 +1,10 @@
 //! "Why is shard 7 on n3, and why does it not move?", answered for each thing that can be the reason.
 
 use ruvector_cluster::coordinator::explain;
+use ruvector_cluster::leader_view::{LeaderView, Now};
 use ruvector_cluster::metadata::{
     COMMAND_VERSION, Change, Command, Envelope, Metadata, NewMigration, Step, apply,
 };
-use ruvector_cluster::soft::{Now, Soft};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
     CopyExplained, Explanation, MigrationKind, NodeExplained, RebalancePolicy, Role, Strategy,
@@ -22,7 +22,7 @@ fn now(wall_ms: u64) -> Now {
 /// A state that more commands are applied to.
 struct World {
     metadata: Metadata,
-    soft: Soft,
+    soft: LeaderView,
 }
 
 impl World {
@@ -253,7 +253,7 @@ fn a_copy_that_waits_for_the_throttle_says_until_about_when() {
     assert_says(&told.summary, &["What waits: copies begin at 1000 B/s"]);
     let told = world.at(NOW_MS, 2);
     assert_says(wait(&told, "throttled"), &["max_bytes_per_s", "at about 1970-01-12T13:46:59Z"]);
-    world.soft = Soft::default();
+    world.soft = LeaderView::default();
     assert_says(wait(&world.at(NOW_MS, 1), "throttled"), &["the sizes", "are waited for"]);
 }
 
