@@ -10,15 +10,14 @@ pub mod check;
 mod checkpoints;
 mod command;
 mod cow;
-mod daytime;
 mod entry;
 mod events;
+mod location;
 mod logged;
 pub(crate) mod members;
 mod migration;
 mod node;
 mod outcome;
-mod places;
 mod promotion;
 mod read;
 mod recovery;
@@ -30,6 +29,7 @@ mod shard;
 mod since;
 mod state;
 pub mod view;
+mod wall_clock;
 
 pub use applied::{Applied, Changed};
 pub use apply::{COMMAND_VERSION, DRAIN_OUTLASTS_MAINTENANCE, MAX_BATCH, apply, apply_entry, end_the_drain};
@@ -39,15 +39,14 @@ pub use command::{
     Change, Choice, Command, Envelope, FIRST_VERSION, HeardNode, NewMigration, Register, RequestKey, Resume,
     Step, Wish,
 };
-pub use daytime::{DayOffset, KNOWS_DAYTIME};
 pub use entry::{Entry, Extension, Operation};
 pub use events::EventRow;
 pub(crate) use events::{ACTOR_FROM, KEEPS_HISTORY, StoredEvent};
+pub(crate) use location::ChangedPlace;
 pub use members::RecordMembers;
 pub use migration::MigrationRow;
 pub use node::{NodeRow, Verdict};
 pub use outcome::{Answer, Outcome, Rejection, RejectionCode};
-pub(crate) use places::ChangedPlace;
 pub(crate) use recovery::KNOWS_RECOVERY;
 pub use recovery::RecoveryCommand;
 pub use restore::RESTORE_STEP;
@@ -56,6 +55,7 @@ pub use security::{FirstTokens, KNOWS_SECURITY, SecurityChange, SecurityState, T
 pub use settings::Settings;
 pub use shard::{RetiringRow, ShardRow};
 pub use state::{Founded, Metadata, Restored};
+pub use wall_clock::{DayOffset, KNOWS_DAYTIME};
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -1,6 +1,10 @@
-//! Formats sizes, durations, lists and shell words for display.
+//! Formats sizes, durations, lists, shell words and stored texts for display.
+
+mod stored;
 
 use std::fmt::Display;
+
+pub(crate) use stored::reword_stored;
 
 /// The maximum number of items that a list names. The rest are only counted.
 pub(crate) const MAX_NAMED: usize = 8;

@@ -6,22 +6,26 @@
 //!
 //! At the end of a command, `commit` stamps the changed rows with the entry's index and updates the indexes. Rewriting a row with
 //! the same value is not a change, so applying a command twice is harmless.
+//!
+//! The texts that apply produces are frozen. Rejection details, event details and migration errors are part of the replicated
+//! state and of its hash, so every build must produce the same bytes. To improve how one reads, add it to
+//! `src/text/stored/templates.rs`, which rewords it for display.
 
 mod checkpoints;
 mod commit;
-mod daytime;
+mod idempotency;
 mod members;
 mod migrations;
 mod nodes;
 mod recovery;
 mod registration;
-mod remember;
 mod reports;
 mod resume;
-mod seats;
+mod roles;
 mod security;
 mod shards;
 mod tx;
+mod wall_clock;
 
 use ruvector_cluster_protocol::ids::Revision;
 
@@ -79,7 +83,7 @@ fn apply_unchecked(state: &mut Metadata, index: u64, time_ms: u64, entry: &Entry
     let outcome =
         Outcome { revision: state.head.revision, result: result.map(|answer| as_stored(state, answer)) };
     if let Some(key) = entry.key.as_ref().filter(|_| is_final(&entry.operation, &outcome)) {
-        remember::remember(state, Revision(index), key, &outcome, &mut rows);
+        idempotency::remember(state, Revision(index), key, &outcome, &mut rows);
     }
     rows.push(RowKey::Head);
     Applied { outcome, rows, changes }
@@ -176,7 +180,7 @@ impl Tx<'_> {
             Command::Migrate { migrations, plan } => {
                 bounded(migrations.len(), MAX_BATCH, "migrations")?;
                 Ok(Answer::Migrations {
-                    started: migrations.iter().map(|ask| self.queue(ask, true)).collect(),
+                    started: migrations.iter().map(|request| self.queue(request, true)).collect(),
                     plan: plan.clone(),
                 })
             }
@@ -190,7 +194,7 @@ impl Tx<'_> {
                 self.set_paused(*paused);
                 Ok(Answer::Done)
             }
-            Command::Resume(ask) => self.resume(ask).map(done),
+            Command::Resume(request) => self.resume(request).map(done),
             Command::SetDay(offset) => self.set_day(*offset).map(done),
             Command::FoundSecure { cluster_id, settings, first } => {
                 self.found(cluster_id, settings)?;
@@ -214,7 +218,7 @@ impl Tx<'_> {
             Change::Assign { shard, if_epoch, primary, replicas } => {
                 self.assign(*shard, *if_epoch, primary, replicas)
             }
-            Change::Migrate(ask) => self.queue(ask, false).map(|_| ()),
+            Change::Migrate(request) => self.queue(request, false).map(|_| ()),
             Change::Step { migration, if_epoch, if_phase, step } => {
                 self.step(*migration, *if_epoch, *if_phase, step)
             }

@@ -1,10 +1,10 @@
 //! Retention limits for the history in the state.
 
 /// Number of ended migrations retained, and of recent events.
-pub(super) const KEPT_ENDED: usize = 10_000;
+pub(super) const MAX_HISTORY: usize = 10_000;
 
 /// Number of older events retained per kind. There are about thirty kinds.
-pub(super) const KEPT_OF_A_KIND: usize = 500;
+pub(super) const MAX_EVENTS_PER_KIND: usize = 500;
 
 /// Number of outcomes cached for requests with an `Idempotency-Key`.
-pub(super) const KEPT_ANSWERS: usize = 100_000;
+pub(super) const MAX_CACHED_OUTCOMES: usize = 100_000;

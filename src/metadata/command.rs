@@ -14,12 +14,12 @@ use ruvector_cluster_protocol::wire::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::daytime::DayOffset;
 use super::logged::{self, List, Maybe};
 pub use super::migration::Step;
 use super::outcome::Rejection;
 use super::security::{FirstTokens, SecurityChange};
 use super::settings::Settings;
+use super::wall_clock::DayOffset;
 
 /// The command version that every build supports.
 pub const FIRST_VERSION: u32 = 1;

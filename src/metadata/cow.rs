@@ -121,7 +121,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
             (Self::Leaf(entries), Self::Leaf(more)) => entries.extend(more),
             (Self::Inner(entries), Self::Inner(more)) => entries.extend(more),
             (Self::Leaf(_), Self::Inner(_)) | (Self::Inner(_), Self::Leaf(_)) => {
-                unreachable!("neighbours stand at one depth")
+                unreachable!("siblings have the same depth")
             }
         }
     }

@@ -105,7 +105,7 @@ impl TryFrom<Fields> for Entry {
 
     fn try_from(Fields { version, actor, key, command, extension }: Fields) -> Result<Self, Self::Error> {
         let operation = command.map(Operation::from).xor(extension.map(Operation::from));
-        let operation = operation.ok_or("an entry has either `command` or `extension`")?;
+        let operation = operation.ok_or("an entry must have either `command` or `extension`")?;
         Ok(Self { version, actor, key, operation })
     }
 }

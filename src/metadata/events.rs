@@ -1,4 +1,4 @@
-//! The event log. It retains the last [`KEPT_ENDED`] events, and of older ones the last [`KEPT_OF_A_KIND`] per kind.
+//! The event log. It retains the last [`MAX_HISTORY`] events, and of older ones the last [`MAX_EVENTS_PER_KIND`] per kind.
 //!
 //! A wave of migrations or a crash-looping node therefore evicts only events of its own kind.
 
@@ -10,7 +10,7 @@ use ruvector_cluster_protocol::wire::{Intent, RebalancePolicy};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::bounds::{KEPT_ENDED, KEPT_OF_A_KIND};
+use super::bounds::{MAX_EVENTS_PER_KIND, MAX_HISTORY};
 use super::cow::CowMap;
 use super::logged;
 use super::node::NodeRow;
@@ -80,7 +80,7 @@ impl Edit {
         (old != new).then(|| Self(field.to_owned(), text(old), text(new)))
     }
 
-    pub(super) fn of_place(old: &NodeRow, new: &NodeRow) -> impl Iterator<Item = Self> + use<> {
+    pub(super) fn of_location(old: &NodeRow, new: &NodeRow) -> impl Iterator<Item = Self> + use<> {
         let zone = Self::of("zone", old.zone.as_ref(), new.zone.as_ref());
         zone.into_iter().chain(Self::of("rack", old.rack.as_ref(), new.rack.as_ref()))
     }
@@ -112,7 +112,7 @@ impl Edit {
         };
         let labels = keys.into_iter().filter_map(label).take(MAX_LABELS);
         let labels = labels.map(|Self(field, old, new)| Self(field, short(old), short(new)));
-        Self::of_place(old, new).chain(fields.into_iter().flatten()).chain(labels).collect()
+        Self::of_location(old, new).chain(fields.into_iter().flatten()).chain(labels).collect()
     }
 
     /// Returns the changed fields of the policy in their log encoding, sorted by name.
@@ -146,7 +146,7 @@ impl Events {
     /// Evicts events by the retention rules of `command_version`, and returns their revisions.
     pub(super) fn trim(&mut self, command_version: u32) -> Vec<Revision> {
         let mut dropped = Vec::new();
-        while self.recent.len() > KEPT_ENDED {
+        while self.recent.len() > MAX_HISTORY {
             let Some((&key, _)) = self.recent.first() else { break };
             let gone = match self.recent.remove(&key) {
                 Some(event) if command_version >= KEEPS_HISTORY => self.keep_by_kind(key, event),
@@ -166,7 +166,7 @@ impl Events {
         }
         let of_kind = self.older_by_kind.get_mut(&kind)?;
         of_kind.insert(key, ());
-        let (&oldest, ()) = of_kind.first().filter(|_| of_kind.len() > KEPT_OF_A_KIND)?;
+        let (&oldest, ()) = of_kind.first().filter(|_| of_kind.len() > MAX_EVENTS_PER_KIND)?;
         of_kind.remove(&oldest);
         self.older.remove(&oldest);
         Some(oldest)
@@ -183,6 +183,6 @@ impl Events {
     }
 
     pub(super) fn is_within_bounds(&self) -> bool {
-        self.recent.len() <= KEPT_ENDED && self.older.len() <= self.older_by_kind.len() * KEPT_OF_A_KIND
+        self.recent.len() <= MAX_HISTORY && self.older.len() <= self.older_by_kind.len() * MAX_EVENTS_PER_KIND
     }
 }

@@ -54,7 +54,7 @@ pub struct MigrationRow {
 /// From this command version on, a primary's move in `handing_over` ends only once the current primary has confirmed it, by a
 /// report or a heartbeat. Ending it on a liveness verdict alone could keep the copy on an unresponsive node, and delete the other
 /// complete copy.
-pub(super) const ENDS_BY_WORD: u32 = 2;
+pub(super) const AWAITS_PRIMARY_REPORT: u32 = 2;
 
 impl MigrationRow {
     /// Returns whether the migration appears in data nodes' assignments. It does while it runs, except after the cut-over, when
@@ -70,8 +70,8 @@ impl MigrationRow {
 
     /// Returns whether, under `command_version`, the migration waits for the primary's report, so that no liveness verdict ends
     /// it.
-    pub(super) fn ends_by_word(&self, command_version: u32) -> bool {
-        command_version >= ENDS_BY_WORD
+    pub(super) fn awaits_primary_report(&self, command_version: u32) -> bool {
+        command_version >= AWAITS_PRIMARY_REPORT
             && self.kind == MigrationKind::Move
             && self.phase == Phase::HandingOver
     }

@@ -1,4 +1,4 @@
-//! The outcome of a command: an answer or a deterministic rejection. A rejection is a regular response of the state machine, not
+//! The outcome of a command: a response or a deterministic rejection. A rejection is a regular result of the state machine, not
 //! a failure.
 
 use ruvector_cluster_protocol::ids::{MigrationId, Revision};
@@ -13,16 +13,16 @@ use super::logged::{self, List, Maybe};
 pub struct Outcome {
     /// For `X-Cluster-Revision`.
     pub revision: Revision,
-    /// The answer or the rejection.
+    /// The response or the rejection.
     pub result: Result<Answer, Rejection>,
 }
 
 /// The response to a successful command. Rows are as of the end of that command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "answer", deny_unknown_fields)]
-#[allow(clippy::large_enum_variant, reason = "one a command, and short-lived")]
+#[allow(clippy::large_enum_variant, reason = "there is one per command, and it is short-lived")]
 pub enum Answer {
-    /// Nothing but the revision.
+    /// The command succeeded, and returns only the revision.
     Done,
     /// A node registered.
     Registered {

@@ -4,13 +4,13 @@ use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, Shard
 use ruvector_cluster_protocol::wire::{Phase, RebalancePolicy, Role, ShardCounts, ShardStatus};
 
 use super::command::FIRST_VERSION;
-use super::daytime::DayOffset;
 use super::events::{EventRow, StoredEvent};
 use super::migration::MigrationRow;
 use super::node::{DEAD_ARE_DRAINED, NodeRow};
 use super::security::SecurityState;
 use super::shard::{RetiringRow, ShardRow};
 use super::state::{Founded, Holdings, Metadata, Restored};
+use super::wall_clock::DayOffset;
 
 impl Holdings {
     /// Iterates over the node's roles in shard order, including `retiring`.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, Revision};
 use ruvector_cluster_protocol::wire::{Lineage, Phase, ShardStatus};
 
-use super::bounds::KEPT_ENDED;
+use super::bounds::MAX_HISTORY;
 use super::events::{EventRow, StoredEvent};
 use super::migration::MigrationRow;
 use super::node::NodeRow;
@@ -158,7 +158,7 @@ impl Metadata {
             backup.migrations().map(|row| restored_migration(row, backup, raise)).collect();
         // The usual retention limit applies: keep the newest.
         rows.sort_by_key(|row| (row.revision, row.id));
-        let surplus = rows.len().saturating_sub(KEPT_ENDED);
+        let surplus = rows.len().saturating_sub(MAX_HISTORY);
         for row in rows.into_iter().skip(surplus) {
             self.migrations.insert(row.id, Arc::new(row));
         }

@@ -2,19 +2,19 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `head`, `founded`, `policy` | one each |
-//! | `restored` | that it began from a backup, if it did; from command version 5 on with what it has learned since |
-//! | `command_version` | from 2 on: by which rules commands are applied; from 3 on with a format tag of its own |
-//! | `day` | from command version 3 on: where log time differs from the time of day |
+//! | `head`, `founded`, `policy` | the counters, the bootstrap record, the rebalance policy |
+//! | `restored` | the restore record, if any; from command version 5 on it includes the recovery state |
+//! | `command_version` | the command version in effect, stored from version 2 on; from 3 on it has its own format tag |
+//! | `day` | from command version 3 on: the offsets between log time and wall-clock time |
 //! | `security`, `t/` name, `p/` id | from command version 3 on: trust id and enforcement, a token, the hash of a node's public key |
 //! | `n/` id | a node; from command version 5 on `[node, [store id, stored incarnation]]` if it has that checkpoint |
-//! | `s/` number (4 bytes) | a shard, or `[shard, checkpoint]`; those never assigned have none |
+//! | `s/` number (4 bytes) | a shard, or `[shard, checkpoint]`; a shard that was never assigned has no row |
 //! | `r/` number, id | a copy to be deleted |
 //! | `m/` number (8 bytes) | a migration |
-//! | `E/` number (8) | stored: the events of 64 revisions |
-//! | `K/` log index (8) | stored: a remembered request |
+//! | `E/` number (8) | in local storage: the events of 64 revisions |
+//! | `K/` log index (8) | in local storage: a cached request outcome |
 //! | `e/` revision (8), number (4) | in snapshots and backups: an event |
-//! | `k/` log index (8), part (4) | in snapshots and backups: a remembered request, in parts |
+//! | `k/` log index (8), part (4) | in snapshots and backups: a cached request outcome, in parts |
 //!
 //! Numbers are big-endian, so that keys sort by them. Control nodes of other builds read snapshots and backups, so that format is
 //! fixed, and its values stay below 64 KiB. A node's local rows are written constantly, and each command adds events, so the

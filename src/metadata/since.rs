@@ -9,11 +9,11 @@ use super::checkpoints::KEEPS_CHECKPOINTS;
 use super::command::{
     Change, Choice, Command, Envelope, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
 };
-use super::daytime::{DayOffset, KNOWS_DAYTIME};
 use super::entry::{Extension, Operation};
 use super::members::RECORDS_MEMBERS;
 use super::recovery::KNOWS_RECOVERY;
 use super::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
+use super::wall_clock::{DayOffset, KNOWS_DAYTIME};
 
 impl Envelope {
     /// Returns whether the declared version supports the whole command. No build writes an entry for which this is false.

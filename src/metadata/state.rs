@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Checkpoints;
 use super::cow::CowMap;
-use super::daytime::DayOffset;
 use super::events::Events;
 use super::logged;
 use super::members::MembersRow;
@@ -19,6 +18,7 @@ use super::recovery::Recovery;
 use super::security::SecurityState;
 use super::settings::Settings;
 use super::shard::{RetiringRow, ShardRow};
+use super::wall_clock::DayOffset;
 
 /// The replicated state. Cloning copies a few pointers, so readers hold clones while apply continues.
 #[derive(Clone, Debug, Default)]

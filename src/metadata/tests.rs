@@ -1,7 +1,6 @@
 //! Tests of the whole state machine: random command sequences and golden scripts.
 
 mod bounds;
-mod daytime;
 mod frozen;
 mod golden;
 mod properties;
@@ -9,5 +8,6 @@ mod recovery;
 mod restored;
 mod script;
 mod security;
+mod wall_clock;
 
 pub(crate) use properties::states_of;

@@ -1,4 +1,6 @@
 //! Converts rows to the wire types that clients see. Pure: soft state is passed in, or left null.
+//!
+//! Stored texts are reworded for display here, so a converted row must never be stored or proposed.
 
 mod assignments;
 pub(crate) mod awaited;
@@ -21,6 +23,7 @@ pub use noted::Noted;
 use super::events::{ACTOR_FROM, Edit, StoredEvent};
 use super::state::Holdings;
 use super::{EventRow, Metadata, MigrationRow, NodeRow, ShardRow};
+use crate::text::reword_stored;
 
 /// The leader's soft state about a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +45,7 @@ pub struct NodeSoft {
 pub struct ShardSoft {
     /// Bytes of the primary's copy.
     pub size_bytes: Option<u64>,
-    /// Vectors of the primary's copy.
+    /// The number of vectors in the primary's copy.
     pub vectors: Option<u64>,
 }
 
@@ -126,11 +129,11 @@ pub fn migration(row: &MigrationRow, leader_view: MigrationSoft) -> Migration {
         to: row.to.clone(),
         epoch: row.epoch,
         phase: row.phase,
-        reason: row.reason.clone(),
+        reason: reword_stored(&row.reason).into_owned(),
         bytes_done: leader_view.bytes_done,
         bytes_total: leader_view.bytes_total,
         eta_ms: leader_view.eta_ms,
-        error: row.error.clone(),
+        error: row.error.as_deref().map(|error| reword_stored(error).into_owned()),
         created_at: time(row.created_ms),
         updated_at: time(row.updated_ms),
         revision: row.revision,
@@ -158,7 +161,7 @@ pub(crate) fn event_details(state: &Metadata, StoredEvent { row, changes }: &Sto
         let shown = |value: &String| if value.is_empty() { "none".to_owned() } else { value.clone() };
         let words =
             changes.iter().map(|Edit(field, old, new)| format!("{field} {} -> {}", shown(old), shown(new)));
-        details.event.detail = format!("{}: {}", row.detail, words.collect::<Vec<_>>().join(", "));
+        details.event.detail = format!("{}: {}", details.event.detail, words.collect::<Vec<_>>().join(", "));
     }
     details
 }
@@ -173,7 +176,7 @@ pub fn event(row: &EventRow) -> Event {
         node: row.node.clone(),
         shard: row.shard,
         migration: row.migration,
-        detail: row.detail.clone(),
+        detail: reword_stored(&row.detail).into_owned(),
         actor: row.actor.split(ACTOR_FROM).next().unwrap_or_default().to_owned(),
     }
 }

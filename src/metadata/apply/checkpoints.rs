@@ -44,7 +44,7 @@ impl Tx<'_> {
     }
 
     /// Resets the checkpoint, because an operator has accepted the loss of writes from before the shard's current epoch.
-    pub(super) fn give_up_checkpoint(&mut self, shard: &ShardRow) {
+    pub(super) fn reset_checkpoint(&mut self, shard: &ShardRow) {
         if self.keeps_checkpoints() {
             self.set_checkpoint(shard.id, Position { epoch: shard.epoch, n: 0 });
         }
@@ -96,7 +96,7 @@ impl Tx<'_> {
         let checkpoint = self.state.checkpoint(shard.id);
         let is_given_up = checkpoint.n == 0 && checkpoint.epoch > Epoch(0);
         let has_copy = shard.is_in_sync(&to.node) || (shard.replicas.contains(&to.node) && !is_given_up);
-        let is_running = self.node_in_run(&to.node, to.incarnation).is_ok_and(|row| !row.is_down());
+        let is_running = self.node_at_incarnation(&to.node, to.incarnation).is_ok_and(|row| !row.is_down());
         if to.node == *node || !has_copy || !is_running {
             return self.restarted(shard.id, node);
         }

@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::wire::{MigrationKind, Phase, Role};
 
 use super::Changed;
 use super::tx::{Before, Tx};
-use crate::metadata::bounds::KEPT_ENDED;
+use crate::metadata::bounds::MAX_HISTORY;
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::NodeRow;
 use crate::metadata::rows::RowKey;
@@ -54,7 +54,7 @@ fn shown_of_node(row: &NodeRow) -> (&str, u64, bool) {
 }
 
 /// Returns whether the rows are equal except for revisions and labels. No decision depends on labels.
-fn same_but_labels(a: &NodeRow, b: &NodeRow) -> bool {
+fn equal_except_labels(a: &NodeRow, b: &NodeRow) -> bool {
     let NodeRow {
         id,
         addr,
@@ -145,7 +145,7 @@ impl Tx<'_> {
             self.state
                 .node(id)
                 .zip(before.as_deref())
-                .is_some_and(|(now, before)| same_but_labels(now, before))
+                .is_some_and(|(now, before)| equal_except_labels(now, before))
         };
         only_nodes && !settings && nodes.iter().all(same)
     }
@@ -223,7 +223,8 @@ impl Tx<'_> {
                 changes.push(Changed::NodeRemoved(id.clone()));
                 continue;
             };
-            let is_same = |before: &Arc<NodeRow>| same_but_labels(before, now) && before.labels == now.labels;
+            let is_same =
+                |before: &Arc<NodeRow>| equal_except_labels(before, now) && before.labels == now.labels;
             if !before.as_ref().is_some_and(is_same) {
                 Arc::make_mut(now).revision = revision;
                 changes.push(Changed::Node(id.clone()));
@@ -334,7 +335,7 @@ impl Tx<'_> {
     }
 
     fn forget_ended(&mut self, stored: &mut Vec<RowKey>) {
-        while self.state.ended.len() > KEPT_ENDED {
+        while self.state.ended.len() > MAX_HISTORY {
             let Some((&(revision, id), ())) = self.state.ended.first() else { break };
             self.state.ended.remove(&(revision, id));
             self.state.migrations.remove(&id);

@@ -24,10 +24,14 @@ fn invalid<T>(detail: impl Into<String>) -> Result<T, Rejection> {
 
 impl Tx<'_> {
     /// Queues a migration.
-    pub(super) fn queue(&mut self, ask: &NewMigration, by_operator: bool) -> Result<MigrationId, Rejection> {
-        let mut shard = match ask.if_epoch {
-            Some(epoch) => self.shard_at(ask.shard, epoch)?,
-            None => self.shard(ask.shard)?,
+    pub(super) fn queue(
+        &mut self,
+        request: &NewMigration,
+        by_operator: bool,
+    ) -> Result<MigrationId, Rejection> {
+        let mut shard = match request.if_epoch {
+            Some(epoch) => self.shard_at(request.shard, epoch)?,
+            None => self.shard(request.shard)?,
         };
         if let Some(id) = shard.migration {
             let detail = format!("shard {} has migration {id} already", shard.id);
@@ -36,14 +40,14 @@ impl Tx<'_> {
         let Some(primary) = shard.primary.clone().filter(|_| !shard.founding && !shard.lost) else {
             return invalid(format!("shard {} has no opened primary", shard.id));
         };
-        let route = route(&shard, &primary, ask)?;
+        let route = route(&shard, &primary, request)?;
         self.check_route(&shard, &primary, &route)?;
         let id = MigrationId(self.state.head.last_migration.0 + 1);
         self.state.head.last_migration = id;
         shard.migration = Some(id);
         let now_ms = self.now_ms();
         let about = About { shard: Some(shard.id), migration: Some(id), node: route.to.as_ref() };
-        self.event("migration_queued", about, ask.reason.clone());
+        self.event("migration_queued", about, request.reason.clone());
         self.put_migration(MigrationRow {
             id,
             shard: shard.id,
@@ -57,7 +61,7 @@ impl Tx<'_> {
             target_incarnation: None,
             taken_revision: None,
             attempts: 0,
-            reason: cut(ask.reason.clone()),
+            reason: cut(request.reason.clone()),
             by_operator,
             error: None,
             created_ms: now_ms,
@@ -144,7 +148,7 @@ impl Tx<'_> {
                     let detail = format!("{to} is in sync and alive: it can take the primaryship");
                     return Err(reject(RejectionCode::Conflict, detail));
                 }
-                self.take_back(&mut shard, migration, error);
+                self.roll_back_hand_over(&mut shard, migration, error);
             }
             Step::Abort { error } if !in_hand_over => self.abort(&mut shard, migration, error),
             Step::Abort { .. } => return Err(reject(RejectionCode::TooLate, "it hands over already")),
@@ -207,7 +211,7 @@ impl Tx<'_> {
     /// Enters `handing_over`. From here on, the primary's lease for the shard is not extended.
     fn begin_hand_over(&mut self, shard: &ShardRow, mut migration: MigrationRow) {
         if let Some(primary) = &shard.primary {
-            self.take_primaryship_from(primary);
+            self.revoke_primary_role(primary);
         }
         migration.phase = Phase::HandingOver;
         migration.taken_revision = Some(self.revision);
@@ -269,17 +273,19 @@ impl Tx<'_> {
 }
 
 /// Fills in the request's defaults. The kind is `promote` if the source is the primary and the target is in sync, else `move`.
-fn route(shard: &ShardRow, primary: &NodeId, ask: &NewMigration) -> Result<Route, Rejection> {
-    let from_primary = ask.from.as_ref().is_none_or(|from| from == primary);
-    let kind = match (ask.kind, &ask.to) {
+fn route(shard: &ShardRow, primary: &NodeId, request: &NewMigration) -> Result<Route, Rejection> {
+    let from_primary = request.from.as_ref().is_none_or(|from| from == primary);
+    let kind = match (request.kind, &request.to) {
         (Some(kind), _) => kind,
         (None, Some(to)) if from_primary && to != primary && shard.is_in_sync(to) => MigrationKind::Promote,
         (None, Some(_)) => MigrationKind::Move,
         (None, None) => return invalid("a migration needs a target"),
     };
     let from = match kind {
-        MigrationKind::Move | MigrationKind::Promote => ask.from.clone().or_else(|| Some(primary.clone())),
-        MigrationKind::Add | MigrationKind::Remove => ask.from.clone(),
+        MigrationKind::Move | MigrationKind::Promote => {
+            request.from.clone().or_else(|| Some(primary.clone()))
+        }
+        MigrationKind::Add | MigrationKind::Remove => request.from.clone(),
     };
-    Ok(Route { kind, from, to: ask.to.clone() })
+    Ok(Route { kind, from, to: request.to.clone() })
 }

@@ -12,10 +12,10 @@ use super::tx::{About, Tx};
 use super::{check_match, reject};
 use crate::metadata::command::Wish;
 use crate::metadata::events::Edit;
+use crate::metadata::location::{PLACE_CHANGED, RECORDS_LOCATIONS, describe_change};
 use crate::metadata::migration::MigrationRow;
 use crate::metadata::node::{NodeRow, Verdict};
 use crate::metadata::outcome::{Answer, Rejection, RejectionCode};
-use crate::metadata::places::{PLACE_CHANGED, TELLS_OF_PLACES, told_of_change};
 use crate::metadata::settings::Settings;
 use crate::metadata::shard::ShardRow;
 use crate::metadata::state::{Founded, ShardEntry};
@@ -93,17 +93,17 @@ impl Tx<'_> {
         self.put_node(row.clone());
         self.event("node_patched", About { node: Some(id), ..About::default() }, format!("{id} was edited"));
         self.with_changes(Edit::of_node(&before, &row));
-        self.tell_of_place(&before, &row);
+        self.record_location_change(&before, &row);
         Ok(Answer::Node { node: row })
     }
 
     /// Adds an event if the node's zone or rack changed.
-    pub(super) fn tell_of_place(&mut self, before: &NodeRow, now: &NodeRow) {
-        if self.state.command_version() >= TELLS_OF_PLACES
-            && let Some(detail) = told_of_change(self.state, before, now)
+    pub(super) fn record_location_change(&mut self, before: &NodeRow, now: &NodeRow) {
+        if self.state.command_version() >= RECORDS_LOCATIONS
+            && let Some(detail) = describe_change(self.state, before, now)
         {
             self.event(PLACE_CHANGED, About { node: Some(&now.id), ..About::default() }, detail);
-            self.with_changes(Edit::of_place(before, now));
+            self.with_changes(Edit::of_location(before, now));
         }
     }
 
@@ -189,9 +189,9 @@ impl Tx<'_> {
     }
 
     /// Marks a node as down, after the leader has waited for its lease to expire. Rolls back hand-overs to the node, except those
-    /// that wait for the primary's report (`ends_by_word`).
+    /// that wait for the primary's report (`awaits_primary_report`).
     pub(super) fn down(&mut self, id: &NodeId, run: Incarnation) -> Result<(), Rejection> {
-        let row = self.node_in_run(id, run)?;
+        let row = self.node_at_incarnation(id, run)?;
         if row.is_down() {
             return Ok(());
         }
@@ -202,9 +202,10 @@ impl Tx<'_> {
         for shard in held {
             let mut shard = self.shard(shard)?;
             let migration = self.migration_of(&shard).filter(|m| m.to.as_ref() == Some(id));
-            let migration = migration.filter(|m| m.phase == Phase::HandingOver && !self.ends_by_word(m));
+            let migration =
+                migration.filter(|m| m.phase == Phase::HandingOver && !self.awaits_primary_report(m));
             if let Some(migration) = migration {
-                self.take_back(&mut shard, migration, "the target is down");
+                self.roll_back_hand_over(&mut shard, migration, "the target is down");
                 self.put_shard(shard);
             }
         }
@@ -213,7 +214,7 @@ impl Tx<'_> {
 
     /// Marks a node as alive. The leader has received a heartbeat from it that is not behind on assignments.
     pub(super) fn alive(&mut self, id: &NodeId, run: Incarnation) -> Result<(), Rejection> {
-        let row = self.node_in_run(id, run)?;
+        let row = self.node_at_incarnation(id, run)?;
         if row.is_down() {
             self.put_node(NodeRow { verdict: Verdict::Alive, ..row });
             let about = About { node: Some(id), ..About::default() };
@@ -239,7 +240,7 @@ impl Tx<'_> {
         let orphaned: Vec<MigrationRow> = self.state.active_migrations().filter(parts).cloned().collect();
         for migration in &orphaned {
             let shard = self.shard(migration.shard)?;
-            if self.ends_by_word(migration) && !migration.has_arrived(&shard) {
+            if self.awaits_primary_report(migration) && !migration.has_arrived(&shard) {
                 let detail =
                     format!("{id} has part in migration {}, which waits for the primary", migration.id);
                 return Err(reject(RejectionCode::HoldsShards, detail));
@@ -247,7 +248,7 @@ impl Tx<'_> {
         }
         for migration in orphaned {
             let mut shard = self.shard(migration.shard)?;
-            if self.ends_by_word(&migration) {
+            if self.awaits_primary_report(&migration) {
                 self.finish(&mut shard, migration);
             } else {
                 self.abort(&mut shard, migration, "a node that has part in it was deleted");
@@ -299,21 +300,22 @@ impl Tx<'_> {
 
 /// Validates a policy. Rejects values that would stop all transfers permanently or could never be met, as likely mistakes.
 fn check_policy(policy: &RebalancePolicy) -> Result<(), Rejection> {
-    const FOR_A_STOP: &str = "to stop what moves by itself, POST /v1/rebalance/pause; to stop levelling alone, set enabled to false";
+    const HOW_TO_STOP: &str = "to stop what moves by itself, POST /v1/rebalance/pause; to stop levelling alone, set enabled to false";
     let count = |value: u32| (1..=MAX_AT_ONCE).contains(&value);
     let share = |value: Thousandths| value <= Thousandths::ONE;
     let RebalancePolicy { start_imbalance: start, stop_imbalance: stop, hot_factor, disk_watermark, .. } =
         policy;
     let above = |value: &Thousandths| (Thousandths::ONE..=MAX_IMBALANCE).contains(value);
-    let counted = |value: u32| format!("is from 1 to {MAX_AT_ONCE}, not {value}; {FOR_A_STOP}");
+    let counted = |value: u32| format!("is from 1 to {MAX_AT_ONCE}, not {value}; {HOW_TO_STOP}");
     let shared = |value: Thousandths| format!("is a share, at most 1, not {value}");
-    let levelled = |value: &Thousandths| format!("is from 1 to {MAX_IMBALANCE}, not {value}; {FOR_A_STOP}");
+    let imbalance_range =
+        |value: &Thousandths| format!("is from 1 to {MAX_IMBALANCE}, not {value}; {HOW_TO_STOP}");
     let sound = [
         (count(policy.max_migrations), "max_migrations", counted(policy.max_migrations)),
         (count(policy.max_in_per_node), "max_in_per_node", counted(policy.max_in_per_node)),
         (count(policy.max_out_per_node), "max_out_per_node", counted(policy.max_out_per_node)),
-        (above(stop), "stop_imbalance", levelled(stop)),
-        (above(start), "start_imbalance", levelled(start)),
+        (above(stop), "stop_imbalance", imbalance_range(stop)),
+        (above(start), "start_imbalance", imbalance_range(start)),
         (
             stop <= start,
             "stop_imbalance",

@@ -30,51 +30,55 @@ const MAX_LABEL_BYTES: usize = 256;
 
 impl Tx<'_> {
     /// Registers a new data node, or a new incarnation of a known one.
-    pub(super) fn register(&mut self, ask: &Register) -> Result<Answer, Rejection> {
-        check_texts(ask)?;
-        let about = About { node: Some(&ask.node), ..About::default() };
-        let known = self.state.node(&ask.node).cloned();
-        match (&known, ask.if_match) {
+    pub(super) fn register(&mut self, request: &Register) -> Result<Answer, Rejection> {
+        check_texts(request)?;
+        let about = About { node: Some(&request.node), ..About::default() };
+        let known = self.state.node(&request.node).cloned();
+        match (&known, request.if_match) {
             (Some(row), if_match) => check_match(if_match, row.revision)?,
             (None, Some(_)) => {
-                let detail = format!("there is no node {} yet", ask.node);
+                let detail = format!("there is no node {} yet", request.node);
                 return Err(reject(RejectionCode::PreconditionFailed, detail));
             }
             (None, None) => {}
         }
         let Some(known) = known else {
             let run = Incarnation(self.state.head.incarnation_floor.0 + 1);
-            let row = self.new_node(ask, run);
+            let row = self.new_node(request, run);
             self.put_node(row.clone());
-            self.note_new_node(&ask.node);
-            self.event("node_registered", about, format!("{} joined at {}", ask.node, ask.addr));
+            self.note_new_node(&request.node);
+            self.event("node_registered", about, format!("{} joined at {}", request.node, request.addr));
             return Ok(Answer::Registered { node: row });
         };
-        let same_store = known.store_id == ask.store_id;
+        let same_store = known.store_id == request.store_id;
         if !same_store {
-            self.check_replaceable(&known, ask)?;
-            self.note_store_change(&ask.node, &known.store_id, &ask.store_id);
+            self.check_replaceable(&known, request)?;
+            self.note_store_change(&request.node, &known.store_id, &request.store_id);
         }
-        let row = registered_again(&known, ask);
+        let row = registered_again(&known, request);
         let run = row.incarnation;
         self.put_node(row.clone());
-        let keeps_seats = same_store || is_on(Mutant::WipedStoreKeepsSeat);
+        let keeps_roles = same_store || is_on(Mutant::WipedStoreKeepsSeat);
         // While the cluster is suspended, roles stay unchanged: the resume sets them from what the nodes report.
         let suspended = self.state.is_suspended();
-        let held: Vec<(ShardId, Role)> = self.state.roles_of(&ask.node).filter(|_| !suspended).collect();
+        let held: Vec<(ShardId, Role)> = self.state.roles_of(&request.node).filter(|_| !suspended).collect();
         for (id, role) in held {
-            match (role, keeps_seats) {
+            match (role, keeps_roles) {
                 (Role::Retiring, true) => {}
-                (Role::Retiring, false) => self.forget_retiring(id, &ask.node),
-                (_, true) => self.restarted(id, &ask.node)?,
-                (_, false) => self.store_replaced(id, &ask.node)?,
+                (Role::Retiring, false) => self.forget_retiring(id, &request.node),
+                (_, true) => self.restarted(id, &request.node)?,
+                (_, false) => self.store_replaced(id, &request.node)?,
             }
         }
-        self.tell_of_place(&known, &row);
+        self.record_location_change(&known, &row);
         if same_store {
-            self.event("node_registered", about, format!("{} registered again, run {run}", ask.node));
+            self.event("node_registered", about, format!("{} registered again, run {run}", request.node));
         } else {
-            self.event("store_replaced", about, format!("{} came with another store, run {run}", ask.node));
+            self.event(
+                "store_replaced",
+                about,
+                format!("{} came with another store, run {run}", request.node),
+            );
         }
         self.with_changes(Edit::of_node(&known, &row));
         Ok(Answer::Registered { node: row })
@@ -82,12 +86,12 @@ impl Tx<'_> {
 
     /// Checks that a new store may take over the node id. The old lease must have expired. The old store must not have held a
     /// last in-sync copy, unless the request accepts data loss.
-    fn check_replaceable(&self, known: &NodeRow, ask: &Register) -> Result<(), Rejection> {
-        if !known.is_down() && ask.lease_over_of != Some(known.incarnation) {
+    fn check_replaceable(&self, known: &NodeRow, request: &Register) -> Result<(), Rejection> {
+        if !known.is_down() && request.lease_over_of != Some(known.incarnation) {
             let detail = format!("{} may still be alive with store {}", known.id, known.store_id);
             return Err(reject(RejectionCode::NodeAlive, detail));
         }
-        if ask.accept_data_loss || is_on(Mutant::LastCopyDropped) {
+        if request.accept_data_loss || is_on(Mutant::LastCopyDropped) {
             return Ok(());
         }
         let held = self.state.shards_of(&known.id).filter_map(|id| self.state.shard(id));
@@ -110,19 +114,19 @@ impl Tx<'_> {
         let migration = self.migration_of(&shard);
         if shard.primary.as_ref() == Some(node) {
             shard.lost = false;
-            self.take_primaryship_from(node);
+            self.revoke_primary_role(node);
             match migration {
                 Some(migration) if migration.phase == Phase::HandingOver => {
                     self.restarted_in_hand_over(&mut shard, migration);
                 }
                 Some(migration) => {
                     shard.raise_epoch();
-                    self.put_back(&mut shard, migration, "the primary restarted");
+                    self.restart_migration(&mut shard, migration, "the primary restarted");
                 }
                 None => shard.raise_epoch(),
             }
         } else if let Some(migration) = migration.filter(|m| m.to.as_ref() == Some(node)) {
-            self.put_back(&mut shard, migration, "the target restarted");
+            self.restart_migration(&mut shard, migration, "the target restarted");
         }
         self.put_shard(shard);
         Ok(())
@@ -134,11 +138,11 @@ impl Tx<'_> {
         if !migration.has_arrived(shard) && self.cut_over(shard, &migration).is_ok() {
             return;
         }
-        if self.ends_by_word(&migration) {
+        if self.awaits_primary_report(&migration) {
             shard.raise_epoch();
-            self.hand_on(shard, migration);
+            self.continue_hand_over(shard, migration);
         } else {
-            self.take_back(shard, migration, "the primary restarted, the target is not fit");
+            self.roll_back_hand_over(shard, migration, "the primary restarted, the target is not fit");
         }
     }
 
@@ -147,7 +151,7 @@ impl Tx<'_> {
         let mut shard = self.shard(id)?;
         let leads = shard.primary.as_ref() == Some(node);
         if leads {
-            self.take_primaryship_from(node);
+            self.revoke_primary_role(node);
         }
         if shard.founding {
             if leads {
@@ -157,24 +161,24 @@ impl Tx<'_> {
             shard.raise_epoch();
             if shard.replicas.is_empty() {
                 // No copy is left, and the data loss was accepted.
-                found_again(&mut shard, node);
-                self.give_up_checkpoint(&shard);
+                reinitialize(&mut shard, node);
+                self.reset_checkpoint(&shard);
             }
         }
         self.put_shard(shard);
         Ok(())
     }
 
-    fn new_node(&self, ask: &Register, incarnation: Incarnation) -> NodeRow {
+    fn new_node(&self, request: &Register, incarnation: Incarnation) -> NodeRow {
         NodeRow {
-            id: ask.node.clone(),
-            addr: ask.addr.clone(),
-            store_id: ask.store_id.clone(),
-            zone: ask.zone.clone(),
-            rack: ask.rack.clone(),
-            labels: ask.labels.clone(),
-            capacity: ask.capacity.unwrap_or(Thousandths::ONE),
-            capacity_bytes: ask.capacity_bytes,
+            id: request.node.clone(),
+            addr: request.addr.clone(),
+            store_id: request.store_id.clone(),
+            zone: request.zone.clone(),
+            rack: request.rack.clone(),
+            labels: request.labels.clone(),
+            capacity: request.capacity.unwrap_or(Thousandths::ONE),
+            capacity_bytes: request.capacity_bytes,
             verdict: Verdict::Alive,
             intent: Intent::Schedulable,
             maintenance_until_ms: None,
@@ -189,31 +193,31 @@ impl Tx<'_> {
 
 /// Returns the row after a re-registration. Omitted fields keep their values. The liveness verdict is unchanged until the node
 /// sends a heartbeat that is not behind on assignments.
-fn registered_again(known: &NodeRow, ask: &Register) -> NodeRow {
+fn registered_again(known: &NodeRow, request: &Register) -> NodeRow {
     NodeRow {
-        addr: ask.addr.clone(),
-        store_id: ask.store_id.clone(),
-        zone: ask.zone.clone().or_else(|| known.zone.clone()),
-        rack: ask.rack.clone().or_else(|| known.rack.clone()),
-        labels: if ask.labels.is_empty() { known.labels.clone() } else { ask.labels.clone() },
-        capacity: ask.capacity.unwrap_or(known.capacity),
-        capacity_bytes: ask.capacity_bytes.or(known.capacity_bytes),
+        addr: request.addr.clone(),
+        store_id: request.store_id.clone(),
+        zone: request.zone.clone().or_else(|| known.zone.clone()),
+        rack: request.rack.clone().or_else(|| known.rack.clone()),
+        labels: if request.labels.is_empty() { known.labels.clone() } else { request.labels.clone() },
+        capacity: request.capacity.unwrap_or(known.capacity),
+        capacity_bytes: request.capacity_bytes.or(known.capacity_bytes),
         incarnation: Incarnation(known.incarnation.0 + 1),
         ..known.clone()
     }
 }
 
-fn check_texts(ask: &Register) -> Result<(), Rejection> {
+fn check_texts(request: &Register) -> Result<(), Rejection> {
     let invalid = |detail: String| Err(reject(RejectionCode::Invalid, detail));
-    if ask.addr.is_empty() || ask.addr.len() > 256 || ask.addr.chars().any(char::is_control) {
+    if request.addr.is_empty() || request.addr.len() > 256 || request.addr.chars().any(char::is_control) {
         return invalid("field `addr` is host:port, of at most 256 bytes".to_owned());
     }
-    if NodeId::new(&ask.store_id).is_err() {
+    if NodeId::new(&request.store_id).is_err() {
         return invalid("field `store_id` has 1 to 64 characters of A-Z a-z 0-9 . _ -".to_owned());
     }
-    check_domain("zone", ask.zone.as_deref())?;
-    check_domain("rack", ask.rack.as_deref())?;
-    check_labels(&ask.labels)
+    check_domain("zone", request.zone.as_deref())?;
+    check_domain("rack", request.rack.as_deref())?;
+    check_labels(&request.labels)
 }
 
 /// Validates a zone or rack name. `field` names the field in the error.
@@ -258,7 +262,7 @@ pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Reje
 }
 
 /// Reinitializes the shard with an empty copy on `node`, its primary.
-pub(super) fn found_again(shard: &mut ShardRow, node: &NodeId) {
+pub(super) fn reinitialize(shard: &mut ShardRow, node: &NodeId) {
     shard.in_sync = vec![node.clone()];
     shard.in_sync_version += 1;
     shard.founding = true;

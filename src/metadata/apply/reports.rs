@@ -14,7 +14,7 @@ use crate::metadata::shard::ShardRow;
 use crate::metadata::state::Metadata;
 
 /// Errors that reset a migration to `preparing`. Any other error aborts it.
-const PUT_BACK_ERRORS: [&str; 2] = ["gap", "no_answer"];
+const RESTART_ERRORS: [&str; 2] = ["gap", "no_answer"];
 
 impl Metadata {
     /// Applies a report to a copy of the state, to find out why it is rejected. The outcome in the log has only the code.
@@ -26,7 +26,7 @@ impl Metadata {
     ) -> Result<(), Rejection> {
         let mut copy = self.clone();
         let mut tx = Tx::new(&mut copy, self.revision(), "");
-        tx.node_in_run(node, run)?;
+        tx.node_at_incarnation(node, run)?;
         tx.report(node, report)
     }
 }
@@ -40,7 +40,7 @@ impl Tx<'_> {
         reports: &[Report],
     ) -> Result<Answer, Rejection> {
         self.node(node)?;
-        let current = self.node_in_run(node, run).map(|_| ());
+        let current = self.node_at_incarnation(node, run).map(|_| ());
         let mut results = Vec::with_capacity(reports.len());
         for report in reports {
             let outcome = current.clone().and_then(|()| self.report(node, report));
@@ -130,7 +130,7 @@ impl Tx<'_> {
             return Err(reject(RejectionCode::StaleVersion, detail));
         }
         let migration = self.migration_of(&shard);
-        migration.as_ref().map_or(Ok(()), |migration| self.check_word(migration, node))?;
+        migration.as_ref().map_or(Ok(()), |migration| self.check_reporter_alive(migration, node))?;
         self.check_members(&shard, migration.as_ref(), proposal)?;
         shard.set_in_sync(proposal.members.iter().map(|member| member.node.clone()).collect());
         // The version rises even if the set is unchanged. A primary proposes the current set to invalidate its earlier proposals,
@@ -144,7 +144,7 @@ impl Tx<'_> {
                 // The target is primary, and has now reported.
                 Phase::HandingOver if migration.has_arrived(&shard) => self.finish(&mut shard, migration),
                 Phase::HandingOver if !has_target => {
-                    self.take_back(&mut shard, migration, "the primary dropped the target");
+                    self.roll_back_hand_over(&mut shard, migration, "the primary dropped the target");
                 }
                 Phase::Queued
                 | Phase::Preparing
@@ -220,8 +220,8 @@ impl Tx<'_> {
             let detail = format!("{node} has no part in migration {id} of shard {}", report.shard);
             return Err(reject(RejectionCode::Conflict, detail));
         }
-        self.check_word(&migration, node)?;
-        if report.error.is_some() && takes && self.ends_by_word(&migration) {
+        self.check_reporter_alive(&migration, node)?;
+        if report.error.is_some() && takes && self.awaits_primary_report(&migration) {
             return Err(reject(RejectionCode::Conflict, format!("{node} has everything, and may be needed")));
         }
         if let Some(error) = &report.error {
@@ -250,9 +250,9 @@ impl Tx<'_> {
 
     fn failed(&mut self, shard: &mut ShardRow, migration: MigrationRow, error: &str) {
         if migration.phase == Phase::HandingOver {
-            self.take_back(shard, migration, error);
-        } else if PUT_BACK_ERRORS.contains(&error) {
-            self.put_back(shard, migration, error);
+            self.roll_back_hand_over(shard, migration, error);
+        } else if RESTART_ERRORS.contains(&error) {
+            self.restart_migration(shard, migration, error);
         } else {
             self.abort(shard, migration, error);
         }

@@ -58,36 +58,36 @@ impl Tx<'_> {
     }
 
     /// Applies one batch of a resume. The last batch ends the suspension. Does nothing if the cluster is not suspended.
-    pub(super) fn resume(&mut self, ask: &Resume) -> Result<(), Rejection> {
+    pub(super) fn resume(&mut self, request: &Resume) -> Result<(), Rejection> {
         if !self.state.is_suspended() {
             return Ok(());
         }
-        bounded(ask.choices.len(), MAX_BATCH, "choices")?;
-        bounded(ask.heard.len(), MAX_NODES, "nodes that were heard")?;
-        bounded(ask.without.len(), MAX_NODES, "nodes that will not come back")?;
-        let heard = self.check_heard(ask)?;
-        for choice in &ask.choices {
-            self.check_choice(choice, &heard, ask.accept_data_loss)?;
+        bounded(request.choices.len(), MAX_BATCH, "choices")?;
+        bounded(request.heard.len(), MAX_NODES, "nodes that were heard")?;
+        bounded(request.without.len(), MAX_NODES, "nodes that will not come back")?;
+        let heard = self.check_all_reported(request)?;
+        for choice in &request.choices {
+            self.check_choice(choice, &heard, request.accept_data_loss)?;
         }
-        let chosen: BTreeSet<ShardId> = ask.choices.iter().map(Choice::shard).collect();
-        if chosen.len() < ask.choices.len() {
+        let chosen: BTreeSet<ShardId> = request.choices.iter().map(Choice::shard).collect();
+        if chosen.len() < request.choices.len() {
             return Err(reject(RejectionCode::Invalid, "a shard is named twice"));
         }
         let left = self.state.shards().find(|row| row.lost && !chosen.contains(&row.id));
-        if let Some(left) = left.filter(|_| ask.last) {
+        if let Some(left) = left.filter(|_| request.last) {
             let detail = format!("nothing was chosen for shard {}", left.id);
             return Err(reject(RejectionCode::Conflict, detail));
         }
         self.set_verdicts(&heard);
-        for choice in &ask.choices {
+        for choice in &request.choices {
             self.choose(choice, &heard)?;
         }
-        if ask.last
+        if request.last
             && let Some(restored) = &mut self.state.restored
         {
             Arc::make_mut(restored).suspended = false;
             self.resumed = true;
-            self.end_recovery(&ask.without);
+            self.end_recovery(&request.without);
             self.event("resumed", About::default(), format!("with {} data nodes", heard.len()));
         }
         Ok(())
@@ -95,16 +95,16 @@ impl Tx<'_> {
 
     /// Checks that each known node has reported in its current incarnation, or was explicitly excluded. This includes nodes that
     /// were down or empty in the backup: such a node may have returned later, and been the only one to acknowledge writes.
-    fn check_heard(&self, ask: &Resume) -> Result<BTreeSet<NodeId>, Rejection> {
+    fn check_all_reported(&self, request: &Resume) -> Result<BTreeSet<NodeId>, Rejection> {
         let mut heard = BTreeSet::new();
-        for HeardNode { node, incarnation } in &ask.heard {
-            self.node_in_run(node, *incarnation)?;
+        for HeardNode { node, incarnation } in &request.heard {
+            self.node_at_incarnation(node, *incarnation)?;
             heard.insert(node.clone());
         }
-        if ask.accept_data_loss {
+        if request.accept_data_loss {
             return Ok(heard);
         }
-        let without: BTreeSet<&NodeId> = ask.without.iter().collect();
+        let without: BTreeSet<&NodeId> = request.without.iter().collect();
         let known = self.state.nodes().map(|row| &row.id).chain(self.state.awaited_nodes());
         let missing: Vec<&NodeId> =
             known.filter(|node| !heard.contains(*node) && !without.contains(node)).collect();
@@ -180,11 +180,11 @@ impl Tx<'_> {
     fn choose(&mut self, choice: &Choice, heard: &BTreeSet<NodeId>) -> Result<(), Rejection> {
         let mut row = self.shard(choice.shard())?;
         if let Some(old) = &row.primary {
-            self.take_primaryship_from(old);
+            self.revoke_primary_role(old);
         }
         row.epoch = Epoch(row.epoch.max(self.state.epoch_floor()).0 + 1);
         if self.state.backup_checkpoint(row.id).is_some() {
-            self.give_up_checkpoint(&row);
+            self.reset_checkpoint(&row);
         }
         row.lost = false;
         row.in_sync_version += 1;

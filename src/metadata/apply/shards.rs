@@ -44,7 +44,7 @@ impl Tx<'_> {
         in_sync.sort();
         let epoch = Epoch(shard.epoch.max(self.state.epoch_floor()).0 + 1);
         if let Some(old) = &shard.primary {
-            self.take_primaryship_from(old);
+            self.revoke_primary_role(old);
         }
         for old in shard.copies().filter(|node| !in_sync.contains(node)) {
             self.retire_copy(id, old, epoch);
@@ -108,7 +108,7 @@ impl Tx<'_> {
         let gone = shard.primary.clone().filter(|old| shard.lost && old != node);
         self.forget_retiring(id, node);
         if let Some(old) = &shard.primary {
-            self.take_primaryship_from(old);
+            self.revoke_primary_role(old);
         }
         let changed = Edit::of("primary", shard.primary.as_ref(), Some(node));
         shard.name_primary(node);
@@ -120,7 +120,7 @@ impl Tx<'_> {
         shard.lost = false;
         // A node without a full copy may have nothing on disk, so the shard initializes again.
         shard.founding |= !has_copy;
-        self.give_up_checkpoint(&shard);
+        self.reset_checkpoint(&shard);
         self.put_shard(shard);
         let about = About { node: Some(node), shard: Some(id), migration: None };
         self.event("primary_forced", about, format!("{node} leads, alone in sync; data loss accepted"));

@@ -88,7 +88,7 @@ impl<'a> Tx<'a> {
     }
 
     /// Returns the node if `run` is its current incarnation.
-    pub(super) fn node_in_run(&self, id: &NodeId, run: Incarnation) -> Result<NodeRow, Rejection> {
+    pub(super) fn node_at_incarnation(&self, id: &NodeId, run: Incarnation) -> Result<NodeRow, Rejection> {
         let row = self.node(id)?;
         if row.incarnation == run {
             return Ok(row);
@@ -111,7 +111,7 @@ impl<'a> Tx<'a> {
 
     /// Records that the node loses a primary role, or starts to hand one over. Its lease grants then count only once it has
     /// installed the assignments of this revision.
-    pub(super) fn take_primaryship_from(&mut self, id: &NodeId) {
+    pub(super) fn revoke_primary_role(&mut self, id: &NodeId) {
         let Some(row) = self.state.node(id) else { return };
         if row.assigned_revision != self.revision {
             let row = NodeRow { assigned_revision: self.revision, ..row.clone() };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Role, ShardCounts};
 
-use super::super::bounds::{KEPT_ANSWERS, KEPT_ENDED};
+use super::super::bounds::{MAX_CACHED_OUTCOMES, MAX_HISTORY};
 use super::super::state::{Metadata, counts_of};
 use super::Findings;
 
@@ -14,14 +14,14 @@ pub(super) fn check_derived(state: &Metadata, findings: &mut Findings) {
     check_holdings(state, findings);
     let active = state.migrations().filter(|row| !row.phase.is_ended());
     let same = active.map(|row| row.id).eq(state.active.iter().map(|(id, ())| *id));
-    findings.require(same, 9, || "the index of active migrations".to_owned());
+    findings.require(same, 9, || "the index of active migrations does not match the rows".to_owned());
     let mut ended: Vec<_> = state.migrations().filter(|row| row.phase.is_ended()).collect();
     ended.sort_by_key(|row| (row.revision, row.id));
     let same = ended.iter().map(|row| (row.revision, row.id)).eq(state.ended.iter().map(|(key, ())| *key));
-    findings.require(same, 9, || "the index of ended migrations".to_owned());
+    findings.require(same, 9, || "the index of ended migrations does not match the rows".to_owned());
     let keyed = state.remembered.iter().all(|(index, row)| state.keys.get(&row.key) == Some(index));
     let same = keyed && state.keys.len() == state.remembered.len();
-    findings.require(same, 9, || "the index of Idempotency-Keys".to_owned());
+    findings.require(same, 9, || "the index of Idempotency-Keys does not match the rows".to_owned());
     check_bounds(state, findings);
 }
 
@@ -29,10 +29,14 @@ fn check_counts(state: &Metadata, findings: &mut Findings) {
     let mut counts = ShardCounts { total: state.num_shards().into(), ..ShardCounts::default() };
     for (id, entry) in state.shards.iter() {
         let status = state.shard_status(&entry.row);
-        findings.require(status == entry.status, 9, || format!("status {:?} of shard {id}", entry.status));
+        findings.require(status == entry.status, 9, || {
+            format!("shard {id} has the outdated status {:?}", entry.status)
+        });
         *counts_of(&mut counts, status) += 1;
     }
-    findings.require(counts == state.counts, 9, || format!("counts {:?}, not {counts:?}", state.counts));
+    findings.require(counts == state.counts, 9, || {
+        format!("the shard counts are {:?}, expected {counts:?}", state.counts)
+    });
 }
 
 fn check_holdings(state: &Metadata, findings: &mut Findings) {
@@ -45,7 +49,9 @@ fn check_holdings(state: &Metadata, findings: &mut Findings) {
     held.extend(state.retiring().map(|row| ((row.node.clone(), row.shard), Role::Retiring)));
     let mut indexed: BTreeMap<(NodeId, ShardId), Role> = BTreeMap::new();
     for (node, holdings) in state.holdings.iter() {
-        findings.require(state.node(node).is_some(), 9, || format!("holdings of {node}, unknown"));
+        findings.require(state.node(node).is_some(), 9, || {
+            format!("the index of copies names the unregistered node {node}")
+        });
         let of_role = |wanted: fn(Option<Role>) -> bool| {
             holdings.held.iter().filter(|(_, held)| wanted(held.role)).count() as u64
         };
@@ -53,15 +59,16 @@ fn check_holdings(state: &Metadata, findings: &mut Findings) {
         let copies = of_role(|role| role.is_some_and(|role| role != Role::Retiring));
         let gone = of_role(|role| role.is_none());
         let tallied = (holdings.primaries, holdings.copies, holdings.gone) == (primaries, copies, gone);
-        findings.require(tallied, 9, || format!("tallies of {node}"));
+        findings.require(tallied, 9, || format!("the copy counts of {node} do not match its index"));
         let mut changed: Vec<_> = holdings.held.iter().map(|(shard, held)| (held.changed, *shard)).collect();
         changed.sort_unstable();
         let same = changed.into_iter().eq(holdings.changed.iter().map(|(key, ())| *key));
-        findings.require(same, 9, || format!("changes of {node}"));
+        findings.require(same, 9, || format!("the index of assignment changes of {node} is inconsistent"));
         let roles = holdings.held.iter().filter_map(|(shard, held)| held.role.map(|role| (*shard, role)));
         indexed.extend(roles.map(|(shard, role)| ((node.clone(), shard), role)));
     }
-    findings.require(held == indexed, 9, || "the index of holdings".to_owned());
+    findings
+        .require(held == indexed, 9, || "the index of copies per node does not match the rows".to_owned());
 }
 
 fn check_bounds(state: &Metadata, findings: &mut Findings) {
@@ -70,9 +77,15 @@ fn check_bounds(state: &Metadata, findings: &mut Findings) {
     let migrations = state.migrations().map(|row| row.revision);
     let rows = nodes.chain(shards).chain(migrations).chain(state.retiring().map(|row| row.revision));
     let newest = rows.chain([state.policy_revision()]).max().unwrap_or(Revision(0));
-    findings.require(newest <= state.revision(), 10, || format!("a row is at revision {newest}"));
+    findings.require(newest <= state.revision(), 10, || {
+        format!("a row has revision {newest}, above the state's")
+    });
     let times = state.migrations().map(|row| row.updated_ms).max();
-    findings.require(times <= Some(state.log_time_ms()), 10, || "a migration is of the future".to_owned());
-    let kept = state.ended.len() <= KEPT_ENDED && state.events.is_within_bounds();
-    findings.require(kept && state.remembered.len() <= KEPT_ANSWERS, 10, || "too much is kept".to_owned());
+    findings.require(times <= Some(state.log_time_ms()), 10, || {
+        "a migration's timestamp is after the log time".to_owned()
+    });
+    let kept = state.ended.len() <= MAX_HISTORY && state.events.is_within_bounds();
+    findings.require(kept && state.remembered.len() <= MAX_CACHED_OUTCOMES, 10, || {
+        "a retention limit is exceeded".to_owned()
+    });
 }

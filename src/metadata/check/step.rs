@@ -5,7 +5,7 @@ use ruvector_cluster_protocol::wire::PEER_AHEAD;
 
 use super::super::command::{Change, Command};
 use super::super::entry::Operation;
-use super::super::migration::ENDS_BY_WORD;
+use super::super::migration::AWAITS_PRIMARY_REPORT;
 use super::super::node::NodeRow;
 use super::super::shard::ShardRow;
 use super::super::state::Metadata;
@@ -38,7 +38,7 @@ pub(super) fn check_heads(before: &Metadata, after: &Metadata, unchanged: bool, 
         && now.incarnation_floor >= was.incarnation_floor;
     findings.require(rises, 15, || format!("{was:?} became {now:?}"));
     let stays = !unchanged || was.revision == now.revision;
-    findings.require(stays, 15, || format!("nothing changed at revision {}", now.revision));
+    findings.require(stays, 15, || format!("the revision rose to {} although nothing changed", now.revision));
 }
 
 pub(super) fn check_node_step(was: &NodeRow, now: &NodeRow, findings: &mut Findings) {
@@ -77,10 +77,12 @@ pub(super) fn check_shard_step(
     findings.require(kept, 13, || format!("shard {id}: {was:?} became {now:?}"));
     let stays = forced || was.in_sync.is_empty() || now.in_sync.iter().any(|m| was.in_sync.contains(m));
     findings.require(stays, 14, || format!("shard {id}: {was:?} became {now:?}"));
-    let spares = before.command_version() < ENDS_BY_WORD
+    let spares = before.command_version() < AWAITS_PRIMARY_REPORT
         || !command.is_some_and(is_verdict)
         || now.in_sync == was.in_sync;
-    findings.require(spares, 14, || format!("by a verdict, shard {id}: {was:?} became {now:?}"));
+    findings.require(spares, 14, || {
+        format!("a liveness verdict changed the in-sync set of shard {id}: {was:?} became {now:?}")
+    });
 }
 
 /// Returns whether the command has a report in which the primary of `shard` yields to a longer log.

@@ -8,20 +8,22 @@ use ruvector_cluster_protocol::wire::{Role, ShardCounts};
 use serde::de::DeserializeOwned;
 
 use super::super::apply::COMMAND_VERSION;
-use super::super::daytime::DayOffset;
 use super::super::migration::MigrationRow;
 use super::super::node::NodeRow;
 use super::super::recovery::RestoredRow;
 use super::super::security::TokenRow;
 use super::super::shard::{RetiringRow, ShardRow};
 use super::super::state::{Founded, Head, Holdings, Metadata, PolicyRow, Remembered, ShardEntry, counts_of};
+use super::super::wall_clock::DayOffset;
 use super::{FORMAT, GUARDED};
 
 /// Why this build can't load a set of rows.
 #[derive(Debug, thiserror::Error)]
 pub enum RowsError {
     /// Written by a newer version, or damaged.
-    #[error("row {key} has format {format:?}, this version reads {FORMAT}: use the version that wrote it")]
+    #[error(
+        "row {key} has format {format:?}, but this version reads format {FORMAT}: use the version that wrote it"
+    )]
     Format {
         /// The row's key, escaped.
         key: String,
@@ -29,13 +31,13 @@ pub enum RowsError {
         format: Option<u8>,
     },
     /// Written by a newer version, or damaged.
-    #[error("row {key} is of no kind that this version knows")]
+    #[error("row {key} has a key that this version does not know")]
     Key {
         /// The row's key, escaped.
         key: String,
     },
     /// Damaged.
-    #[error("row {key} can't be read")]
+    #[error("row {key} can't be decoded")]
     Malformed {
         /// The row's key, escaped.
         key: String,
@@ -44,7 +46,7 @@ pub enum RowsError {
         source: serde_json::Error,
     },
     /// The row depends on another row that is missing.
-    #[error("row {key} belongs to nothing that is there")]
+    #[error("row {key} refers to a row that is missing")]
     Orphan {
         /// The row's key, escaped.
         key: String,
@@ -226,7 +228,7 @@ fn known_version(key: &[u8], version: u32) -> Result<u32, RowsError> {
         return Ok(version);
     }
     let why = format!(
-        "commands are applied by the rules of version {version}, and this build knows {COMMAND_VERSION}: run a build whose \
+        "the state uses command version {version}, but this build supports up to {COMMAND_VERSION}: run a build whose \
          `command_version` (GET /version) is at least {version}"
     );
     Err(RowsError::Malformed { key: readable(key), source: serde::de::Error::custom(why) })

@@ -180,7 +180,7 @@ fn malformed_rows_are_rejected_by_name() {
     let json = serde_json::to_vec(&ShardRow::unassigned(ShardId(9))).unwrap();
     let shard = (b"s/9".to_vec(), [&[1], &json[..]].concat());
     let refused = Metadata::from_rows(orphan.chain([shard])).unwrap_err().to_string();
-    assert!(refused.contains("belongs to nothing"), "{refused}");
+    assert!(refused.contains("refers to a row that is missing"), "{refused}");
 }
 
 #[test]

@@ -61,7 +61,7 @@ impl Stored {
 }
 
 #[test]
-fn a_name_has_one_key_until_that_is_cleared() {
+fn second_key_of_a_node_is_rejected_until_the_first_is_cleared() {
     let (mut stored, key) = (Stored::founded(), |n: u32| json!({"record_key": ["d1", format!("{n:064}")]}));
     let outcomes =
         [key(1), key(1), key(2), json!({"clear_key": "d1"}), key(2)].map(|change| stored.change(change));
@@ -85,7 +85,7 @@ fn a_revoked_first_token_never_comes_back_with_its_directory() {
 }
 
 #[test]
-fn tokens_are_bounded_and_no_secret_has_two_names() {
+fn tokens_are_bounded_and_secrets_are_unique() {
     let mut stored = Stored::founded();
     let mut create = |n: u32| stored.change(json!({"create_token": token(&format!("a{n}"), "writer", n)}));
     assert_eq!(create(0), Err(RejectionCode::Conflict));

@@ -9,7 +9,7 @@ use super::super::{Metadata, MigrationRow, ShardRow};
 
 /// The history for a delta is no longer retained. The node must fetch its full assignments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("changes before revision {known_since} are no longer known: read the whole")]
+#[error("changes before revision {known_since} are no longer retained: fetch the full assignments")]
 pub struct Compacted {
     /// The oldest revision from which a delta is available.
     pub known_since: Revision,

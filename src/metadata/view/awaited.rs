@@ -48,20 +48,23 @@ pub(crate) fn by_migration(state: &Metadata, row: &MigrationRow) -> Vec<AwaitedR
             );
             vec![owed(state, primary, "heartbeat", &what)]
         }
-        Phase::HandingOver => vec![done(primary, "has stopped answering for the shard")],
+        Phase::HandingOver => vec![done(primary, "has stopped serving the shard")],
         Phase::Queued | Phase::Done | Phase::Aborted => Vec::new(),
     }
 }
 
-/// The proposal that opens a founding shard, or readmits replicas that are alive and out of sync.
+/// The proposal that completes a shard's initialization, or readmits replicas that are alive and out of sync.
 pub(crate) fn in_sync_set(state: &Metadata, shard: &ShardRow) -> Option<AwaitedReport> {
     let primary = shard.primary.as_ref().filter(|_| !shard.lost && !state.is_suspended())?;
     let what = if shard.founding {
-        format!("the first `in_sync_set` of shard {}, which opens it", shard.id)
+        format!("the first `in_sync_set` of shard {}, which initializes it", shard.id)
     } else {
         let is_behind = |node: &&NodeId| !shard.in_sync.contains(node) && state.is_alive(node);
         let behind = shard.replicas.iter().find(is_behind)?;
-        format!("an `in_sync_set` of shard {} that includes {behind}, once that has caught up", shard.id)
+        format!(
+            "an `in_sync_set` of shard {} that includes {behind}, once that replica has caught up",
+            shard.id
+        )
     };
     Some(owed(state, primary, "in_sync_set", &what))
 }

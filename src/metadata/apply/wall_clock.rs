@@ -1,14 +1,14 @@
-//! Records the offset between log time and the leader's wall clock (`metadata/daytime.rs`).
+//! Records the offset between log time and the leader's wall clock (`metadata/wall_clock.rs`).
 
 use std::sync::Arc;
 
 use super::reject;
 use super::tx::{About, Tx};
-use crate::metadata::daytime::DayOffset;
 use crate::metadata::outcome::{Rejection, RejectionCode};
+use crate::metadata::wall_clock::DayOffset;
 
 /// Number of offsets retained. Timestamps from before the oldest one are displayed uncorrected.
-const KEPT: usize = 32;
+const MAX_OFFSETS: usize = 32;
 
 impl Tx<'_> {
     /// Records `offset`, replacing all offsets that start at the same log time or later.
@@ -22,7 +22,7 @@ impl Tx<'_> {
         if holds != (offset.ahead_ms, offset.uncounted) {
             all.push(offset);
         }
-        all.drain(..all.len().saturating_sub(KEPT));
+        all.drain(..all.len().saturating_sub(MAX_OFFSETS));
         if all != *self.state.day {
             self.state.day = Arc::new(all);
             self.day_set = true;

@@ -85,13 +85,15 @@ impl Tx<'_> {
     /// Promotes the in-sync copy `to` and raises the epoch. Then continues, finishes or aborts the shard's migration.
     pub(super) fn promote(&mut self, shard: &mut ShardRow, to: &NodeId, why: &str) {
         if let Some(old) = shard.primary.clone() {
-            self.take_primaryship_from(&old);
+            self.revoke_primary_role(&old);
         }
         let migration = self.migration_of(shard);
         shard.name_primary(to);
         shard.raise_epoch();
         match migration {
-            Some(migration) if self.ends_by_word(&migration) => self.hand_on(shard, migration),
+            Some(migration) if self.awaits_primary_report(&migration) => {
+                self.continue_hand_over(shard, migration)
+            }
             Some(migration) if migration.to.as_ref() == Some(to) => self.finish(shard, migration),
             Some(migration) => self.abort(shard, migration, why),
             None => {}
@@ -99,14 +101,18 @@ impl Tx<'_> {
     }
 
     /// Returns whether the migration waits for the primary's report, so that no liveness verdict ends it.
-    pub(super) fn ends_by_word(&self, migration: &MigrationRow) -> bool {
-        migration.ends_by_word(self.state.command_version())
+    pub(super) fn awaits_primary_report(&self, migration: &MigrationRow) -> bool {
+        migration.awaits_primary_report(self.state.command_version())
     }
 
     /// Rejects a report from a down node if the hand-over waits for the primary's report. The report may have been delayed for
     /// long, and a live node will send it again.
-    pub(super) fn check_word(&self, migration: &MigrationRow, node: &NodeId) -> Result<(), Rejection> {
-        if self.ends_by_word(migration) && !self.state.is_alive(node) {
+    pub(super) fn check_reporter_alive(
+        &self,
+        migration: &MigrationRow,
+        node: &NodeId,
+    ) -> Result<(), Rejection> {
+        if self.awaits_primary_report(migration) && !self.state.is_alive(node) {
             let detail = format!("{node} is down, and migration {} waits for the primary", migration.id);
             return Err(reject(RejectionCode::Conflict, detail));
         }
@@ -115,13 +121,13 @@ impl Tx<'_> {
 
     /// Continues a hand-over after a promotion. The new primary is the target or, if the target did not respond, another copy
     /// that will hand over in turn. Source and target both keep their copies until the new primary reports.
-    pub(super) fn hand_on(&mut self, shard: &mut ShardRow, mut migration: MigrationRow) {
+    pub(super) fn continue_hand_over(&mut self, shard: &mut ShardRow, mut migration: MigrationRow) {
         if let Some(target) = migration.to.as_ref().filter(|to| shard.replicas.contains(to)) {
             shard.replicas.retain(|copy| copy != target);
             shard.learners.push(target.clone());
         }
         if let Some(primary) = shard.primary.as_ref().filter(|_| !migration.has_arrived(shard)) {
-            self.take_primaryship_from(primary);
+            self.revoke_primary_role(primary);
         }
         migration.epoch = shard.epoch;
         migration.taken_revision = Some(self.revision);
@@ -172,14 +178,14 @@ impl Tx<'_> {
     }
 
     /// Rolls back a hand-over whose target can't become primary. The current primary continues at a new epoch.
-    pub(super) fn take_back(&mut self, shard: &mut ShardRow, migration: MigrationRow, why: &str) {
+    pub(super) fn roll_back_hand_over(&mut self, shard: &mut ShardRow, migration: MigrationRow, why: &str) {
         shard.raise_epoch();
         self.abort(shard, migration, why);
     }
 
     /// Resets a started migration to `preparing` at the shard's epoch, because what primary and target agreed on is no longer
     /// valid. A queued migration only takes the new epoch.
-    pub(super) fn put_back(&mut self, shard: &mut ShardRow, mut migration: MigrationRow, why: &str) {
+    pub(super) fn restart_migration(&mut self, shard: &mut ShardRow, mut migration: MigrationRow, why: &str) {
         let epoch = std::mem::replace(&mut migration.epoch, shard.epoch);
         match migration.phase {
             Phase::Preparing | Phase::Copying | Phase::Admitting => {
@@ -223,8 +229,10 @@ impl Tx<'_> {
         }
         if let Some(migration) = self.migration_of(shard).filter(|m| m.to.as_ref() == Some(node)) {
             match migration.phase {
-                Phase::HandingOver => self.take_back(shard, migration, why),
-                Phase::Preparing | Phase::Copying | Phase::Admitting => self.put_back(shard, migration, why),
+                Phase::HandingOver => self.roll_back_hand_over(shard, migration, why),
+                Phase::Preparing | Phase::Copying | Phase::Admitting => {
+                    self.restart_migration(shard, migration, why)
+                }
                 Phase::Queued if migration.kind == MigrationKind::Promote => {
                     self.abort(shard, migration, why)
                 }

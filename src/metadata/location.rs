@@ -15,7 +15,7 @@ use super::shard::ShardRow;
 use super::state::Metadata;
 
 /// The first command version with events for a node's change of zone or rack.
-pub(super) const TELLS_OF_PLACES: u32 = 3;
+pub(super) const RECORDS_LOCATIONS: u32 = 3;
 
 /// The kind of those events.
 pub(super) const PLACE_CHANGED: &str = "place_changed";
@@ -24,21 +24,21 @@ pub(super) const PLACE_CHANGED: &str = "place_changed";
 const MATTERS_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// A zone, and a rack in it.
-type Place<'a> = (Option<&'a str>, Option<&'a str>);
+type Location<'a> = (Option<&'a str>, Option<&'a str>);
 
-fn place(row: &NodeRow) -> Place<'_> {
+fn location(row: &NodeRow) -> Location<'_> {
     (row.zone.as_deref(), row.rack.as_deref())
 }
 
-fn described((zone, rack): Place<'_>) -> String {
+fn described((zone, rack): Location<'_>) -> String {
     let named =
         |kind: &str, name: Option<&str>| name.map_or(format!("no {kind}"), |name| format!("{kind} {name}"));
     format!("{}, {}", named("zone", zone), named("rack", rack))
 }
 
 /// Returns the event text for a node's change of location, or `None` if the location is unchanged.
-pub(super) fn told_of_change(state: &Metadata, before: &NodeRow, now: &NodeRow) -> Option<String> {
-    let (from, to) = (place(before), place(now));
+pub(super) fn describe_change(state: &Metadata, before: &NodeRow, now: &NodeRow) -> Option<String> {
+    let (from, to) = (location(before), location(now));
     let text = || {
         let (crowded, all) = (state.crowded_copies(&now.id), state.copies_of(&now.id));
         let moves = match crowded {
@@ -57,14 +57,14 @@ impl Metadata {
     /// Counts the node's copies that share a zone or rack with another copy of their shard, although an unused one exists.
     pub fn crowded_copies(&self, node: &NodeId) -> usize {
         let Some(row) = self.node(node) else { return 0 };
-        let racks: BTreeSet<Place<'_>> = self.nodes().filter(|row| !row.is_down()).map(place).collect();
+        let racks: BTreeSet<Location<'_>> = self.nodes().filter(|row| !row.is_down()).map(location).collect();
         let zones: BTreeSet<Option<&str>> = racks.iter().map(|(zone, _)| *zone).collect();
         let is_crowded = |shard: &&ShardRow| {
             let others =
-                shard.copies().filter(|copy| *copy != node).filter_map(|copy| self.node(copy)).map(place);
-            let others: BTreeSet<Place<'_>> = others.collect();
+                shard.copies().filter(|copy| *copy != node).filter_map(|copy| self.node(copy)).map(location);
+            let others: BTreeSet<Location<'_>> = others.collect();
             let other_zones: BTreeSet<Option<&str>> = others.iter().map(|(zone, _)| *zone).collect();
-            let (zone, rack) = (row.zone.as_deref(), place(row));
+            let (zone, rack) = (row.zone.as_deref(), location(row));
             (other_zones.contains(&zone) && zones.iter().any(|zone| !other_zones.contains(zone)))
                 || (others.contains(&rack) && racks.iter().any(|rack| !others.contains(rack)))
         };
@@ -75,7 +75,10 @@ impl Metadata {
     pub fn places_that_move_copies(&self) -> Vec<String> {
         let changes = self.changed_places(self.log_time_ms(), usize::MAX).into_iter();
         let sentence = |ChangedPlace { event, crowded, .. }| {
-            format!("{}; still to move: {crowded}; if the place is a slip, set it right", event.row.detail)
+            format!(
+                "{}; still to move: {crowded}; if the zone or rack is a mistake, correct it",
+                event.row.detail
+            )
         };
         changes.filter(|change| change.crowded > 0).map(sentence).collect()
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ruvector_cluster_protocol::ids::Revision;
 
 use super::reject;
-use crate::metadata::bounds::KEPT_ANSWERS;
+use crate::metadata::bounds::MAX_CACHED_OUTCOMES;
 use crate::metadata::command::RequestKey;
 use crate::metadata::outcome::{Outcome, RejectionCode};
 use crate::metadata::rows::RowKey;
@@ -71,7 +71,7 @@ pub(super) fn remember(
     state.keys.insert(name, index);
     for _ in 0..FORGOTTEN_AT_ONCE {
         let Some((&oldest, row)) = state.remembered.first() else { return };
-        if state.remembered.len() <= KEPT_ANSWERS && !is_old(state, row) {
+        if state.remembered.len() <= MAX_CACHED_OUTCOMES && !is_old(state, row) {
             return;
         }
         forget(state, oldest, stored);

@@ -1,0 +1,86 @@
+//! Rewords texts from the replicated state for display.
+//!
+//! Rejection details, event details and migration errors are part of the state and of its hash. Every build must therefore store
+//! the same bytes, and their wording can't be improved where they are produced. [`reword_stored`] improves it when they are shown.
+//! Its result must never be stored or proposed.
+//!
+//! A template matches a whole text. It has three kinds of placeholder:
+//!
+//! - `{}` is one word, such as an id or a number.
+//! - `{text}` is any text, and is copied unchanged.
+//! - `{stored}` is another stored text, and is reworded in turn.
+//!
+//! The displayed template has one `{}` for each placeholder, in the same order.
+
+mod templates;
+
+use std::borrow::Cow;
+
+use templates::{CURRENT, OLDER_BUILDS};
+
+/// Longer texts are returned unchanged. Rows hold at most 512 bytes of text, and the longest rejection lists 10 node ids.
+const MAX_BYTES: usize = 2_048;
+/// How deeply stored texts nest. The deepest is an aborted migration, the limit on its restarts, and the last restart's cause.
+const MAX_DEPTH: usize = 3;
+
+/// Returns the wording in which a stored text is displayed. A text that matches no template is returned unchanged.
+pub(crate) fn reword_stored(text: &str) -> Cow<'_, str> {
+    reword(text, MAX_DEPTH)
+}
+
+fn reword(text: &str, depth: usize) -> Cow<'_, str> {
+    if depth == 0 || text.len() > MAX_BYTES {
+        return Cow::Borrowed(text);
+    }
+    let mut templates = CURRENT.iter().chain(OLDER_BUILDS);
+    let Some((values, displayed)) =
+        templates.find_map(|(stored, displayed)| Some((capture(stored, text)?, displayed)))
+    else {
+        return Cow::Borrowed(text);
+    };
+    let mut values = values.into_iter();
+    let mut reworded = String::new();
+    for literal in displayed.split("{}") {
+        reworded.push_str(literal);
+        match values.next() {
+            Some(Value::Verbatim(value)) => reworded.push_str(value),
+            Some(Value::Stored(value)) => reworded.push_str(&reword(value, depth - 1)),
+            None => {}
+        }
+    }
+    Cow::Owned(reworded)
+}
+
+/// The part of a text that a placeholder matched.
+enum Value<'a> {
+    Verbatim(&'a str),
+    Stored(&'a str),
+}
+
+/// Matches `text` against `template` without backtracking, and returns the placeholders' values.
+///
+/// Free text that contains the literal after its placeholder does not match, because its end would be ambiguous.
+fn capture<'a>(template: &str, text: &'a str) -> Option<Vec<Value<'a>>> {
+    let mut parts = template.split('{').peekable();
+    let mut rest = text.strip_prefix(parts.next()?)?;
+    let mut values = Vec::new();
+    while let Some(part) = parts.next() {
+        let (placeholder, literal) = part.split_once('}')?;
+        let is_last = parts.peek().is_none();
+        let (value, after) =
+            if is_last { (rest.strip_suffix(literal)?, "") } else { rest.split_once(literal)? };
+        let is_valid = match placeholder {
+            "" => !value.is_empty() && !value.contains(char::is_whitespace),
+            _ => is_last || !after.contains(literal),
+        };
+        if !is_valid {
+            return None;
+        }
+        values.push(if placeholder == "stored" { Value::Stored(value) } else { Value::Verbatim(value) });
+        rest = after;
+    }
+    rest.is_empty().then_some(values)
+}
+
+#[cfg(test)]
+mod tests;
