@@ -6,15 +6,16 @@
 //! committed state alone.
 
 mod checkpoints;
+mod compat;
 mod decide;
 mod driver;
 mod explain;
-mod relief;
 mod resume;
+mod unfit_primaries;
 mod verdicts;
 
 pub use crate::leader_view::{HeardOf, LastHeartbeat, LeaderView, Now, Progress};
-#[doc(hidden)]
+#[allow(deprecated, reason = "released paths")]
 pub use crate::leader_view::{Soft, SoftNode};
 pub use decide::{Decision, Scope, decide};
 pub use driver::{Control, Coordinator, HeartbeatError, aside, observe_heartbeat};

@@ -3,6 +3,7 @@
 //! Nothing here is replicated. No safety-critical decision depends on it except leases, which have their own rules
 //! ([`crate::liveness`]). Cloning is cheap, because the nodes' copy lists are shared.
 
+mod compat;
 mod fitness;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,9 @@ use crate::load::{LoadWatch, NodeLoad, ShardLoad, ShardRates};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
 
 pub(crate) use crate::liveness::Unreached;
-pub(crate) use fitness::{Ailment, Fitness};
+#[allow(deprecated, reason = "released paths")]
+pub use compat::{Soft, SoftNode};
+pub(crate) use fitness::{Fault, Fitness};
 
 /// Both clocks, read once per decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,9 +73,6 @@ pub struct LeaderView {
     #[serde(default)]
     pub heard_of: HeardOf,
 }
-
-#[doc(hidden)]
-pub use self::{LastHeartbeat as SoftNode, LeaderView as Soft};
 
 /// The time constant of the copy rate's average: a report of this age has about a third of its weight. Nodes report every second,
 /// so one slow or fast report has at most a sixth of its unsmoothed effect on the ETA.
@@ -165,23 +165,23 @@ impl LeaderView {
     /// filled. Its own reports have then shown the copy, and its `installed_revision` shows that it is the primary.
     pub fn has_heard_primary(&self, metadata: &Metadata, shard: &ShardRow, idle_ms: u64) -> bool {
         let is_heard = |primary: &NodeId| {
-            let said = self.nodes.get(primary)?;
-            let told = metadata.assignment_changed_at(primary, shard.id)?;
-            let is_present = said.incarnation == metadata.node(primary)?.incarnation;
-            let patience_ms = metadata.founded()?.settings.failure_timeout_ms;
-            let lists_none = || said.complete && said.held.is_empty();
+            let reported = self.nodes.get(primary)?;
+            let assigned_at = metadata.assignment_changed_at(primary, shard.id)?;
+            let is_present = reported.incarnation == metadata.node(primary)?.incarnation;
+            let timeout_ms = metadata.founded()?.settings.failure_timeout_ms;
+            let lists_none = || reported.complete && reported.held.is_empty();
             let was_filled = |row: &MigrationRow| {
-                row.has_arrived(shard) && row.target_incarnation == Some(said.incarnation)
+                row.has_arrived(shard) && row.target_incarnation == Some(reported.incarnation)
             };
             let migration = shard.migration.and_then(|id| metadata.migration(id));
-            let has_copy = match said.held.get(&shard.id) {
+            let has_copy = match reported.held.get(&shard.id) {
                 Some(held) => !held.filling && !held.begins,
                 None if self.liveness.never_lists_copies(primary) && migration.is_some_and(was_filled) => {
                     true
                 }
-                None => lists_none() && idle_ms >= patience_ms,
+                None => lists_none() && idle_ms >= timeout_ms,
             };
-            Some(is_present && has_copy && said.installed_revision >= told)
+            Some(is_present && has_copy && reported.installed_revision >= assigned_at)
         };
         shard.primary.as_ref().and_then(is_heard) == Some(true)
     }
@@ -189,19 +189,20 @@ impl LeaderView {
     /// Returns whether the node's reported copies disagree with its assignments. A node lists a copy only when it changes, and
     /// once a minute. In between, a late or duplicate message could omit a copy or show an outdated state.
     pub fn is_at_odds(&self, metadata: &Metadata, node: &NodeId) -> bool {
-        let Some(said) = self.nodes.get(node) else { return false };
+        let Some(reported) = self.nodes.get(node) else { return false };
         let is_in_sync =
             |held: &HeldShard| metadata.shard(held.id).is_some_and(|row| row.in_sync.contains(node));
         let is_unready = |held: &HeldShard| held.begins || (held.filling && is_in_sync(held));
-        said.held.len() != metadata.num_roles_of(node) || said.held.values().any(is_unready)
+        reported.held.len() != metadata.num_roles_of(node) || reported.held.values().any(is_unready)
     }
 
     /// Returns whether this heartbeat could complete a migration: the node has installed newer assignments, or begun to serve as
     /// primary.
     pub fn is_news(&self, node: &NodeId, beat: &HeartbeatRequest) -> bool {
-        let Some(said) = self.nodes.get(node) else { return true };
-        let began = |held: &HeldShard| !held.begins && said.held.get(&held.id).is_some_and(|was| was.begins);
-        beat.installed_revision > said.installed_revision || beat.shards.iter().any(began)
+        let Some(reported) = self.nodes.get(node) else { return true };
+        let began =
+            |held: &HeldShard| !held.begins && reported.held.get(&held.id).is_some_and(|was| was.begins);
+        beat.installed_revision > reported.installed_revision || beat.shards.iter().any(began)
     }
 
     /// Returns what the node reported about its copy of `shard`.
@@ -253,33 +254,34 @@ impl LeaderView {
     /// Adds the rates in the node's last heartbeat to the averages of its primary shards. The averages of its former shards move
     /// to their new primaries, once those have sent a heartbeat.
     pub fn observe_load(&mut self, metadata: &Metadata, node: &NodeId, boot_ms: u64) {
-        let Some(said) = self.nodes.get_mut(node).map(Arc::make_mut) else { return };
-        let span = said.load.begin(boot_ms);
+        let Some(reported) = self.nodes.get_mut(node).map(Arc::make_mut) else { return };
+        let span = reported.load.begin(boot_ms);
         let primary = |shard: ShardId| metadata.shard(shard).and_then(|row| row.primary.as_ref());
         let mut led = Vec::new();
-        for held in said.held.values() {
-            let told = ShardRates { shard: held.id, reads: held.reads_per_s, writes: held.writes_per_s };
-            let is_known = said.load.shards.contains_key(&held.id);
-            if (is_known || !told.is_zero()) && primary(held.id) == Some(node) {
-                led.push((told, is_known));
+        for held in reported.held.values() {
+            let rates = ShardRates { shard: held.id, reads: held.reads_per_s, writes: held.writes_per_s };
+            let is_known = reported.load.shards.contains_key(&held.id);
+            if (is_known || !rates.is_zero()) && primary(held.id) == Some(node) {
+                led.push((rates, is_known));
             }
         }
-        let said = &*said;
-        let is_led = |shard: &ShardId| primary(*shard) == Some(node) && said.held.contains_key(shard);
-        let left: Vec<ShardId> = said.load.shards.keys().filter(|shard| !is_led(shard)).copied().collect();
+        let reported = &*reported;
+        let is_led = |shard: &ShardId| primary(*shard) == Some(node) && reported.held.contains_key(shard);
+        let left: Vec<ShardId> =
+            reported.load.shards.keys().filter(|shard| !is_led(shard)).copied().collect();
         for shard in left {
-            self.pass_load_on(node, primary(shard), shard);
+            self.transfer_load(node, primary(shard), shard);
         }
-        for (told, is_known) in led {
+        for (rates, is_known) in led {
             // After a failover, the old primary may never send another heartbeat.
             let inherited =
-                || metadata.shard(told.shard)?.copies().find_map(|copy| self.load_of(copy, told.shard));
+                || metadata.shard(rates.shard)?.copies().find_map(|copy| self.load_of(copy, rates.shard));
             let inherited = if is_known { None } else { inherited().copied() };
-            let Some(said) = self.nodes.get_mut(node).map(Arc::make_mut) else { return };
+            let Some(reported) = self.nodes.get_mut(node).map(Arc::make_mut) else { return };
             if let Some(load) = inherited {
-                said.load.inherit(told.shard, load);
+                reported.load.inherit(rates.shard, load);
             }
-            said.load.take_in(&told, span);
+            reported.load.take_in(&rates, span);
         }
     }
 
@@ -288,32 +290,34 @@ impl LeaderView {
     }
 
     /// Moves a shard's averages from `node` to its primary. Leaves them in place until that primary has sent a heartbeat.
-    fn pass_load_on(&mut self, node: &NodeId, primary: Option<&NodeId>, shard: ShardId) {
-        let heir = primary.filter(|primary| *primary != node);
-        if heir.is_some_and(|heir| !self.nodes.contains_key(heir)) {
+    fn transfer_load(&mut self, node: &NodeId, primary: Option<&NodeId>, shard: ShardId) {
+        let successor = primary.filter(|primary| *primary != node);
+        if successor.is_some_and(|successor| !self.nodes.contains_key(successor)) {
             return;
         }
-        let said = self.nodes.get_mut(node).map(Arc::make_mut);
-        let load = said.and_then(|said| said.load.shards.remove(&shard));
-        let heir = heir.and_then(|heir| self.nodes.get_mut(heir)).map(Arc::make_mut);
-        if let (Some(load), Some(heir)) = (load, heir) {
-            heir.load.inherit(shard, load);
+        let reported = self.nodes.get_mut(node).map(Arc::make_mut);
+        let load = reported.and_then(|reported| reported.load.shards.remove(&shard));
+        let successor = successor.and_then(|successor| self.nodes.get_mut(successor)).map(Arc::make_mut);
+        if let (Some(load), Some(successor)) = (load, successor) {
+            successor.load.inherit(shard, load);
         }
     }
 
     /// Moves the averages of down nodes to the shards' new primaries, whose heartbeats keep updating them.
-    fn pass_on_loads_of_the_dead(&mut self, metadata: &Metadata) {
+    fn transfer_loads_of_down_nodes(&mut self, metadata: &Metadata) {
         let is_left = |row: &&NodeRow| {
-            row.is_down() && self.nodes.get(&row.id).is_some_and(|said| !said.load.shards.is_empty())
+            row.is_down() && self.nodes.get(&row.id).is_some_and(|reported| !reported.load.shards.is_empty())
         };
         let dead: Vec<NodeId> = metadata.nodes().filter(is_left).map(|row| row.id.clone()).collect();
         for node in dead {
-            let shards =
-                self.nodes.get(&node).map(|said| said.load.shards.keys().copied().collect::<Vec<_>>());
+            let shards = self
+                .nodes
+                .get(&node)
+                .map(|reported| reported.load.shards.keys().copied().collect::<Vec<_>>());
             for shard in shards.unwrap_or_default() {
                 let primary = metadata.shard(shard).and_then(|row| row.primary.as_ref());
                 if primary != Some(&node) {
-                    self.pass_load_on(&node, primary, shard);
+                    self.transfer_load(&node, primary, shard);
                 }
             }
         }
@@ -339,14 +343,14 @@ impl LeaderView {
         let is_known = |node: &NodeId, run| metadata.node(node).is_some_and(|row| row.incarnation >= run);
         // Fast path: this runs many times a second, and the nodes rarely change. Every stored heartbeat has a lease entry.
         if !self.liveness.knows_just(metadata.nodes().map(|row| (&row.id, row.incarnation))) {
-            self.nodes.retain(|node, said| is_known(node, said.incarnation));
+            self.nodes.retain(|node, reported| is_known(node, reported.incarnation));
             self.liveness.retain(is_known);
             for row in metadata.nodes() {
                 self.observe_registration(&row.id, row.incarnation, boot_ms);
             }
         }
         self.liveness.observe_reach(metadata, boot_ms);
-        self.pass_on_loads_of_the_dead(metadata);
+        self.transfer_loads_of_down_nodes(metadata);
         self.progress.retain(|id, _| metadata.migration(*id).is_some_and(|row| !row.phase.is_ended()));
         for row in metadata.active_migrations() {
             let fresh = |known: Option<&Progress>| Progress {
@@ -415,7 +419,10 @@ mod tests {
         assert!(!leader_view.observe_heartbeat(&node, &beat(1, false, &[2, 3]), 10, 6));
         assert!(!leader_view.observe_heartbeat(&node, &beat(1, true, &[4]), 10, 7));
         assert_eq!(leader_view.nodes[&node].size_bytes(), 30);
-        assert!(leader_view.observe_heartbeat(&node, &beat(2, true, &[]), 10, 8), "another run tells again");
+        assert!(
+            leader_view.observe_heartbeat(&node, &beat(2, true, &[]), 10, 8),
+            "a new incarnation must list its copies again"
+        );
         assert_eq!(leader_view.nodes[&node].held.len(), 0);
     }
 

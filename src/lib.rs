@@ -64,7 +64,7 @@
 //!   map, and Raft elects one of them as *leader*. The first [`max_voters`](ClusterConfig::max_voters) are voters, and further
 //!   ones are learners. Data nodes hold the vectors. They register, send heartbeats, pull their assignments and report progress.
 //!
-//! # What is where
+//! # Where to start
 //!
 //! | for | look at |
 //! |---|---|
@@ -72,7 +72,10 @@
 //! | a data node beside control nodes that run as servers | [`client::node`] (replication and copying included), [`client::handler`] (yours) |
 //! | routing keys in a client | [`client::router`], [`client::map`]; in Python: `clients/python` |
 //! | administration | [`Cluster::client`] and the HTTP API (`docs/operating/operations.md`), `ruvector-cluster --help` |
-//! | how it works | [`placement`], [`migration`], [`coordinator`], [`liveness`]; `docs/internals/architecture.md` |
+//! | how it works | `docs/internals/architecture.md` |
+//!
+//! The crate has further public modules, which these pages omit. They exist for the binary, the tests and the verification
+//! tools.
 //!
 //! # Units and errors
 //!
@@ -82,36 +85,56 @@
 //!
 //! # What is not guaranteed
 //!
-//! [`Cluster::new`] serves everybody who can reach its ports, while [`Cluster::secure`] adds TLS, tokens and roles. If the
+//! [`Cluster::new`] serves any client that can reach its ports, while [`Cluster::secure`] adds TLS, tokens and roles. If the
 //! control nodes lack a quorum for longer than a lease, all primaries stop serving. Clock rates may differ by at most 5 %.
 
+#[doc(hidden)]
 pub mod admin;
+#[doc(hidden)]
 pub mod api;
+#[doc(hidden)]
 pub mod backup;
+#[doc(hidden)]
 pub mod cli;
 pub mod cluster;
+mod compat;
+#[doc(hidden)]
 pub mod config;
+#[doc(hidden)]
 pub mod coordinator;
 mod gossip;
 mod health;
+#[doc(hidden)]
 pub mod leader_view;
+#[doc(hidden)]
 pub mod liveness;
+#[doc(hidden)]
 pub mod load;
+#[doc(hidden)]
 pub mod metadata;
+#[doc(hidden)]
 pub mod metrics;
+#[doc(hidden)]
 pub mod migration;
+#[doc(hidden)]
 pub mod placement;
+#[doc(hidden)]
 pub mod proposer;
+#[doc(hidden)]
 pub mod restore;
+#[doc(hidden)]
 pub mod security;
+#[doc(hidden)]
 pub mod server;
+#[doc(hidden)]
 pub mod state_machine;
 mod text;
 
-#[doc(hidden)]
-pub use {leader_view as soft, state_machine as machine};
-
 pub use cluster::{Cluster, ClusterConfig, ClusterError, ClusterWatch, Node, NodeId, Shard};
+#[allow(deprecated, reason = "released paths")]
+#[doc(hidden)]
+pub use compat::{machine, soft};
+#[doc(inline)]
 pub use config::SecurityOptions;
 pub use ruvector_cluster_client as client;
 pub use ruvector_cluster_data_node::handler::ShardHandler;

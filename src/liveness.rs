@@ -30,7 +30,7 @@ use ruvector_cluster_protocol::wire::Trouble;
 use serde::{Deserialize, Serialize};
 
 use crate::metadata::Metadata;
-use reach::LastHeard;
+use reach::LastContact;
 
 pub(crate) use reach::{Complaint, Unreached};
 pub(crate) use trouble::{Failing, Troubles};
@@ -275,7 +275,7 @@ impl Liveness {
         if stops {
             lease.stop();
         }
-        self.troubles.hear(node, incarnation, trouble, now_ms) || stops
+        self.troubles.record(node, incarnation, trouble, now_ms) || stops
     }
 
     /// Returns the incarnations that have released their leases, sorted by node. Each is listed until a new incarnation
@@ -291,7 +291,7 @@ impl Liveness {
         let heard = |node: &NodeId| {
             self.nodes
                 .get(node)
-                .map(|lease| LastHeard { incarnation: lease.incarnation, heard_ms: lease.heard_ms })
+                .map(|lease| LastContact { incarnation: lease.incarnation, heard_ms: lease.heard_ms })
         };
         let is_late = |node: &NodeId| self.is_suspect(node, now_ms);
         troubles.observe(metadata, heard, is_late, (now_ms, self.heartbeat_interval_ms));
@@ -328,7 +328,7 @@ impl Liveness {
 
     /// Restarts the lease timer of each node that is not expiring. The leader had no quorum, so the nodes' silence says nothing
     /// about them. This can only delay a verdict.
-    pub(crate) fn excuse_silence(&mut self, now_ms: u64) {
+    pub(crate) fn restart_lease_timers(&mut self, now_ms: u64) {
         for lease in self.nodes.values_mut().filter(|lease| !lease.expiring) {
             lease.counted_ms = lease.counted_ms.max(now_ms);
             lease.behind = lease.behind.map(|(needed, _)| (needed, now_ms));

@@ -15,11 +15,16 @@
 //! Caveats: rates are stored in 32 bits, so they saturate at four million requests per second and shard. Averages round down. The
 //! error is below (window / heartbeat interval) thousandths of a request per second.
 
+mod compat;
+
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
 use ruvector_cluster_protocol::ids::{ShardId, Thousandths};
 use serde::{Deserialize, Serialize};
+
+#[allow(deprecated, reason = "a released path")]
+pub use compat::Told;
 
 /// The short window, which determines how fast a fall registers.
 pub const SHORT_MS: u64 = 10_000;
@@ -35,7 +40,7 @@ pub const SUSTAINED_MS: u64 = 2 * LONG_MS;
 const BREAK_MS: u64 = LONG_MS;
 
 /// The longest time that one heartbeat accounts for, since a node's load during its silence is unknown.
-const MAX_TOLD_MS: u64 = SHORT_MS;
+const MAX_SAMPLE_MS: u64 = SHORT_MS;
 
 /// Requests per second, in thousandths, averaged over both windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -117,9 +122,6 @@ pub struct ShardRates {
     pub writes: Thousandths,
 }
 
-#[doc(hidden)]
-pub use self::ShardRates as Told;
-
 impl ShardRates {
     /// Returns whether both rates are zero, which is the same as having no entry.
     pub fn is_zero(&self) -> bool {
@@ -130,7 +132,7 @@ impl ShardRates {
 impl NodeLoad {
     /// Records the arrival of a heartbeat. Returns the time that it covers, and how long the node had been observed before.
     pub fn begin(&mut self, boot_ms: u64) -> (u64, u64) {
-        let for_ms = self.last_boot_ms.map_or(0, |last| boot_ms.saturating_sub(last)).min(MAX_TOLD_MS);
+        let for_ms = self.last_boot_ms.map_or(0, |last| boot_ms.saturating_sub(last)).min(MAX_SAMPLE_MS);
         let heard_ms = self.heard_ms;
         self.last_boot_ms = Some(boot_ms);
         self.heard_ms = heard_ms.saturating_add(for_ms).min(LONG_MS);

@@ -20,7 +20,7 @@ use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Phase};
 
 use budget::Budget;
 
-use crate::leader_view::{Ailment, Fitness, LeaderView, Now};
+use crate::leader_view::{Fault, Fitness, LeaderView, Now};
 use crate::metadata::view::awaited;
 use crate::metadata::{Change, Metadata, MigrationRow, ShardRow, Step};
 
@@ -164,8 +164,8 @@ impl<'a> Parties<'a> {
     fn copying(&self) -> Option<(&'a NodeId, &'a NodeId)> {
         match self.kind {
             MigrationKind::Move | MigrationKind::Add => {
-                let giver = self.from.filter(|from| self.shard.in_sync.contains(from));
-                Some((giver.or(self.shard.primary.as_ref())?, self.to?))
+                let source = self.from.filter(|from| self.shard.in_sync.contains(from));
+                Some((source.or(self.shard.primary.as_ref())?, self.to?))
             }
             MigrationKind::Promote | MigrationKind::Remove => None,
         }
@@ -218,9 +218,9 @@ impl<'a> Slots<'a> {
     /// Takes the slots. A running migration has no `turn`, and the budget already includes it.
     fn take(&mut self, parties: Parties<'_>, turn: Option<Turn>) {
         self.all += 1;
-        if let Some((giver, taker)) = parties.copying() {
-            *self.out.entry(giver.clone()).or_default() += 1;
-            *self.into.entry(taker.clone()).or_default() += 1;
+        if let Some((source, target)) = parties.copying() {
+            *self.out.entry(source.clone()).or_default() += 1;
+            *self.into.entry(target.clone()).or_default() += 1;
             if let (Some(budget), Some(turn)) = (&mut self.budget, turn) {
                 budget.take(self.metadata, self.leader_view, parties.shard, turn);
             }
@@ -238,12 +238,12 @@ impl<'a> Slots<'a> {
             return Some(Lacking::Any { max: self.max.all });
         }
         let used = |of: &BTreeMap<NodeId, u32>, node: &NodeId| of.get(node).copied().unwrap_or(0);
-        let (giver, taker) = parties.copying()?;
-        if used(&self.out, giver) >= self.max.out {
-            return Some(Lacking::Out { node: giver.clone(), max: self.max.out });
+        let (source, target) = parties.copying()?;
+        if used(&self.out, source) >= self.max.out {
+            return Some(Lacking::Out { node: source.clone(), max: self.max.out });
         }
-        if used(&self.into, taker) >= self.max.into {
-            return Some(Lacking::Into { node: taker.clone(), max: self.max.into });
+        if used(&self.into, target) >= self.max.into {
+            return Some(Lacking::Into { node: target.clone(), max: self.max.into });
         }
         let budget = self.budget.as_ref()?;
         budget.refusal(self.metadata, self.leader_view, parties.shard, turn)
@@ -315,12 +315,11 @@ fn start(
 fn unfit_target(leader_view: &LeaderView, row: &MigrationRow) -> Option<String> {
     let to = row.to.as_ref()?;
     let unreached =
-        leader_view.unreached(to).filter(|unreached| unreached.is_certain()).map(Ailment::Unreached);
-    let failing = || {
-        leader_view.ailment(to, row.shard).filter(|_| leader_view.fitness(to, row.shard) == Fitness::Unfit)
-    };
-    let ailment = unreached.or_else(|| failing().filter(|_| row.phase == Phase::Queued))?;
-    Some(format!("{to} {}", ailment.sentence()))
+        leader_view.unreached(to).filter(|unreached| unreached.is_certain()).map(Fault::Unreached);
+    let failing =
+        || leader_view.fault(to, row.shard).filter(|_| leader_view.fitness(to, row.shard) == Fitness::Unfit);
+    let fault = unreached.or_else(|| failing().filter(|_| row.phase == Phase::Queued))?;
+    Some(format!("{to} {}", fault.sentence()))
 }
 
 /// Returns why a queued migration can no longer start.
@@ -334,11 +333,11 @@ fn obstacle(answering: &Answering<'_>, row: &MigrationRow, shard: &ShardRow) -> 
     let node = to.and_then(|to| answering.metadata.node(to));
     let is_readmitted = row.kind == MigrationKind::Add && to.is_some_and(|to| shard.learners.contains(to));
     match row.kind {
-        MigrationKind::Move if from_role.is_none() => Some("the giver has no copy any more"),
+        MigrationKind::Move if from_role.is_none() => Some("the source no longer has a copy"),
         MigrationKind::Move | MigrationKind::Add if is_readmitted => {
             let is_emptied =
                 node.is_some_and(|node| matches!(node.intent, Intent::Draining | Intent::Drained));
-            is_emptied.then_some("the target is being emptied")
+            is_emptied.then_some("the target is draining or drained")
         }
         MigrationKind::Move | MigrationKind::Add if to_role.is_some() => {
             Some("the target has a copy already")
@@ -346,17 +345,18 @@ fn obstacle(answering: &Answering<'_>, row: &MigrationRow, shard: &ShardRow) -> 
         MigrationKind::Move | MigrationKind::Add => {
             let is_deleting = to.is_some_and(|to| answering.metadata.retiring_row(shard.id, to).is_some());
             let takes = node.is_some_and(|node| node.intent == Intent::Schedulable && node.capacity.0 > 0);
-            (is_deleting || !takes).then_some("the target takes no copy")
+            (is_deleting || !takes).then_some("the target can't accept a new copy")
         }
         MigrationKind::Promote => {
             // The target's liveness was checked above.
             let is_fit = to.is_some_and(|to| shard.may_promote(to, |_| true));
             let gives = row.from == shard.primary;
-            (!is_fit || !gives).then_some("primaryship can't go that way any more")
+            (!is_fit || !gives)
+                .then_some("the source is no longer the primary, or the target is no longer in sync")
         }
         MigrationKind::Remove => {
             let is_gone = from_role.is_none() || row.from == shard.primary;
-            is_gone.then_some("the copy is gone, or leads")
+            is_gone.then_some("the copy no longer exists, or has become the primary")
         }
     }
 }

@@ -15,38 +15,38 @@
 //!
 //! Invariant: planning never fails. A copy that can't be placed is left as it is, and reported with a reason.
 
+mod balance;
+mod balance_load;
 mod bound;
 mod build;
 mod cancel;
+mod candidates;
 mod caps;
 mod chain;
+mod describe;
+mod eligibility;
 mod explain;
 mod forced;
+mod free_space;
 mod hashed;
 mod hotspots;
 mod layout;
-mod level;
-mod level_load;
 mod loads;
 mod objection;
 mod plan;
 mod primaries;
 mod problem;
-mod room;
 mod shares;
 mod solve;
-mod standing;
 mod steps;
-mod takers;
-mod words;
 
 pub use build::is_mass_failure;
 pub use explain::{Explained, explain};
+pub use free_space::Room;
 pub use hotspots::hotspots;
 pub use loads::COOL_DOWN_MS;
 pub use objection::objection;
 pub use plan::{Extent, LoadMoves, PlanOptions, Planned, Purpose, plan, planned};
-pub use room::Room;
 
 #[cfg(test)]
 mod tests;

@@ -54,7 +54,7 @@ impl Machine {
 
 /// The prefix of a version 1 command. Nearly all commands have it, and skip the separate decoding of their version.
 const FIRST: &[u8] = b"\x01{\"version\":1,";
-const _: () = assert!(FIRST_VERSION == 1, "FIRST says another version");
+const _: () = assert!(FIRST_VERSION == 1, "FIRST must match FIRST_VERSION");
 
 /// The field that commands of all versions have in common.
 #[derive(serde::Deserialize)]
@@ -67,25 +67,25 @@ struct Versioned {
 /// # Panics
 /// If this build does not support the entry's version, if the entry has an unknown field or variant, or if it is damaged. The
 /// version is checked first, because a newer command may have any shape.
-fn understand(index: u64, command: &[u8]) -> Entry {
+fn decode_entry(index: u64, command: &[u8]) -> Entry {
     if !command.starts_with(FIRST)
         && let Ok(Versioned { version }) = decode(command)
     {
         assert!(
             version <= COMMAND_VERSION,
-            "log entry {index} has command version {version}, and this build understands {COMMAND_VERSION}: run a build whose \
-             `command_version` (GET /version) is at least {version}; nothing is lost, it goes on where it is"
+            "log entry {index} has command version {version}, but this build supports up to {COMMAND_VERSION}: run a build whose \
+             `command_version` (GET /version) is at least {version}; no data is lost, and that build continues from this entry"
         );
     }
     let entry: Entry = match decode(command) {
         Ok(entry) => entry,
         Err(error) => {
-            panic!("log entry {index} is not understood ({}): run the newest build", in_full(&error))
+            panic!("log entry {index} can't be decoded ({}): run the newest build", with_causes(&error))
         }
     };
     assert!(
         entry.version >= entry.operation.since(),
-        "log entry {index} has command version {}, and something of version {} in it: run the newest build",
+        "log entry {index} declares command version {}, but contains a command of version {}: run the newest build",
         entry.version,
         entry.operation.since()
     );
@@ -105,7 +105,7 @@ fn pass_fail_points(state: &Metadata, changes: &[Changed]) {
 
 impl StateMachine for Machine {
     fn apply(&mut self, index: u64, time_ms: u64, command: &[u8], asked: bool) -> Applied {
-        let entry = understand(index, command);
+        let entry = decode_entry(index, command);
         if let Some(observer) = &self.observer {
             observer(index, time_ms, command);
         }
@@ -165,11 +165,11 @@ fn restore_error(error: RowsError) -> RestoreError {
         | RowsError::Malformed { key, .. }
         | RowsError::Orphan { key } => key.clone(),
     };
-    RestoreError { row, why: in_full(&error) }
+    RestoreError { row, why: with_causes(&error) }
 }
 
 /// Formats an error with its causes.
-fn in_full(error: &dyn std::error::Error) -> String {
+fn with_causes(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Intent, MigrationKind, Move};
 
-use super::relief::Relief;
+use super::unfit_primaries::Handovers;
 use super::verdicts::Verdicts;
 use crate::leader_view::{LeaderView, Now};
 use crate::load::LoadWatch;
@@ -44,7 +44,7 @@ impl Scope {
         }
     }
 
-    fn has_patient(self) -> bool {
+    fn has_background(self) -> bool {
         match self {
             Self::Patient | Self::Whole => true,
             Self::Urgent => false,
@@ -74,14 +74,14 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, scope: Sc
         let verdicts = Verdicts::due(metadata, leader_view, now);
         changes.extend(verdicts.changes(metadata, leader_view, now));
         let answering = verdicts.answering(metadata);
-        let relief = Relief::due(&answering, leader_view, now);
+        let handovers = Handovers::due(&answering, leader_view, now);
         let steps =
-            migration::steps(&answering, leader_view, now).into_iter().filter(|step| relief.leaves(step));
+            migration::steps(&answering, leader_view, now).into_iter().filter(|step| handovers.leaves(step));
         changes.extend(steps);
-        changes.extend(relief.changes);
+        changes.extend(handovers.changes);
     }
     let (mut levelling, mut load_watch) = (None, None);
-    if scope.has_patient() {
+    if scope.has_background() {
         // Log time may be ahead of this leader's clock.
         let now_ms = now.wall_ms.max(metadata.log_time_ms());
         changes.extend(intents(metadata, now_ms));
@@ -95,7 +95,7 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, scope: Sc
             if may_assign {
                 changes.extend(assignments(metadata, &planned));
             }
-            if !leader_view.has_heard_holders(metadata) {
+            if !leader_view.all_holders_reported(metadata) {
                 // Skip balancing until every node with copies has reported whether it can serve.
                 planned.plan.moves.truncate(planned.forced);
                 planned.for_load = 0;
@@ -131,9 +131,9 @@ pub(super) fn plan_options(metadata: &Metadata, leader_view: &LeaderView, now: N
 /// Returns the load watch after this plan. Load balancing counts as unfinished while a migration is in flight.
 fn watched(metadata: &Metadata, leader_view: &LeaderView, planned: &Planned, now: Now) -> Option<LoadWatch> {
     let is_uneven = planned.is_load_uneven?;
-    let is_under_way =
+    let is_in_flight =
         leader_view.load_watch.may_level(now.boot_ms) && metadata.live_migrations().next().is_some();
-    let seen = leader_view.load_watch.seen(is_uneven || is_under_way, now.boot_ms);
+    let seen = leader_view.load_watch.seen(is_uneven || is_in_flight, now.boot_ms);
     Some(seen.with_bytes(planned.is_levelling_bytes))
 }
 
@@ -157,20 +157,22 @@ fn intents(metadata: &Metadata, now_ms: u64) -> Vec<Change> {
 fn strays(metadata: &Metadata, leader_view: &LeaderView) -> Vec<Change> {
     let wanted = metadata.replication_factor().min(metadata.num_nodes());
     let mut changes = Vec::new();
-    for (node, said) in &leader_view.nodes {
-        if !metadata.node(node).is_some_and(|row| row.incarnation == said.incarnation && !row.is_down()) {
+    for (node, reported) in &leader_view.nodes {
+        if !metadata.node(node).is_some_and(|row| row.incarnation == reported.incarnation && !row.is_down()) {
             continue;
         }
         // Both lists are sorted, so one pass finds the copies that are held but not assigned.
         let mut assigned = metadata.roles_of(node).map(|(shard, _)| shard).peekable();
-        for (id, held) in &said.held {
+        for (id, held) in &reported.held {
             while assigned.next_if(|shard| shard < id).is_some() {}
             if assigned.peek() == Some(id) {
                 continue;
             }
             let Some(shard) = metadata.shard(*id) else { continue };
             let changed = metadata.assignment_changed_at(node, *id);
-            if changed.is_some_and(|changed| said.installed_revision < changed) || held.epoch > shard.epoch {
+            if changed.is_some_and(|changed| reported.installed_revision < changed)
+                || held.epoch > shard.epoch
+            {
                 continue;
             }
             let is_whole = shard.in_sync.len() >= wanted
@@ -232,13 +234,13 @@ pub(super) fn migrations(
         || metadata.live_migrations().any(|row| copies(row.kind));
     let mut changes = Vec::new();
     let (moves, for_load) = planned.plan.moves.split_at(planned.plan.moves.len() - planned.for_load);
-    for (place, step) in moves.iter().enumerate() {
+    for (index, step) in moves.iter().enumerate() {
         if free.slots.is_full() {
             break;
         }
         let is_first = seen.insert(step.shard);
         let waits = waits.get(&step.shard).is_some_and(|until_ms| now_ms < *until_ms);
-        let is_forced = place < planned.forced;
+        let is_forced = index < planned.forced;
         let too_early = step.kind == MigrationKind::Promote && is_moving;
         let is_held = !is_forced && (too_early || cooling.is_cooling(step.shard, step.kind, now_ms));
         if is_first && !waits && !is_held {
@@ -255,7 +257,7 @@ pub(super) fn migrations(
 }
 
 /// Returns whether `second` is the opposite half of an exchange with `first`.
-pub(super) fn comes_back(first: &Move, second: &Move) -> bool {
+pub(super) fn is_swap(first: &Move, second: &Move) -> bool {
     second.kind == first.kind && second.from == first.to && second.to == first.from
 }
 
@@ -269,7 +271,7 @@ fn for_load_migrations<'a>(
 ) -> Vec<Change> {
     let mut changes = Vec::new();
     while let Some(first) = moves.first() {
-        let halves = 1 + usize::from(moves.get(1).is_some_and(|second| comes_back(first, second)));
+        let halves = 1 + usize::from(moves.get(1).is_some_and(|second| is_swap(first, second)));
         let (exchange, rest) = moves.split_at(halves);
         moves = rest;
         let mut taken = free.clone();
@@ -297,8 +299,8 @@ impl<'a> Free<'a> {
     /// Reserves a slot for each party and the space for the copy, if all are available.
     fn try_take(&mut self, parties: Parties<'_>, step: &'a Move, turn: Turn) -> bool {
         let to = step.to.as_ref().filter(|_| step.bytes > 0);
-        let has_room = to.is_none_or(|to| self.room.has(to, step.bytes));
-        let is_taken = has_room && self.slots.try_take(parties, turn);
+        let has_space = to.is_none_or(|to| self.room.has(to, step.bytes));
+        let is_taken = has_space && self.slots.try_take(parties, turn);
         if let Some(to) = to.filter(|_| is_taken) {
             self.room.take(to, step.bytes);
         }
@@ -323,14 +325,14 @@ fn migrate<'a>(metadata: &Metadata, step: &'a Move, turn: Turn, free: &mut Free<
 
 /// Removes the stale changes from a command that was decided at revision `base`. A change is stale if its shard has changed
 /// since. A move is also stale if an operator has paused migrations or changed the policy. Returns `None` if nothing remains.
-pub(super) fn still_meant(command: Command, base: Revision, metadata: &Metadata) -> Option<Command> {
+pub(super) fn drop_stale_changes(command: Command, base: Revision, metadata: &Metadata) -> Option<Command> {
     let Command::Coordinate { mut changes } = command else { return Some(command) };
     let may_migrate = !metadata.paused() && metadata.policy_revision() <= base;
-    let is_as_then = |shard: &ShardId| metadata.shard(*shard).is_some_and(|row| row.revision <= base);
+    let is_unchanged = |shard: &ShardId| metadata.shard(*shard).is_some_and(|row| row.revision <= base);
     changes.retain(|change| match change {
-        Change::Migrate(NewMigration { shard, .. }) => may_migrate && is_as_then(shard),
+        Change::Migrate(NewMigration { shard, .. }) => may_migrate && is_unchanged(shard),
         Change::Assign { shard, .. } | Change::Retire { shard, .. } | Change::Failover { shard, .. } => {
-            is_as_then(shard)
+            is_unchanged(shard)
         }
         Change::Down { .. }
         | Change::Alive { .. }
@@ -373,9 +375,9 @@ fn size_bytes(change: &Change) -> usize {
         Change::Assign { primary, replicas, .. } => {
             replicas.iter().chain([primary]).map(|node| node.as_str().len() + 3).sum()
         }
-        Change::Migrate(ask) => {
-            let nodes = ask.from.iter().chain(&ask.to).map(|node| node.as_str().len());
-            nodes.sum::<usize>() + ask.reason.len()
+        Change::Migrate(request) => {
+            let nodes = request.from.iter().chain(&request.to).map(|node| node.as_str().len());
+            nodes.sum::<usize>() + request.reason.len()
         }
         Change::Step { step, .. } => match step {
             crate::metadata::Step::TakeBack { error } | crate::metadata::Step::Abort { error } => error.len(),

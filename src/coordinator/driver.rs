@@ -12,7 +12,7 @@
 //! 3. Every proposal is fenced by the leadership under which it was decided.
 //! 4. Time in which the leader had no quorum doesn't count against any data node, since no lease could be renewed.
 
-mod aside;
+mod blocking;
 mod checkpoints;
 mod rounds;
 
@@ -35,7 +35,7 @@ use crate::metadata::{Envelope, Metadata, MigrationRow, Outcome};
 use checkpoints::CheckpointQueue;
 use rounds::Driver;
 
-pub use aside::aside;
+pub use blocking::aside;
 
 /// Makes the background decisions.
 type Planner = Arc<dyn Fn(&Metadata, &LeaderView, Now) -> Decision + Send + Sync>;
@@ -68,7 +68,7 @@ pub trait Control: Send + Sync + 'static {
 #[derive(Debug, thiserror::Error)]
 pub enum HeartbeatError {
     /// This control node is not the leader.
-    #[error("this control node does not lead")]
+    #[error("this control node is not the leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<MemberInfo>,
@@ -77,7 +77,7 @@ pub enum HeartbeatError {
     #[error("no data node is registered under this name")]
     NotFound,
     /// The node has registered again since.
-    #[error("another run of this data node has registered: its incarnation is {current}")]
+    #[error("this data node has registered again: its current incarnation is {current}")]
     StaleIncarnation {
         /// The registered incarnation.
         current: Incarnation,
@@ -100,7 +100,7 @@ struct Shared {
     /// Set while this node leads and tracks leases.
     leading: Mutex<Option<Leading>>,
     /// Wakes the driver when new information may change a decision.
-    heard: Notify,
+    wake_up: Notify,
     /// The data nodes that gossip sees, tracked on followers too. Held only briefly. Lock order: `leading` first.
     heard_of: Mutex<HeardOf>,
     checkpoints: CheckpointQueue,
@@ -118,20 +118,28 @@ struct Leading {
 impl Leading {
     /// Returns whether a quorum confirmed the leadership within half a lease. Two heartbeats fit into a lease, so a shorter gap
     /// can't expire a live node.
-    fn is_in_touch(&self, now_ms: u64) -> bool {
+    fn has_recent_quorum(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.confirmed_ms) < self.leader_view.liveness.leader_lease_ms() / 2
     }
 
     fn observe_confirmation(&mut self, now_ms: u64) {
-        if !self.is_in_touch(now_ms) {
-            self.leader_view.liveness.excuse_silence(now_ms);
+        if !self.has_recent_quorum(now_ms) {
+            self.leader_view.liveness.restart_lease_timers(now_ms);
         }
         self.confirmed_ms = now_ms;
+    }
+
+    /// Stops renewing the leases of nodes that were silent or behind for too long. This is the first step towards declaring a
+    /// node down, and precedes every decision. Does nothing without a recent quorum, since no lease could be renewed then.
+    fn stop_granting_overdue_leases(&mut self, metadata: &Metadata, now_ms: u64) {
+        if self.has_recent_quorum(now_ms) {
+            self.leader_view.stop_granting(metadata, now_ms);
+        }
     }
 }
 
 impl Coordinator {
-    /// Creates a coordinator and its task. The task acts while this control node leads, and ends when `shutdown` is cancelled.
+    /// Creates a coordinator and its task. The task acts while this node is the leader, and ends when `shutdown` is cancelled.
     pub fn new(
         control: Arc<dyn Control>,
         published: watch::Receiver<Arc<Metadata>>,
@@ -150,9 +158,9 @@ impl Coordinator {
         shutdown: CancellationToken,
         planner: Planner,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
-        let (leading, heard, heard_of) = (Mutex::new(None), Notify::new(), Mutex::default());
+        let (leading, wake_up, heard_of) = (Mutex::new(None), Notify::new(), Mutex::default());
         let checkpoints = CheckpointQueue::default();
-        let shared = Arc::new(Shared { control, published, clock, leading, heard, heard_of, checkpoints });
+        let shared = Arc::new(Shared { control, published, clock, leading, wake_up, heard_of, checkpoints });
         let driver = Driver { shared: shared.clone(), planner };
         let task = async move {
             shutdown.run_until_cancelled(driver.run()).await;
@@ -191,7 +199,7 @@ impl Coordinator {
         shared.checkpoints.observe_positions(&metadata, &leading.leader_view, node);
         let may_end = |row: &MigrationRow| row.phase == Phase::HandingOver;
         if grant == Grant::Returning || (is_news && metadata.active_migrations().any(may_end)) {
-            shared.heard.notify_one();
+            shared.wake_up.notify_one();
         }
         Ok(answer)
     }
@@ -211,7 +219,7 @@ impl Coordinator {
             leading.leader_view.liveness.observe_trouble(node, incarnation, trouble, boot_ms)
         });
         if is_new {
-            self.shared.heard.notify_one();
+            self.shared.wake_up.notify_one();
         }
     }
 
@@ -265,7 +273,7 @@ impl Coordinator {
         }
         *self.shared.heard_of() = heard_of;
         drop(leading);
-        self.shared.heard.notify_one();
+        self.shared.wake_up.notify_one();
     }
 
     /// Returns the data nodes that gossip sees as alive. Also works on a follower.
@@ -276,11 +284,6 @@ impl Coordinator {
     /// Returns a copy of the leader view, or `None` on a follower.
     pub fn leader_view(&self) -> Option<Arc<LeaderView>> {
         self.heard().map(|(_, leader_view)| leader_view)
-    }
-
-    #[doc(hidden)]
-    pub fn soft(&self) -> Option<Arc<LeaderView>> {
-        self.leader_view()
     }
 
     /// Returns how long this control node has been the leader, or `None` on a follower.
@@ -321,7 +324,7 @@ impl Coordinator {
         let mut leading = self.shared.leading();
         let metadata = self.shared.published.borrow().clone();
         let is_down = metadata.node(node)?.is_down();
-        let leading = leading.as_mut().filter(|leading| is_down || leading.is_in_touch(boot_ms))?;
+        let leading = leading.as_mut().filter(|leading| is_down || leading.has_recent_quorum(boot_ms))?;
         let run = leading.leader_view.liveness.hold_if_over(node, is_down, boot_ms)?;
         Some((leading.leadership, run))
     }

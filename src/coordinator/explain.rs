@@ -7,13 +7,13 @@ use ruvector_cluster_protocol::wire::{
     CopyExplained, Explanation, MigrationKind, Move, PendingMigration, Phase, Reason, ShardStatus,
 };
 
-use super::decide::{comes_back, is_settled, migrations, plan_options};
+use super::decide::{is_settled, is_swap, migrations, plan_options};
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::view::{awaited, time};
 use crate::metadata::{Change, Metadata, MigrationRow, ShardRow};
 use crate::migration::{self, Lacking, Parties, Slots, Turn};
 use crate::placement::{self, Explained, Planned, Room};
-use crate::text::{bytes, bytes_needed};
+use crate::text::{bytes, bytes_needed, reword_stored};
 
 /// Explains `shard` using the plan that the coordinator would make now. Returns `None` if there is no such shard. Without
 /// `leader_view`, which only the leader has, sizes are unknown.
@@ -26,15 +26,15 @@ pub fn explain(
     let row = metadata.shard(shard)?;
     let now_ms = now.wall_ms.max(metadata.log_time_ms());
     let nothing = LeaderView::default();
-    let heard = leader_view.unwrap_or(&nothing);
-    let options = plan_options(metadata, heard, now);
-    let explained = placement::explain(metadata, heard, metadata.policy(), &options, shard)?;
+    let view = leader_view.unwrap_or(&nothing);
+    let options = plan_options(metadata, view, now);
+    let explained = placement::explain(metadata, view, metadata.policy(), &options, shard)?;
     let pending = row.migration.and_then(|id| metadata.migration(id));
-    let case = Case { metadata, heard, row, pending, explained: &explained, now, now_ms };
+    let case = Case { metadata, view, row, pending, explained: &explained, now, now_ms };
     let waits = case.waits();
     let mut summary = case.summary(&waits);
     if leader_view.is_none() {
-        summary.push_str(" This control node does not lead, and knows nothing of sizes.");
+        summary.push_str(" This control node is not the leader, so it does not know the sizes of copies.");
     }
     Some(Explanation {
         shard,
@@ -42,7 +42,7 @@ pub fn explain(
         revision: metadata.revision(),
         from_leader: leader_view.is_some(),
         summary,
-        pending: pending.map(told),
+        pending: pending.map(to_pending),
         copies: explained.copies,
         nodes: explained.nodes,
         next: explained.next,
@@ -50,21 +50,21 @@ pub fn explain(
     })
 }
 
-fn told(row: &MigrationRow) -> PendingMigration {
+fn to_pending(row: &MigrationRow) -> PendingMigration {
     PendingMigration {
         id: row.id,
         phase: row.phase,
         kind: row.kind,
         from: row.from.clone(),
         to: row.to.clone(),
-        reason: row.reason.clone(),
-        error: row.error.clone(),
+        reason: reword_stored(&row.reason).into_owned(),
+        error: row.error.as_deref().map(|error| reword_stored(error).into_owned()),
     }
 }
 
 struct Case<'a> {
     metadata: &'a Metadata,
-    heard: &'a LeaderView,
+    view: &'a LeaderView,
     row: &'a ShardRow,
     pending: Option<&'a MigrationRow>,
     explained: &'a Explained,
@@ -78,7 +78,7 @@ impl Case<'_> {
     fn waits(&self) -> Vec<Reason> {
         let mut waits = Vec::new();
         if self.metadata.is_suspended() {
-            let detail = "the cluster was restored, and nothing is decided until `cluster resume`";
+            let detail = "the cluster was restored, and stays suspended until `cluster resume`";
             waits.push(reason("suspended", detail));
         }
         if self.metadata.paused() && self.needs_a_move() {
@@ -91,8 +91,8 @@ impl Case<'_> {
         let reports = awaited::in_sync_set(self.metadata, self.row).into_iter().chain(reports);
         waits.extend(reports.map(|report| reason("report_awaited", report.detail)));
         if let Some(row) = self.pending.filter(|row| row.phase == Phase::Queued) {
-            let slots = Slots::taken(self.metadata, self.heard, self.now);
-            let turn = Turn::to_start(row, self.heard, self.now);
+            let slots = Slots::taken(self.metadata, self.view, self.now);
+            let turn = Turn::to_start(row, self.view, self.now);
             waits.extend(
                 slots.lacking(Parties::of(row, self.row), turn).map(|lacks| lacking(self.metadata, lacks)),
             );
@@ -122,7 +122,7 @@ impl Case<'_> {
         let is_own = |change: &Change| matches!(change, Change::Migrate(new) if new.shard == self.row.id);
         let may_migrate = !self.metadata.is_suspended() && !self.metadata.paused();
         let planned = &self.explained.planned;
-        may_migrate && migrations(self.metadata, self.heard, planned, self.now).iter().any(is_own)
+        may_migrate && migrations(self.metadata, self.view, planned, self.now).iter().any(is_own)
     }
 
     fn settling(&self) -> Option<Reason> {
@@ -139,9 +139,9 @@ impl Case<'_> {
         if let Some(until_ms) = until_ms.filter(|until_ms| self.now_ms < *until_ms) {
             let failed = |row: &&MigrationRow| row.shard == self.row.id && row.phase == Phase::Aborted;
             let error = self.metadata.migrations().filter(failed).max_by_key(|row| row.updated_ms);
-            let error = error.and_then(|row| row.error.clone()).unwrap_or_default();
+            let error = reword_stored(error.and_then(|row| row.error.as_deref()).unwrap_or_default());
             let detail = format!(
-                "it is left alone until {}, since moving it failed: {error}",
+                "its last migration failed, and is not retried before {}: {error}",
                 at(self.metadata, until_ms)
             );
             waits.push(reason("failed_lately", detail));
@@ -152,49 +152,50 @@ impl Case<'_> {
         let cooling = migration::cooling(self.metadata).until_ms(self.row.id, first.kind, self.now_ms);
         if let Some(until_ms) = cooling.filter(|_| !is_forced) {
             let until = at(self.metadata, until_ms);
-            let detail =
-                format!("it moved a moment ago, and is not moved to even something out until {until}");
+            let detail = format!("it moved recently, so balancing does not move it again until {until}");
             waits.push(reason("cool_down", detail));
         }
         let parties =
             Parties { shard: self.row, kind: first.kind, from: first.from.as_ref(), to: first.to.as_ref() };
-        let room = Room::of(self.metadata, self.heard, self.metadata.policy());
+        let room = Room::of(self.metadata, self.view, self.metadata.policy());
         if let Some(to) = first.to.as_ref().filter(|to| !room.has(to, first.bytes)) {
             let detail = format!(
-                "{to} has no room for its {} before other copies have left",
+                "{to} has no space for its {} until other copies have moved away",
                 bytes_needed(first.bytes)
             );
             waits.push(reason("room_first", detail));
         }
         let turn = if is_forced { Turn::QueueAhead } else { Turn::Queue };
-        let slots = Slots::wanted(self.metadata, self.heard, self.now);
+        let slots = Slots::wanted(self.metadata, self.view, self.now);
         waits.extend(slots.lacking(parties, turn).map(|lacks| lacking(self.metadata, lacks)));
         if waits.len() > before || self.metadata.paused() {
             return;
         }
         if let Some(other) = self.exchanged_for(others) {
-            let detail =
-                format!("it is exchanged with shard {other}, and both begin together: that one waits");
+            let detail = format!(
+                "it is swapped with shard {other}; both moves start together, and the other one is waiting"
+            );
             waits.push(reason("exchange", detail));
             return;
         }
         let is_for_load = others >= planned.plan.moves.len().saturating_sub(planned.for_load);
         if first.kind == MigrationKind::Promote && !is_forced && !is_for_load {
-            let detail = "primaries are evened out once no copy is on its way any more";
+            let detail = "primaries are balanced only after all transfers of copies have finished";
             waits.push(reason("copies_first", detail));
         } else {
-            let detail = format!("{others} planned moves come before it, and take the slots that are free");
+            let detail =
+                format!("the free migration slots go to earlier moves of the plan ({others} ahead of it)");
             waits.push(reason("moves_first", detail));
         }
     }
 
-    /// Returns the shard that moves the other way, if the move at index `place` is half of an exchange.
-    fn exchanged_for(&self, place: usize) -> Option<ShardId> {
+    /// Returns the shard that moves the other way, if the move at index `index` is half of an exchange.
+    fn exchanged_for(&self, index: usize) -> Option<ShardId> {
         let Planned { plan, for_load, .. } = &self.explained.planned;
         let mut moves = &plan.moves[plan.moves.len().saturating_sub(*for_load)..];
-        let own = plan.moves.get(place)?;
+        let own = plan.moves.get(index)?;
         while let [first, rest @ ..] = moves {
-            let Some(second) = rest.first().filter(|second| comes_back(first, second)) else {
+            let Some(second) = rest.first().filter(|second| is_swap(first, second)) else {
                 moves = rest;
                 continue;
             };
@@ -211,7 +212,7 @@ impl Case<'_> {
         let mut parts = vec![self.state()];
         if let Some(row) = self.pending {
             let what = motion(row.kind, row.from.as_ref(), row.to.as_ref());
-            let reason = sentence(&row.reason);
+            let reason = sentence(&reword_stored(&row.reason));
             parts.push(format!("Migration {} {what}: {reason}", row.id));
         }
         for step in &self.explained.next {
@@ -225,10 +226,10 @@ impl Case<'_> {
         let is_idle = parts.len() == 1;
         if !waits.is_empty() {
             let details: Vec<&str> = waits.iter().map(|wait| wait.detail.as_str()).collect();
-            let lead = if is_idle { "Nothing moves" } else { "What waits" };
+            let lead = if is_idle { "Nothing moves" } else { "Waiting" };
             parts.push(format!("{lead}: {}", sentence(&details.join("; "))));
         } else if is_idle {
-            parts.push("Nothing is planned for it: each copy may stay, and no node has too many.".to_owned());
+            parts.push("Nothing is planned for it: its copies satisfy the placement rules, and no node has too many.".to_owned());
         }
         parts.join(" ")
     }
@@ -245,19 +246,22 @@ impl Case<'_> {
             count => format!(", {} {}", names(nodes.into_iter()), if count == 1 { one } else { many }),
         };
         let others = [
-            clause(following, "follows", "follow"),
+            clause(following, "is a replica", "are replicas"),
             clause(behind, "is out of sync", "are out of sync"),
             clause(down, "is down", "are down"),
         ]
         .concat();
         match metadata.shard_status(row) {
             ShardStatus::Unassigned => {
-                format!("Shard {shard} is being opened: {primary} is to lead{others}.")
+                format!("Shard {shard} is initializing: {primary} will be the primary{others}.")
             }
-            ShardStatus::Unavailable => format!("Shard {shard} is unavailable: {primary} led{others}."),
+            ShardStatus::Unavailable => {
+                format!("Shard {shard} is unavailable: {primary} was the primary{others}.")
+            }
             ShardStatus::Active | ShardStatus::Degraded | ShardStatus::Migrating => {
                 let alive = row.in_sync.iter().filter(|node| metadata.is_alive(node)).count();
-                let leads = if metadata.is_alive(primary) { "leads" } else { "led and is down" };
+                let leads =
+                    if metadata.is_alive(primary) { "is the primary" } else { "was the primary and is down" };
                 format!(
                     "Shard {shard} has {alive} of {wanted} copies in sync and alive: {primary} {leads}{others}."
                 )
@@ -279,27 +283,26 @@ fn lacking(metadata: &Metadata, lacking: Lacking) -> Reason {
     match lacking {
         Lacking::Any { max } => reason(
             "no_free_slot",
-            format!("{max} migrations run or are queued, as many as may (max_migrations)"),
+            format!("the limit of {max} on running and queued migrations is reached (max_migrations)"),
         ),
         Lacking::Out { node, max } => reason(
             "giver_busy",
-            format!("{node} gives {max} copies already, as many as it may (max_out_per_node)"),
+            format!("{node} has reached its limit of {max} on outgoing transfers (max_out_per_node)"),
         ),
         Lacking::Into { node, max } => reason(
             "taker_busy",
-            format!("{node} takes {max} copies already, as many as it may (max_in_per_node)"),
+            format!("{node} has reached its limit of {max} on incoming transfers (max_in_per_node)"),
         ),
         Lacking::Rate { bytes_per_s, from_ms } => {
             let which = match from_ms {
                 Some(from_ms) => {
-                    format!(
-                        "those that have begun leave room for the next at about {}",
-                        at(metadata, from_ms)
-                    )
+                    format!("the next one can start at about {}", at(metadata, from_ms))
                 }
-                None => "the sizes that tell when the next may begin are waited for".to_owned(),
+                None => {
+                    "the next one waits until the data nodes have reported the sizes of copies".to_owned()
+                }
             };
-            let rate = format!("copies begin at {}/s at most (max_bytes_per_s)", bytes(bytes_per_s));
+            let rate = format!("transfers are limited to {}/s (max_bytes_per_s)", bytes(bytes_per_s));
             reason("throttled", format!("{rate}, and {which}"))
         }
     }
@@ -311,7 +314,7 @@ fn motion(kind: MigrationKind, from: Option<&NodeId>, to: Option<&NodeId>) -> St
     let to = to.map_or(String::new(), |to| format!(" to {to}"));
     match kind {
         MigrationKind::Move => format!("moves a copy{from}{to}"),
-        MigrationKind::Promote => format!("hands primaryship{from}{to}"),
+        MigrationKind::Promote => format!("hands over the primary role{from}{to}"),
         MigrationKind::Add => format!("adds a copy{to}"),
         MigrationKind::Remove => format!("removes a copy{from}"),
     }

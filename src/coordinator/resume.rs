@@ -51,12 +51,12 @@ impl ResumePlan {
     pub fn batches(&self) -> Vec<&[Choice]> {
         let heard = self.heard.iter().map(|heard| HEARD_BYTES + heard.node.as_str().len());
         let nodes = heard.chain(self.without.iter().map(quoted)).sum::<usize>();
-        let room = MAX_BATCH_BYTES.saturating_sub(COMMAND_BYTES + nodes).max(LEAST_CHOICES_BYTES);
+        let budget = MAX_BATCH_BYTES.saturating_sub(COMMAND_BYTES + nodes).max(LEAST_CHOICES_BYTES);
         let mut batches = Vec::new();
         let (mut begun, mut bytes) = (0, 0);
         for (at, choice) in self.choices.iter().enumerate() {
             let size = size_bytes(choice);
-            if at > begun && (at - begun == MAX_BATCH || bytes + size > room) {
+            if at > begun && (at - begun == MAX_BATCH || bytes + size > budget) {
                 batches.push(&self.choices[begun..at]);
                 (begun, bytes) = (at, 0);
             }
@@ -88,20 +88,21 @@ struct ReportedCopy<'a> {
 /// Plans a resume. The same state and leader view always give the same plan. Nodes in `without` don't count as missing.
 pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTreeSet<NodeId>) -> ResumePlan {
     let mut plan = ResumePlan::default();
-    let has_told = |row: &&NodeRow| {
+    let has_reported = |row: &&NodeRow| {
         leader_view
             .nodes
             .get(&row.id)
-            .is_some_and(|said| said.incarnation == row.incarnation && said.complete)
+            .is_some_and(|reported| reported.incarnation == row.incarnation && reported.complete)
     };
     let mut copies: BTreeMap<ShardId, Vec<ReportedCopy<'_>>> = BTreeMap::new();
     let mut heard = BTreeSet::new();
     for row in metadata.nodes() {
-        if has_told(&row) {
+        if has_reported(&row) {
             plan.heard.push(HeardNode { node: row.id.clone(), incarnation: row.incarnation });
             heard.insert(&row.id);
-            let said = leader_view.nodes.get(&row.id).into_iter().flat_map(|said| said.held.values());
-            said.for_each(|held| {
+            let reported =
+                leader_view.nodes.get(&row.id).into_iter().flat_map(|reported| reported.held.values());
+            reported.for_each(|held| {
                 copies.entry(held.id).or_default().push(ReportedCopy { node: &row.id, held: *held })
             });
         } else if without.contains(&row.id) {
@@ -112,14 +113,16 @@ pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTre
     }
     let may_return = |node: &NodeId| !heard.contains(node) && !without.contains(node);
     for row in metadata.shards() {
-        let told = copies.remove(&row.id).unwrap_or_default();
+        let reported = copies.remove(&row.id).unwrap_or_default();
         let checkpoint = metadata.backup_checkpoint(row.id);
         let is_current =
             |held: HeldShard| checkpoint <= Some(Position { epoch: held.epoch, n: held.position });
-        if row.was_opened() && told.iter().all(|told| told.held.filling || !is_current(told.held)) {
+        if row.was_opened()
+            && reported.iter().all(|reported| reported.held.filling || !is_current(reported.held))
+        {
             plan.unheld.push(row.id);
         }
-        plan.choices.extend(choice(leader_view, row, told, metadata.replication_factor(), may_return));
+        plan.choices.extend(choice(leader_view, row, reported, metadata.replication_factor(), may_return));
     }
     plan
 }
@@ -127,25 +130,33 @@ pub fn plan_resume(metadata: &Metadata, leader_view: &LeaderView, without: &BTre
 fn choice(
     leader_view: &LeaderView,
     row: &ShardRow,
-    mut told: Vec<ReportedCopy<'_>>,
+    mut reported: Vec<ReportedCopy<'_>>,
     replication_factor: usize,
     may_return: impl Fn(&NodeId) -> bool,
 ) -> Option<Choice> {
     // Among equal copies, prefer fit ones, and then those that keep their current role.
-    told.sort_by_key(|told| {
-        let position = (told.held.epoch, told.held.position);
-        let fitness = leader_view.fitness(told.node, row.id);
-        let leads = row.primary.as_ref() == Some(told.node);
-        let known = row.role_of(told.node).is_some();
-        (told.held.filling, Reverse(position), Reverse(told.held.vectors), fitness, !leads, !known, told.node)
+    reported.sort_by_key(|reported| {
+        let position = (reported.held.epoch, reported.held.position);
+        let fitness = leader_view.fitness(reported.node, row.id);
+        let leads = row.primary.as_ref() == Some(reported.node);
+        let known = row.role_of(reported.node).is_some();
+        (
+            reported.held.filling,
+            Reverse(position),
+            Reverse(reported.held.vectors),
+            fitness,
+            !leads,
+            !known,
+            reported.node,
+        )
     });
-    let Some((first, others)) = told.split_first() else {
+    let Some((first, others)) = reported.split_first() else {
         let (shard, if_epoch) = (row.id, row.epoch);
         return row.primary.as_ref().map(|_| Choice::Found { shard, if_epoch });
     };
     // Reserve the remaining replica slots for nodes that may return with a copy.
     let absent = row.full_copies().filter(|node| may_return(node));
-    let replicas = others.iter().map(|told| told.node).chain(absent);
+    let replicas = others.iter().map(|reported| reported.node).chain(absent);
     let replicas = replicas.take(replication_factor.saturating_sub(1)).cloned().collect();
     Some(Choice::Lead { shard: row.id, if_epoch: row.epoch, primary: first.node.clone(), replicas })
 }

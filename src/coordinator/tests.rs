@@ -3,10 +3,10 @@
 mod bytes;
 mod cool_down;
 mod day;
-mod kept;
 mod load;
-mod moved_on;
+mod only_copy;
 mod resume;
+mod stale_plans;
 mod throttle;
 mod unfit;
 mod world;
@@ -62,7 +62,7 @@ fn new_node_gets_its_share_without_other_moves() {
     world.settle();
     world.assert_whole();
     let moved = world.decided.iter().filter_map(|change| match change {
-        Change::Migrate(ask) if ask.kind == Some(MigrationKind::Move) => Some(ask.to.clone()),
+        Change::Migrate(request) if request.kind == Some(MigrationKind::Move) => Some(request.to.clone()),
         _ => None,
     });
     assert!(moved.clone().all(|to| to == Some(id("d7"))));
@@ -110,7 +110,7 @@ fn gossip_delays_only_rebuilding() {
     dead.settle_within(40_000);
     heard.run_ms(600_000);
     let migrates = |world: &World| {
-        let is_copying = |change: &&Change| matches!(change, Change::Migrate(ask) if ask.kind != Some(MigrationKind::Promote));
+        let is_copying = |change: &&Change| matches!(change, Change::Migrate(request) if request.kind != Some(MigrationKind::Promote));
         world.decided.iter().filter(is_copying).count()
     };
     assert_eq!((migrates(&heard), heard.copies()[0]), (0, 32));
@@ -293,7 +293,7 @@ fn pause_stops_migrations_but_not_failovers() {
 
 /// The same failures cause the same failovers, whether or not the mass-failure brake delays rebuilding.
 #[test]
-fn the_brake_on_mass_failure_delays_no_failover() {
+fn mass_failure_hold_delays_no_failover() {
     let failed_over_ms = |share: u64, names: &[&str]| {
         let mut world = settled();
         world.set_policy(|policy| policy.mass_failure_share = Thousandths(share));

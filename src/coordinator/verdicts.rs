@@ -41,11 +41,11 @@ impl Verdicts {
         changes.extend(down.map(|(node, incarnation)| Change::Down { node, incarnation }));
         let answering = self.answering(metadata);
         let mut primaries = BTreeMap::new();
-        let is_taken_for_down = |node: &NodeId| {
+        let counts_as_down = |node: &NodeId| {
             let is_late = || leader_view.liveness.is_suspect(node, now.boot_ms);
             !answering.is_alive(node) || (is_on(Mutant::FailoverOfLivePrimary) && is_late())
         };
-        for node in metadata.nodes().map(|row| &row.id).filter(|node| is_taken_for_down(node)) {
+        for node in metadata.nodes().map(|row| &row.id).filter(|node| counts_as_down(node)) {
             let led = metadata.shards_of(node).filter_map(|id| metadata.shard(id));
             for shard in led.filter(|shard| shard.primary.as_ref() == Some(node) && !shard.lost) {
                 changes.extend(failover(&answering, leader_view, shard, &mut primaries));

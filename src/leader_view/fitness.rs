@@ -28,16 +28,16 @@ pub(crate) enum Fitness {
     Unfit,
 }
 
-/// Why a copy can't serve, or may not.
+/// A confirmed or suspected fault that keeps a copy from serving.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Ailment<'a> {
+pub(crate) enum Fault<'a> {
     /// Others can't reach its node.
     Unreached(&'a Unreached),
     /// Its store fails.
     Failing(&'a Failing),
 }
 
-impl Ailment<'_> {
+impl Fault<'_> {
     fn fitness(self) -> Fitness {
         let is_certain = match self {
             Self::Unreached(unreached) => unreached.is_certain(),
@@ -59,17 +59,20 @@ impl Ailment<'_> {
         let is_certain = self.fitness() == Fitness::Unfit;
         match self {
             Self::Unreached(unreached) => {
-                let whether = if is_certain { "is not" } else { "may not be" };
-                format!("{whether} reached by other data nodes ({})", told(&unreached.complaints))
+                let whether = if is_certain { "is" } else { "may be" };
+                format!(
+                    "{whether} unreachable from other data nodes ({})",
+                    list_complaints(&unreached.complaints)
+                )
             }
             Self::Failing(failing) => {
                 let what = match (failing.cause, is_certain) {
-                    (CopyFault::DiskFull, true) => "has no room on its disk",
-                    (CopyFault::DiskFull, false) => "had no room on its disk a moment ago",
-                    (CopyFault::OpenFiles, true) => "may not open more files",
-                    (CopyFault::OpenFiles, false) => "could not open more files a moment ago",
+                    (CopyFault::DiskFull, true) => "has a full disk",
+                    (CopyFault::DiskFull, false) => "recently had a full disk",
+                    (CopyFault::OpenFiles, true) => "has run out of file descriptors",
+                    (CopyFault::OpenFiles, false) => "recently ran out of file descriptors",
                     (_, true) => "can't read or write its copy",
-                    (_, false) => "could not read or write its copy a moment ago",
+                    (_, false) => "recently failed to read or write its copy",
                 };
                 let detail = Some(&failing.detail).filter(|detail| !detail.is_empty());
                 format!("{what}{}", detail.map_or(String::new(), |detail| format!(" ({detail})")))
@@ -79,33 +82,33 @@ impl Ailment<'_> {
 }
 
 /// The maximum number of reports that a description quotes.
-const MAX_TOLD: usize = 3;
+const MAX_QUOTED: usize = 3;
 
 /// Formats reports like `d1: connection refused`.
-fn told(complaints: &[Complaint]) -> String {
-    let said = |complaint: &Complaint| match complaint.detail.as_str() {
+fn list_complaints(complaints: &[Complaint]) -> String {
+    let entry = |complaint: &Complaint| match complaint.detail.as_str() {
         "" => complaint.by.to_string(),
         detail => format!("{}: {detail}", complaint.by),
     };
-    let mut said: Vec<String> = complaints.iter().take(MAX_TOLD).map(said).collect();
-    if complaints.len() > MAX_TOLD {
-        said.push(format!("and {} more", complaints.len() - MAX_TOLD));
+    let mut entry: Vec<String> = complaints.iter().take(MAX_QUOTED).map(entry).collect();
+    if complaints.len() > MAX_QUOTED {
+        entry.push(format!("and {} more", complaints.len() - MAX_QUOTED));
     }
-    said.join(", ")
+    entry.join(", ")
 }
 
 impl LeaderView {
     /// Returns the fault of the node's copy of `shard`, if any. A confirmed fault takes precedence.
-    pub(crate) fn ailment(&self, node: &NodeId, shard: ShardId) -> Option<Ailment<'_>> {
+    pub(crate) fn fault(&self, node: &NodeId, shard: ShardId) -> Option<Fault<'_>> {
         let troubles = self.liveness.troubles();
-        let unreached = troubles.reach().get(node).map(Ailment::Unreached);
-        let failing = troubles.copy(node, shard).map(Ailment::Failing);
-        unreached.into_iter().chain(failing).max_by_key(|ailment| ailment.fitness())
+        let unreached = troubles.reach().get(node).map(Fault::Unreached);
+        let failing = troubles.copy(node, shard).map(Fault::Failing);
+        unreached.into_iter().chain(failing).max_by_key(|fault| fault.fitness())
     }
 
     /// Returns how well the node's copy of `shard` can serve.
     pub(crate) fn fitness(&self, node: &NodeId, shard: ShardId) -> Fitness {
-        self.ailment(node, shard).map_or(Fitness::Fit, Ailment::fitness)
+        self.fault(node, shard).map_or(Fitness::Fit, Fault::fitness)
     }
 
     /// Returns the promotion candidates whose copies are fit.
@@ -158,10 +161,10 @@ impl LeaderView {
     }
 
     /// Returns whether every live node with copies has sent this leader a heartbeat, and so has reported its faults.
-    pub(crate) fn has_heard_holders(&self, metadata: &Metadata) -> bool {
-        let is_heard =
-            |row: &NodeRow| self.nodes.get(&row.id).is_some_and(|said| said.incarnation == row.incarnation);
+    pub(crate) fn all_holders_reported(&self, metadata: &Metadata) -> bool {
+        let has_reported =
+            |row: &NodeRow| self.nodes.get(&row.id).is_some_and(|entry| entry.incarnation == row.incarnation);
         let holds = |row: &&NodeRow| !row.is_down() && metadata.copies_of(&row.id) > 0;
-        metadata.nodes().filter(holds).all(is_heard)
+        metadata.nodes().filter(holds).all(has_reported)
     }
 }

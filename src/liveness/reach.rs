@@ -33,7 +33,7 @@ const CONFIRMED_INTERVALS: u64 = 2;
 pub(super) const FORGOTTEN_INTERVALS: u64 = 10;
 
 /// The maximum number of reports retained per node, and of disputed reports. They are only for display.
-const MAX_KEPT: usize = 16;
+const MAX_REPORTS: usize = 16;
 
 /// One data node's report that it can't reach another.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -71,7 +71,7 @@ impl Unreached {
 
 /// A data node's incarnation and last contact.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LastHeard {
+pub(super) struct LastContact {
     pub(super) incarnation: Incarnation,
     pub(super) heard_ms: u64,
 }
@@ -112,17 +112,17 @@ impl Reach {
         self.nodes.is_empty() && self.disputed.is_empty()
     }
 
-    /// Evaluates the reports that currently count. `heard` returns a registered node's last contact.
+    /// Evaluates the reports that currently count. `last_contact` returns a registered node's last contact.
     pub(super) fn observe(
         &mut self,
         complaints: Vec<Complaint>,
-        heard: impl Fn(&NodeId) -> Option<LastHeard>,
+        last_contact: impl Fn(&NodeId) -> Option<LastContact>,
         (now_ms, interval_ms): (u64, u64),
     ) {
         let unreachable = unreachable(complaints.iter().map(|complaint| (&complaint.by, &complaint.of)));
         let unreachable: BTreeSet<NodeId> = unreachable.into_iter().cloned().collect();
         let is_known = |node: &NodeId, known: &Unreached| {
-            heard(node).is_some_and(|heard| heard.incarnation == known.incarnation)
+            last_contact(node).is_some_and(|last_contact| last_contact.incarnation == known.incarnation)
         };
         let forgotten_ms = interval_ms.saturating_mul(FORGOTTEN_INTERVALS);
         let confirmed_ms = interval_ms.saturating_mul(CONFIRMED_INTERVALS);
@@ -139,7 +139,7 @@ impl Reach {
             }
         }
         for (node, mut complaints) in of {
-            let Some(LastHeard { incarnation, heard_ms }) = heard(&node) else { continue };
+            let Some(LastContact { incarnation, heard_ms }) = last_contact(&node) else { continue };
             let known = self.nodes.entry(node).or_insert_with(|| Unreached {
                 incarnation,
                 since_ms: now_ms,
@@ -150,15 +150,16 @@ impl Reach {
                 is_reported: true,
             });
             let confirms = |heard_ms: u64| heard_ms >= known.since_ms.saturating_add(confirmed_ms);
-            let goes_on = |said: &Complaint| heard(&said.by).is_some_and(|by| confirms(by.heard_ms));
+            let goes_on =
+                |report: &Complaint| last_contact(&report.by).is_some_and(|by| confirms(by.heard_ms));
             let is_confirmed = confirms(heard_ms) && complaints.iter().any(goes_on);
             known.is_confirmed |= is_confirmed;
             (known.is_reported, known.last_ms) = (true, now_ms);
-            complaints.truncate(MAX_KEPT);
+            complaints.truncate(MAX_REPORTS);
             known.complaints = complaints;
         }
         self.nodes.values_mut().for_each(|known| known.age_ms = now_ms.saturating_sub(known.since_ms));
-        disputed.truncate(MAX_KEPT);
+        disputed.truncate(MAX_REPORTS);
         let known = std::mem::take(&mut self.disputed);
         let dated = disputed.into_iter().map(|complaint| {
             let is_same = |known: &&Disputed| {

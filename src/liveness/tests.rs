@@ -178,7 +178,10 @@ fn released_lease_expires_immediately_and_permanently() {
     assert!(!liveness.observe_trouble(&id("a"), Incarnation(2), stopped(), 1_001), "another run");
     assert!(expired_at(&mut liveness, 1_001).is_empty());
     assert!(liveness.observe_trouble(&id("a"), Incarnation(1), stopped(), 1_001), "it wakes the driver");
-    assert!(!liveness.observe_trouble(&id("a"), Incarnation(1), stopped(), 1_002), "said again");
+    assert!(
+        !liveness.observe_trouble(&id("a"), Incarnation(1), stopped(), 1_002),
+        "a repeated stop changes nothing"
+    );
     assert_eq!(expired_at(&mut liveness, 1_002), ["a"]);
     assert!(liveness.is_lease_over_below(&id("a"), Revision(11), 1_002));
     assert_eq!(liveness.hold_if_over(&id("a"), false, 1_002), Some(Incarnation(1)));

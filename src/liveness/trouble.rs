@@ -12,7 +12,7 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy, Trouble, UnreachableNode};
 use serde::{Deserialize, Serialize};
 
-use super::reach::{Complaint, FORGOTTEN_INTERVALS, LastHeard, Reach};
+use super::reach::{Complaint, FORGOTTEN_INTERVALS, LastContact, Reach};
 use crate::metadata::Metadata;
 
 /// A copy whose store fails, or recently failed.
@@ -75,7 +75,7 @@ impl Troubles {
     }
 
     /// Records the faults that the node's incarnation reports now. Returns whether they changed.
-    pub(super) fn hear(
+    pub(super) fn record(
         &mut self,
         node: &NodeId,
         incarnation: Incarnation,
@@ -98,12 +98,12 @@ impl Troubles {
         is_new
     }
 
-    /// Forgets expired faults, and evaluates the reports of unreachable nodes. `heard` returns a registered node's last contact,
-    /// and `is_late` whether its heartbeats are late.
+    /// Forgets expired faults, and evaluates the reports of unreachable nodes. `last_contact` returns a registered node's last
+    /// contact, and `is_late` whether its heartbeats are late.
     pub(super) fn observe(
         &mut self,
         metadata: &Metadata,
-        heard: impl Fn(&NodeId) -> Option<LastHeard>,
+        last_contact: impl Fn(&NodeId) -> Option<LastContact>,
         is_late: impl Fn(&NodeId) -> bool,
         (now_ms, interval_ms): (u64, u64),
     ) {
@@ -135,8 +135,8 @@ impl Troubles {
                 Complaint { of: report.node.clone(), by: by.clone(), detail: report.detail.clone() }
             });
         let complaints = complaints.collect();
-        let heard = |node: &NodeId| heard(node).filter(|_| metadata.is_alive(node));
-        self.reach.observe(complaints, heard, (now_ms, interval_ms));
+        let last_contact = |node: &NodeId| last_contact(node).filter(|_| metadata.is_alive(node));
+        self.reach.observe(complaints, last_contact, (now_ms, interval_ms));
     }
 }
 

@@ -15,7 +15,7 @@ impl OneNode {
         one_node
     }
 
-    fn tell(&mut self, reads: u64, beats: u64) -> Rate {
+    fn report(&mut self, reads: u64, beats: u64) -> Rate {
         for _ in 0..beats {
             self.now_ms += BEAT_MS;
             let span = self.node.begin(self.now_ms);
@@ -32,21 +32,21 @@ impl OneNode {
 fn a_steady_rate_is_known_from_the_second_heartbeat_on() {
     let mut one_node = OneNode::new();
     for _ in 0..200 {
-        assert_eq!(one_node.tell(100_000, 1), Rate { short: 100_000, long: 100_000 });
+        assert_eq!(one_node.report(100_000, 1), Rate { short: 100_000, long: 100_000 });
     }
 }
 
 #[test]
 fn rise_follows_the_long_window_and_fall_the_short_one() {
     let mut one_node = OneNode::new();
-    one_node.tell(100_000, 120);
-    let rate = one_node.tell(1_000_000, 10);
+    one_node.report(100_000, 120);
+    let rate = one_node.report(1_000_000, 10);
     // After one window, the average has covered 1 - 1/e of the rise.
     assert!((640_000..680_000).contains(&rate.short), "{rate:?}");
     assert_eq!(rate.sure(), u64::from(rate.long));
     assert!((220_000..250_000).contains(&rate.long), "{rate:?}");
-    one_node.tell(1_000_000, 120);
-    let rate = one_node.tell(100_000, 10);
+    one_node.report(1_000_000, 120);
+    let rate = one_node.report(100_000, 10);
     assert_eq!(rate.sure(), u64::from(rate.short));
     assert!((410_000..460_000).contains(&rate.short), "{rate:?}");
 }
@@ -54,44 +54,44 @@ fn rise_follows_the_long_window_and_fall_the_short_one() {
 #[test]
 fn a_shard_that_falls_idle_is_forgotten_once_both_windows_are_empty() {
     let mut one_node = OneNode::new();
-    one_node.tell(5_000, 30);
-    assert_eq!(one_node.tell(0, 600), Rate::default());
+    one_node.report(5_000, 30);
+    assert_eq!(one_node.report(0, 600), Rate::default());
     assert!(one_node.node.shards.is_empty());
 }
 
 #[test]
-fn a_shard_that_was_idle_rises_as_slowly_as_any() {
+fn load_of_an_idle_shard_rises_at_the_normal_rate() {
     let mut one_node = OneNode::new();
-    one_node.tell(0, 120);
-    let rate = one_node.tell(600_000, 1);
+    one_node.report(0, 120);
+    let rate = one_node.report(600_000, 1);
     assert!(rate.long < 10_000 && rate.short < 60_000, "{rate:?}");
 }
 
 #[test]
 fn heartbeat_after_silence_covers_at_most_the_short_window() {
     let mut one_node = OneNode::new();
-    one_node.tell(100_000, 60);
+    one_node.report(100_000, 60);
     one_node.now_ms += 10 * LONG_MS;
-    let rate = one_node.tell(1_000_000, 1);
+    let rate = one_node.report(1_000_000, 1);
     assert!((540_000..560_000).contains(&rate.short), "{rate:?}");
 }
 
 #[test]
 fn huge_rates_saturate() {
     let mut one_node = OneNode::new();
-    assert_eq!(one_node.tell(u64::MAX, 3), Rate { short: u32::MAX, long: u32::MAX });
+    assert_eq!(one_node.report(u64::MAX, 3), Rate { short: u32::MAX, long: u32::MAX });
 }
 
 #[test]
 fn new_primary_inherits_the_averages() {
     let mut old = OneNode::new();
-    let before = old.tell(500_000, 100);
+    let before = old.report(500_000, 100);
     let mut new = OneNode::new();
-    new.tell(0, 100);
-    let fresh = new.tell(500_000, 1);
+    new.report(0, 100);
+    let fresh = new.report(500_000, 1);
     assert!(fresh.sure() < before.sure() / 10);
     new.node.inherit(ShardId(7), old.node.shards[&ShardId(7)]);
-    assert_eq!(new.tell(500_000, 10), before);
+    assert_eq!(new.report(500_000, 10), before);
 }
 
 #[test]

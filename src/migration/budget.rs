@@ -58,8 +58,8 @@ impl Budget {
     }
 
     fn charge(&mut self, metadata: &Metadata, leader_view: &LeaderView, row: &MigrationRow, started_ms: u64) {
-        let told = leader_view.progress.get(&row.id).and_then(|progress| progress.bytes_total);
-        let bytes = told
+        let known = leader_view.progress.get(&row.id).and_then(|progress| progress.bytes_total);
+        let bytes = known
             .or_else(|| metadata.shard(row.shard).and_then(|shard| size_bytes(metadata, leader_view, shard)));
         self.in_doubt |= bytes.is_none();
         let until_ms = self.taken_until_ms.max(started_ms).saturating_add(self.time_ms(bytes));
@@ -112,9 +112,9 @@ impl Budget {
 
 /// Returns the size of a copy of the shard, or `None` while a live primary has yet to report it. Returns 0 if no node will.
 fn size_bytes(metadata: &Metadata, leader_view: &LeaderView, shard: &ShardRow) -> Option<u64> {
-    let told = shard.full_copies().find_map(|copy| leader_view.held(copy, shard.id));
+    let known = shard.full_copies().find_map(|copy| leader_view.held(copy, shard.id));
     let primary = shard.primary.as_ref().filter(|primary| metadata.is_alive(primary));
-    let may_say =
-        primary.is_some_and(|primary| leader_view.nodes.get(primary).is_none_or(|said| !said.complete));
-    told.map(|held| held.size_bytes).or((!may_say).then_some(0))
+    let may_report = primary
+        .is_some_and(|primary| leader_view.nodes.get(primary).is_none_or(|reported| !reported.complete));
+    known.map(|held| held.size_bytes).or((!may_report).then_some(0))
 }

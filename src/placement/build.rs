@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{HeldShard, Intent, MigrationKind, RebalancePolicy, Role, ShardStatus};
 
+use super::free_space::Room;
 use super::problem::{Copies, Copy, NodeIndex, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse};
-use super::room::Room;
 use crate::leader_view::{Fitness, LastHeartbeat, LeaderView, Unreached};
 use crate::metadata::{Metadata, NodeRow, ShardRow, Verdict};
 
@@ -161,23 +161,23 @@ impl Gathered {
         let (rows, bytes) = (vec![0; ids.len() * (wanted + 1)], vec![0; ids.len()]);
         let mut gathered = Self { wanted, rows, bytes, are_known: true };
         for (node, number) in nodes.iter().zip(0_u32..) {
-            let said = source.leader_view.nodes.get(node);
-            let is_heard = said.is_some_and(|said| source.is_heard(node, said));
+            let reported = source.leader_view.nodes.get(node);
+            let has_listed_copies = reported.is_some_and(|reported| source.has_listed_copies(node, reported));
             // Both lists are sorted by shard, so one pass finds the report for each copy.
-            let mut said = said.into_iter().flat_map(|leader_view| &leader_view.held).peekable();
+            let mut reported = reported.into_iter().flat_map(|leader_view| &leader_view.held).peekable();
             for (shard, role) in source.metadata.roles_of(node) {
-                while said.next_if(|(held, _)| **held < shard).is_some() {}
-                let said = said.next_if(|(held, _)| **held == shard).map(|(_, held)| held);
-                gathered.are_known &= role != Role::Primary || (is_heard && said.is_some());
+                while reported.next_if(|(held, _)| **held < shard).is_some() {}
+                let reported = reported.next_if(|(held, _)| **held == shard).map(|(_, held)| held);
+                gathered.are_known &= role != Role::Primary || (has_listed_copies && reported.is_some());
                 if let Some(place) = place_of(ids, shard) {
-                    gathered.hold(place, number, role, said);
+                    gathered.hold(place, number, role, reported);
                 }
             }
         }
         gathered
     }
 
-    fn hold(&mut self, place: usize, node: u32, role: Role, said: Option<&HeldShard>) {
+    fn hold(&mut self, place: usize, node: u32, role: Role, reported: Option<&HeldShard>) {
         let wanted = self.wanted;
         let Some((count, slots)) = self.rows[place * (wanted + 1)..][..=wanted].split_first_mut() else {
             return;
@@ -185,7 +185,7 @@ impl Gathered {
         match role {
             Role::Retiring => return,
             Role::Primary => {
-                self.bytes[place] = said.map_or(0, |held| held.size_bytes);
+                self.bytes[place] = reported.map_or(0, |held| held.size_bytes);
                 *count |= HAS_PRIMARY;
             }
             Role::Replica | Role::Learner => {}
@@ -264,9 +264,9 @@ impl Source<'_> {
     }
 
     /// Returns whether the node is up, and its current incarnation has listed all its copies.
-    fn is_heard(&self, node: &NodeId, said: &LastHeartbeat) -> bool {
-        let is_this_run = |row: &NodeRow| row.incarnation == said.incarnation && !row.is_down();
-        said.complete && self.metadata.node(node).is_some_and(is_this_run)
+    fn has_listed_copies(&self, node: &NodeId, reported: &LastHeartbeat) -> bool {
+        let is_current = |row: &NodeRow| row.incarnation == reported.incarnation && !row.is_down();
+        reported.complete && self.metadata.node(node).is_some_and(is_current)
     }
 
     /// Returns the shards' ids and specs by index, and whether all sizes are known.
@@ -337,10 +337,10 @@ impl Source<'_> {
             return ShardUse::Unavailable;
         }
         let is_unfit = self.leader_view.fitness(primary, shard.id) == Fitness::Unfit;
-        let has_heir = || self.leader_view.fit_heirs(shard, alive).next().is_some();
+        let has_candidate = || self.leader_view.fit_heirs(shard, alive).next().is_some();
         // A pending promotion of another copy comes first.
-        let is_relieved = !is_reached(primary) || (is_unfit && has_heir());
-        let waits = shard.migration.is_some() || is_relieved || self.is_surplus_unready(shard);
+        let needs_new_primary = !is_reached(primary) || (is_unfit && has_candidate());
+        let waits = shard.migration.is_some() || needs_new_primary || self.is_surplus_unready(shard);
         if waits { ShardUse::Pinned } else { ShardUse::Open }
     }
 
@@ -372,8 +372,8 @@ fn apply_result(copies: &mut Copies, kind: MigrationKind, from: Option<NodeIndex
         (MigrationKind::Move, Some(place), Some(arrived)) => copies[place] = arrived,
         (MigrationKind::Move | MigrationKind::Add, None, Some(arrived)) => copies.push(arrived),
         (MigrationKind::Promote, _, _) => {
-            if let Some(heir) = place(to, copies) {
-                copies.swap(0, heir);
+            if let Some(successor) = place(to, copies) {
+                copies.swap(0, successor);
             }
         }
         (MigrationKind::Remove, Some(place), _) if place > 0 => {

@@ -7,9 +7,9 @@
 //! In flow terms, this cancels negative-cost cycles one by one (Klein 1967; Ahuja, Magnanti, Orlin: Network Flows, section 9.6).
 //! Each cycle saves one transfer, so the pass terminates. Caveat: it only searches for cycles that add no new transfer.
 
+use super::balance::{Balancer, Targets};
 use super::chain;
 use super::layout::{Counting, Layout};
-use super::level::{Level, Targets};
 use super::problem::NodeIndex;
 
 /// Maximum number of trials per plan. Each may scan every shard that the plan changes.
@@ -19,7 +19,7 @@ const MAX_TRIALS: usize = 2_000;
 const MAX_VAIN: usize = 64;
 
 /// Counts the layout's transfers. First copies of a shard don't count.
-pub(crate) fn copyings(layout: &Layout<'_>) -> u64 {
+pub(crate) fn transfers(layout: &Layout<'_>) -> u64 {
     let of_shard = |shard: usize| {
         layout.copies[shard].iter().filter(|copy| layout.is_fresh(shard, copy.node)).count() as u64
     };
@@ -28,20 +28,20 @@ pub(crate) fn copyings(layout: &Layout<'_>) -> u64 {
 }
 
 /// Cancels up to `most` transfers without worsening the balance.
-pub(crate) fn take_back(layout: &mut Layout<'_>, targets: &Targets<'_>, most: u64) {
-    let mut level = Level::of(layout, targets);
+pub(crate) fn cancel_transfers(layout: &mut Layout<'_>, targets: &Targets<'_>, most: u64) {
+    let mut balancer = Balancer::of(layout, targets);
     let (mut left, mut trials, mut vain) = (most, 0, 0);
     let mut is_news = true;
     while std::mem::take(&mut is_news) {
-        for place in 0..level.layout.touched().len() {
-            let shard = level.layout.touched()[place];
-            for (from, to) in returns(level.layout, shard) {
+        for place in 0..balancer.layout.touched().len() {
+            let shard = balancer.layout.touched()[place];
+            for (from, to) in returns(balancer.layout, shard) {
                 if left == 0 || trials == MAX_TRIALS || vain == MAX_VAIN {
                     return;
                 }
                 trials += 1;
                 vain += 1;
-                if try_back(&mut level, shard, from, to) {
+                if try_back(&mut balancer, shard, from, to) {
                     left -= 1;
                     vain = 0;
                     is_news = true;
@@ -69,17 +69,17 @@ fn returns(layout: &Layout<'_>, shard: usize) -> Vec<(NodeIndex, NodeIndex)> {
     fresh.flat_map(|from| had().filter(move |to| fits(from, *to)).map(move |to| (from, to))).collect()
 }
 
-fn try_back(level: &mut Level<'_, '_, '_>, shard: usize, from: NodeIndex, to: NodeIndex) -> bool {
-    let (too_many, too_few) = (level.too_many, level.too_few);
-    let began = level.moved.len();
-    level.shift_shard(shard, from, to);
-    chain::level_by_chains(level, 0);
-    if level.too_many <= too_many && level.too_few <= too_few {
+fn try_back(balancer: &mut Balancer<'_, '_, '_>, shard: usize, from: NodeIndex, to: NodeIndex) -> bool {
+    let (too_many, too_few) = (balancer.too_many, balancer.too_few);
+    let began = balancer.moved.len();
+    balancer.shift_shard(shard, from, to);
+    chain::balance_by_chains(balancer, 0);
+    if balancer.too_many <= too_many && balancer.too_few <= too_few {
         return true;
     }
-    for (shard, from, to) in level.moved.split_off(began).into_iter().rev() {
-        level.shift_shard(shard, to, from);
+    for (shard, from, to) in balancer.moved.split_off(began).into_iter().rev() {
+        balancer.shift_shard(shard, to, from);
     }
-    level.moved.truncate(began);
+    balancer.moved.truncate(began);
     false
 }

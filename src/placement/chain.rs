@@ -12,8 +12,8 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use super::balance::Balancer;
 use super::layout::Counting;
-use super::level::Level;
 use super::problem::NodeIndex;
 
 /// Maximum number of searches per balancing pass that are repeated after a conflict. Each may scan every copy.
@@ -51,12 +51,12 @@ enum Found {
 
 /// Relieves nodes with too many copies, then fills nodes with too few, by chains of at most `most` transfers. A zero-cost chain
 /// only redirects changes that the plan already makes.
-pub(crate) fn level_by_chains(level: &mut Level<'_, '_, '_>, most: u32) {
-    let mut chains = Chains { closed: vec![false; level.layout.count.len()], most, retries: MAX_RETRIES };
-    for start in level.too_full() {
-        while level.is_over(start) && !chains.closed[start] && chains.follow(level, Some(start)) {}
+pub(crate) fn balance_by_chains(balancer: &mut Balancer<'_, '_, '_>, most: u32) {
+    let mut chains = Chains { closed: vec![false; balancer.layout.count.len()], most, retries: MAX_RETRIES };
+    for start in balancer.too_full() {
+        while balancer.is_over(start) && !chains.closed[start] && chains.follow(balancer, Some(start)) {}
     }
-    while level.too_few > 0 && chains.follow(level, None) {}
+    while balancer.too_few > 0 && chains.follow(balancer, None) {}
 }
 
 /// State shared by the searches of one balancing pass.
@@ -72,11 +72,11 @@ impl Chains {
     /// Finds and applies one chain, from `start` or from any node that can spare a copy. Returns whether it found one.
     ///
     /// If two moves of the same shard conflict, nothing is moved, and the search is repeated without the conflicting link.
-    fn follow(&mut self, level: &mut Level<'_, '_, '_>, start: Option<NodeIndex>) -> bool {
+    fn follow(&mut self, balancer: &mut Balancer<'_, '_, '_>, start: Option<NodeIndex>) -> bool {
         let mut barred = Vec::new();
         loop {
-            match Search::new(level, &self.closed, &barred, self.most).run(start) {
-                Found::Chain(links) => match shift_along(level, &links) {
+            match Search::new(balancer, &self.closed, &barred, self.most).run(start) {
+                Found::Chain(links) => match shift_along(balancer, &links) {
                     Ok(()) => return true,
                     Err(link) if self.retries > 0 => {
                         self.retries -= 1;
@@ -100,26 +100,26 @@ impl Chains {
 }
 
 /// Applies the chain's moves. If a link does not fit, rolls back and returns that link.
-fn shift_along(level: &mut Level<'_, '_, '_>, links: &[Link]) -> Result<(), Link> {
-    let fits = |level: &Level<'_, '_, '_>, link: &Link| {
-        (level.layout.may_take(link.shard, link.to) || level.layout.may_keep(link.shard, link.to))
-            && level.layout.may_inherit(link.shard, link.from, link.to)
-            && level.layout.is_spread(link.shard, link.to, Some(link.from), Counting::All)
+fn shift_along(balancer: &mut Balancer<'_, '_, '_>, links: &[Link]) -> Result<(), Link> {
+    let fits = |balancer: &Balancer<'_, '_, '_>, link: &Link| {
+        (balancer.layout.may_take(link.shard, link.to) || balancer.layout.may_keep(link.shard, link.to))
+            && balancer.layout.may_inherit(link.shard, link.from, link.to)
+            && balancer.layout.is_spread(link.shard, link.to, Some(link.from), Counting::All)
     };
     // Apply from the end, so that each move finds space on its target.
     for (place, link) in links.iter().enumerate().rev() {
-        if !fits(level, link) {
+        if !fits(balancer, link) {
             let moved = &links[place + 1..];
-            moved.iter().for_each(|link| level.shift_shard(link.shard, link.to, link.from));
+            moved.iter().for_each(|link| balancer.shift_shard(link.shard, link.to, link.from));
             return Err(*link);
         }
-        level.shift_shard(link.shard, link.from, link.to);
+        balancer.shift_shard(link.shard, link.from, link.to);
     }
     Ok(())
 }
 
 struct Search<'c, 'v, 'l, 'a, 's> {
-    level: &'v Level<'l, 'a, 's>,
+    balancer: &'v Balancer<'l, 'a, 's>,
     closed: &'c [bool],
     /// Links that no chain may have.
     barred: &'c [Link],
@@ -138,14 +138,14 @@ struct Search<'c, 'v, 'l, 'a, 's> {
 }
 
 impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
-    fn new(level: &'v Level<'l, 'a, 's>, closed: &'c [bool], barred: &'c [Link], most: u32) -> Self {
-        let nodes = level.layout.count.len();
-        let mut takers = vec![Vec::new(); level.layout.problem.zone_of_rack.len()];
-        for node in (0..nodes).filter(|node| level.layout.takes(*node) && !closed[*node]) {
-            takers[level.layout.problem.nodes[node].rack].push(node);
+    fn new(balancer: &'v Balancer<'l, 'a, 's>, closed: &'c [bool], barred: &'c [Link], most: u32) -> Self {
+        let nodes = balancer.layout.count.len();
+        let mut candidates = vec![Vec::new(); balancer.layout.problem.zone_of_rack.len()];
+        for node in (0..nodes).filter(|node| balancer.layout.takes(*node) && !closed[*node]) {
+            candidates[balancer.layout.problem.nodes[node].rack].push(node);
         }
         Self {
-            level,
+            balancer,
             closed,
             barred,
             most,
@@ -154,8 +154,8 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
             hub: None,
             is_hub_reached: false,
             queue: BinaryHeap::new(),
-            free: takers.clone(),
-            fresh: takers,
+            free: candidates.clone(),
+            fresh: candidates,
         }
     }
 
@@ -171,9 +171,9 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
             if let Some((_, end)) = self.found.filter(|(found, _)| *found <= cost) {
                 return Found::Chain(self.chain(end));
             }
-            if self.level.has_slack(node) && !self.is_hub_reached {
+            if self.balancer.has_slack(node) && !self.is_hub_reached {
                 // If the nodes with too few copies can absorb the whole surplus, nodes with slack are only a fallback.
-                if start.is_some() && self.level.too_many > self.level.too_few {
+                if start.is_some() && self.balancer.too_many > self.balancer.too_few {
                     return Found::Chain(self.chain(node));
                 }
                 self.reach_by_hub(cost, Some(node));
@@ -183,8 +183,8 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
         if let Some((_, end)) = self.found {
             return Found::Chain(self.chain(end));
         }
-        if let Some(taker) = self.hub.filter(|_| start.is_some()) {
-            return Found::Chain(self.chain(taker));
+        if let Some(target) = self.hub.filter(|_| start.is_some()) {
+            return Found::Chain(self.chain(target));
         }
         let reached = (0..self.label.len()).filter(|node| self.label[*node].is_some());
         Found::Nothing(reached.collect())
@@ -194,18 +194,18 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
     fn reach(&mut self, node: NodeIndex, cost: Cost, via: Via) {
         if cost.0 <= self.most && self.label[node].is_none_or(|(best, _)| cost < best) {
             self.label[node] = Some((cost, via));
-            if self.level.is_under(node) && self.found.is_none_or(|(found, _)| cost < found) {
+            if self.balancer.is_under(node) && self.found.is_none_or(|(found, _)| cost < found) {
                 self.found = Some((cost, node));
             }
             self.queue.push(Reverse((cost, node)));
         }
     }
 
-    fn reach_by_hub(&mut self, cost: Cost, taker: Option<NodeIndex>) {
+    fn reach_by_hub(&mut self, cost: Cost, target: Option<NodeIndex>) {
         self.is_hub_reached = true;
-        self.hub = taker;
-        for node in (0..self.label.len()).filter(|node| Some(*node) != taker && !self.closed[*node]) {
-            if self.level.is_spare(node) {
+        self.hub = target;
+        for node in (0..self.label.len()).filter(|node| Some(*node) != target && !self.closed[*node]) {
+            if self.balancer.is_spare(node) {
                 self.reach(node, cost, Via::Hub);
             }
         }
@@ -213,14 +213,14 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
 
     /// Relaxes the edges of each copy on `node`.
     fn expand(&mut self, node: NodeIndex, (cost, moves): Cost) {
-        let level = self.level;
-        let layout = &*level.layout;
+        let balancer = self.balancer;
+        let layout = &*balancer.layout;
         if !layout.problem.nodes[node].usage.gives() {
             return;
         }
         // Skip paths that can't be cheaper than the chain already found.
         let most = self.found.map_or(self.most, |(found, _)| self.most.min(found.0.saturating_sub(1)));
-        let held = if cost < most { &level.held } else { &level.changed };
+        let held = if cost < most { &balancer.held } else { &balancer.changed };
         for shard in held[node].iter().copied().filter(|shard| layout.stands_on(*shard, node)) {
             let spec = &layout.problem.shards[shard];
             let is_free = layout.is_new(shard) || layout.is_fresh(shard, node);
@@ -268,7 +268,7 @@ impl<'c, 'v, 'l, 'a, 's> Search<'c, 'v, 'l, 'a, 's> {
                     node = from;
                 }
                 Via::Hub => match self.hub {
-                    Some(taker) => node = taker,
+                    Some(target) => node = target,
                     None => break,
                 },
             }

@@ -1,6 +1,6 @@
 //! Explains why a shard's copies are where they are, and why each node may or may not take one.
 //!
-//! The explanation comes from a plan made like the coordinator's, its problem, and the planner's own rules ([`super::standing`],
+//! The explanation comes from a plan made like the coordinator's, its problem, and the planner's own rules ([`super::eligibility`],
 //! the shares). So it can't contradict what the coordinator does. The coordinator adds the reasons that keep a planned move from
 //! starting.
 //!
@@ -15,12 +15,12 @@ use ruvector_cluster_protocol::wire::{
     CopyExplained, Infeasible, Move, NodeExplained, Reason, RebalancePolicy, Strategy,
 };
 
+use super::describe::{Describer, Finding, HEARD_BY_OTHERS, counted};
+use super::eligibility::{Eligibility, Places, eligibility};
 use super::layout::{Counting, Crowd, Layout};
-use super::plan::{Drawn, LoadMoves, PlanOptions, Planned};
+use super::plan::{LoadMoves, PlanOptions, Planned, Solved};
 use super::problem::{Action, NodeIndex, Step};
 use super::shares::Shares;
-use super::standing::{Places, Standing, standing};
-use super::words::{Finding, HEARD_BY_OTHERS, Words, counted};
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, ShardRow};
 use rebuild::Stranded;
@@ -51,19 +51,19 @@ pub fn explain(
     shard: ShardId,
 ) -> Option<Explained> {
     let row = metadata.shard(shard)?;
-    let drawn = Drawn::of(metadata, leader_view, policy, options);
-    let place = drawn.built.shards.binary_search(&shard).ok()?;
-    let planned = drawn.told(metadata, leader_view, policy, options);
-    let mut case = Case::of(metadata, leader_view, policy, options, &drawn, (place, row));
+    let solved = Solved::of(metadata, leader_view, policy, options);
+    let place = solved.built.shards.binary_search(&shard).ok()?;
+    let planned = solved.to_planned(metadata, leader_view, policy, options);
+    let mut case = Case::of(metadata, leader_view, policy, options, &solved, (place, row));
     case.stranded = case.forecast(options);
     let assigned = planned.assigned.iter().find(|(of, _)| *of == shard).map(|(_, copies)| copies.clone());
-    let unplaced = drawn.solution.unplaced.iter().find(|(of, _)| *of == place);
+    let unplaced = solved.solution.unplaced.iter().find(|(of, _)| *of == place);
     let infeasible =
-        case.words.stuck(&drawn.solution, unplaced.map(std::slice::from_ref).unwrap_or_default()).pop();
+        case.describer.stuck(&solved.solution, unplaced.map(std::slice::from_ref).unwrap_or_default()).pop();
     let copies = case.copies(infeasible.as_ref());
     Some(Explained {
-        nodes: (0..drawn.built.nodes.len()).map(|node| case.node(node)).collect(),
-        next: case.steps.iter().map(|step| drawn.built.told(step)).collect(),
+        nodes: (0..solved.built.nodes.len()).map(|node| case.node(node)).collect(),
+        next: case.steps.iter().map(|step| solved.built.to_move(step)).collect(),
         assigned: assigned.unwrap_or_default(),
         waits: case.waits(&copies, infeasible.as_ref()),
         copies,
@@ -73,8 +73,8 @@ pub fn explain(
 
 /// One shard under one plan.
 struct Case<'a> {
-    words: Words<'a>,
-    drawn: &'a Drawn,
+    describer: Describer<'a>,
+    solved: &'a Solved,
     /// The copies as they will be once the migrations in flight have ended.
     layout: Layout<'a>,
     shard: usize,
@@ -94,18 +94,18 @@ impl<'a> Case<'a> {
         leader_view: &'a LeaderView,
         policy: &'a RebalancePolicy,
         options: &PlanOptions,
-        drawn: &'a Drawn,
+        solved: &'a Solved,
         (shard, row): (usize, &'a ShardRow),
     ) -> Self {
-        let Drawn { built, solution, .. } = drawn;
-        let layout = Layout::with_room(&built.problem, &solution.left_bytes);
+        let Solved { built, solution, .. } = solved;
+        let layout = Layout::with_free_space(&built.problem, &solution.left_bytes);
         // Without balancing, the shares decide nothing but still show the imbalance.
         let unused = || Shares::of_copies(&built.problem, &layout.caps, &layout.count);
         let measured = solution.measure.as_ref().map(|measure| measure.copies.clone());
         let shares = (options.strategy == Strategy::Balanced).then(|| measured.unwrap_or_else(unused));
         Self {
-            words: Words { metadata, leader_view, policy, now_ms: options.now_ms, built },
-            drawn,
+            describer: Describer { metadata, leader_view, policy, now_ms: options.now_ms, built },
+            solved,
             layout,
             shard,
             row,
@@ -126,43 +126,43 @@ impl<'a> Case<'a> {
     }
 
     fn node(&self, node: NodeIndex) -> NodeExplained {
-        let told = |may_take: bool, places: Places, (code, detail): Finding| NodeExplained {
-            node: self.words.name(node).clone(),
+        let explained = |may_take: bool, places: Places, (code, detail): Finding| NodeExplained {
+            node: self.describer.name(node).clone(),
             may_take,
-            in_place_of: places.instead_of.iter().map(|from| self.words.name(*from).clone()).collect(),
+            in_place_of: places.instead_of.iter().map(|from| self.describer.name(*from).clone()).collect(),
             code: code.to_owned(),
             detail,
         };
-        let name = self.words.name(node);
+        let name = self.describer.name(node);
         if let Some(coming) = self.coming(node) {
             let from = coming.0.into_iter().collect();
-            return told(true, Places { instead_of: from, is_missing: false }, ("takes_next", coming.1));
+            return explained(true, Places { instead_of: from, is_missing: false }, ("takes_next", coming.1));
         }
         let closed = |(code, text): Finding| (code, format!("{name} {text}"));
-        let said: Finding = match standing(&self.layout, self.shard, node) {
-            Standing::Fits(places) => {
-                let said = self.fits(node, &places);
-                return told(true, places, said);
+        let finding: Finding = match eligibility(&self.layout, self.shard, node) {
+            Eligibility::Fits(places) => {
+                let finding = self.fits(node, &places);
+                return explained(true, places, finding);
             }
-            Standing::Holds | Standing::Idle => self.holds(node),
-            Standing::Closed | Standing::Deleting | Standing::NoRoom => {
-                let why = self.words.closed(&self.layout, self.shard, node);
-                why.map_or_else(|| ("closed", format!("{name} takes no copies")), closed)
+            Eligibility::Holds | Eligibility::Idle => self.holds(node),
+            Eligibility::Closed | Eligibility::Deleting | Eligibility::NoSpace => {
+                let why = self.describer.closed(&self.layout, self.shard, node);
+                why.map_or_else(|| ("closed", format!("{name} accepts no new copies")), closed)
             }
-            Standing::Crowded(crowd) => {
+            Eligibility::Crowded(crowd) => {
                 let code = match crowd {
                     Crowd::Rack => "rack_taken",
                     Crowd::Zone => "zone_taken",
                 };
-                (code, self.words.crowd(&self.layout, self.shard, node, (crowd, None)))
+                (code, self.describer.crowd(&self.layout, self.shard, node, (crowd, None)))
             }
-            Standing::NoGiver => {
+            Eligibility::NoSource => {
                 let detail =
-                    "no copy is missing, and none may leave its node now: it is down, or in maintenance";
+                    "no copy is missing, and none can move now: their nodes are down or in maintenance";
                 ("no_giver", detail.to_owned())
             }
         };
-        told(false, Places::default(), said)
+        explained(false, Places::default(), finding)
     }
 
     /// Returns the source and a description of the copy that the plan brings to `node`, if any.
@@ -172,10 +172,13 @@ impl<'a> Case<'a> {
             match step.action {
                 Action::Move { from, to } if to == node => Some((
                     Some(from),
-                    format!("the plan moves the copy of {} here: {reason}", self.words.name(from)),
+                    format!(
+                        "the plan moves the copy from {} to this node: {reason}",
+                        self.describer.name(from)
+                    ),
                 )),
                 Action::Add { to } if to == node => {
-                    Some((None, format!("the plan adds a copy here: {reason}")))
+                    Some((None, format!("the plan adds a copy on this node: {reason}")))
                 }
                 Action::Move { .. } | Action::Add { .. } | Action::Remove { .. } | Action::Promote { .. } => {
                     None
@@ -187,14 +190,15 @@ impl<'a> Case<'a> {
     fn fits(&self, node: NodeIndex, places: &Places) -> Finding {
         let all = self.layout.copies[self.shard].len();
         let whose = match (&places.instead_of[..], places.is_missing) {
-            (_, true) => "a copy that is missing".to_owned(),
-            (some, false) if some.len() == all => "any of its copies".to_owned(),
+            (_, true) => "a missing copy".to_owned(),
+            (some, false) if some.len() == all => "any of the shard's copies".to_owned(),
             (some, false) => {
                 let rack = self.layout.problem.nodes[node].rack;
                 let crowd = self.layout.crowd_in(self.shard, rack, None, Counting::All);
-                let why = crowd.map(|crowd| self.words.crowd(&self.layout, self.shard, node, (crowd, None)));
+                let why =
+                    crowd.map(|crowd| self.describer.crowd(&self.layout, self.shard, node, (crowd, None)));
                 let why = why.map_or(String::new(), |why| format!(" ({why})"));
-                format!("no copy but that of {}{why}", self.words.names(some))
+                format!("only the copy on {}{why}", self.describer.names(some))
             }
         };
         let has_enough =
@@ -203,28 +207,27 @@ impl<'a> Case<'a> {
             (true, false) => "enough_copies",
             _ => "may_take",
         };
-        let wants = if code == "enough_copies" { ": it needs none" } else { "" };
-        (code, format!("the rules let it take {whose}; {}{wants}", self.share(node)))
+        let wants = if code == "enough_copies" { ", so it needs no more" } else { "" };
+        (code, format!("the placement rules let it take {whose}; {}{wants}", self.share(node)))
     }
 
     /// Explains a node that already has a copy.
     fn holds(&self, node: NodeIndex) -> Finding {
-        let name = self.words.name(node);
-        let pending = self.row.migration.and_then(|id| self.words.metadata.migration(id));
+        let name = self.describer.name(node);
+        let pending = self.row.migration.and_then(|id| self.describer.metadata.migration(id));
         match pending.filter(|migration| migration.to.as_ref() == Some(name)) {
             Some(migration) if !self.row.full_copies().any(|copy| copy == name) => {
-                ("being_filled", format!("migration {} is bringing a copy to {name}", migration.id))
+                ("being_filled", format!("migration {} is transferring a copy to {name}", migration.id))
             }
             _ if self.layout.stands_on(self.shard, node) => {
-                let ailment = self.words.leader_view.ailment(name, self.row.id);
-                let why = ailment.map_or(String::new(), |ailment| {
-                    format!("; it may not lead: {name} {}", ailment.sentence())
+                let fault = self.describer.leader_view.fault(name, self.row.id);
+                let why = fault.map_or(String::new(), |fault| {
+                    format!("; it can't be the primary: {name} {}", fault.sentence())
                 });
-                ("holds_copy", format!("{name} holds a copy: one a node{why}"))
+                ("holds_copy", format!("{name} already holds a copy, and a node can hold only one{why}"))
             }
             _ => {
-                let detail =
-                    format!("{name} holds a copy that fell out of the shard: it is filled again, or removed");
+                let detail = format!("{name} holds a stale copy, which will be refilled or removed");
                 ("idle_copy", detail)
             }
         }
@@ -234,11 +237,11 @@ impl<'a> Case<'a> {
     fn waits(&self, copies: &[CopyExplained], infeasible: Option<&Infeasible>) -> Vec<Reason> {
         let stuck = copies.iter().find(|copy| copy.code == "stuck").map(|copy| &copy.detail);
         let stuck = infeasible.map(|why| (&why.code, stuck.unwrap_or(&why.detail)));
-        let others = copies.iter().filter(|copy| keeps_still(&copy.code));
+        let others = copies.iter().filter(|copy| explains_staying(&copy.code));
         let mut waits: Vec<Reason> = Vec::new();
         for (code, detail) in stuck.into_iter().chain(others.map(|copy| (&copy.code, &copy.detail))) {
             // Report a reason that applies to several copies only once.
-            if waits.iter().all(|told| told.detail != *detail) {
+            if waits.iter().all(|wait| wait.detail != *detail) {
                 waits.push(Reason { code: code.clone(), detail: detail.clone() });
             }
         }
@@ -249,7 +252,7 @@ impl<'a> Case<'a> {
 }
 
 /// Returns whether a copy's code explains why it stays despite a problem.
-fn keeps_still(code: &str) -> bool {
+fn explains_staying(code: &str) -> bool {
     matches!(
         code,
         "levelling_off"

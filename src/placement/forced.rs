@@ -3,9 +3,9 @@
 //!
 //! The cost is proportional to the repairs. A healthy shard is checked once.
 
+use super::candidates::{Candidates, load, primary_load};
 use super::layout::{Counting, Crowd, Layout};
 use super::problem::{Blocked, Copy, NodeIndex, NodeUse, ShardUse};
-use super::takers::{Takers, load, primary_load};
 
 /// The shards that could not be repaired, each with the reason.
 pub(crate) type Unplaced = Vec<(usize, Blocked)>;
@@ -30,9 +30,9 @@ pub(crate) fn force_these(layout: &mut Layout<'_>, mut shards: Vec<usize>) -> Un
         return unplaced;
     }
     shards.sort_by_cached_key(|shard| (safety(layout, *shard), *shard));
-    let mut takers = Takers::of(layout);
+    let mut candidates = Candidates::of(layout);
     for shard in shards {
-        let mut force = Force { layout, takers: &mut takers, shard };
+        let mut force = Force { layout, candidates: &mut candidates, shard };
         let blocked = match force.layout.problem.shards[shard].usage {
             ShardUse::Pinned => None,
             ShardUse::Unavailable => Some(Blocked::Unavailable),
@@ -99,7 +99,7 @@ pub(crate) fn remove_idle(layout: &mut Layout<'_>) {
 /// One shard whose rules are being restored.
 struct Force<'f, 'a> {
     layout: &'f mut Layout<'a>,
-    takers: &'f mut Takers,
+    candidates: &'f mut Candidates,
     shard: usize,
 }
 
@@ -114,19 +114,19 @@ impl Force<'_, '_> {
 
     fn relocate(&mut self, from: NodeIndex, to: NodeIndex) {
         self.layout.relocate(self.shard, from, to);
-        self.takers.tell(self.layout, from);
-        self.takers.tell(self.layout, to);
+        self.candidates.update(self.layout, from);
+        self.candidates.update(self.layout, to);
     }
 
     fn put(&mut self, to: NodeIndex) {
         self.layout.put(self.shard, to);
-        self.takers.tell(self.layout, to);
+        self.candidates.update(self.layout, to);
     }
 
     /// Chooses a target. Respects the caps counting all copies if possible, else counting only those that stay.
-    fn taker(&self, leaving: Option<NodeIndex>) -> Option<NodeIndex> {
-        let clean = self.takers.taker(self.layout, self.shard, leaving, Counting::All);
-        clean.or_else(|| self.takers.taker(self.layout, self.shard, leaving, Counting::Staying))
+    fn best_target(&self, leaving: Option<NodeIndex>) -> Option<NodeIndex> {
+        let clean = self.candidates.best_target(self.layout, self.shard, leaving, Counting::All);
+        clean.or_else(|| self.candidates.best_target(self.layout, self.shard, leaving, Counting::Staying))
     }
 
     /// Returns why no node can take a copy.
@@ -137,10 +137,10 @@ impl Force<'_, '_> {
             spec.usage.keeps() && spec.weight > 0 && !layout.has(shard, *node)
         };
         let free: Vec<NodeIndex> = (0..layout.problem.nodes.len()).filter(is_free).collect();
-        let is_full = |node: NodeIndex| self.usage(node) == NodeUse::Full || !layout.has_room(shard, node);
+        let is_full = |node: NodeIndex| self.usage(node) == NodeUse::Full || !layout.has_space(shard, node);
         let is_spread = |node: NodeIndex| layout.is_spread(shard, node, leaving, Counting::Staying);
         if free.iter().any(|node| is_spread(*node) && is_full(*node)) {
-            return Blocked::NoRoom;
+            return Blocked::NoSpace;
         }
         if free.iter().any(|node| layout.takes(*node)) {
             return Blocked::SpreadRule;
@@ -188,23 +188,23 @@ impl Force<'_, '_> {
                     load,
                 )
             };
-            let heir = self.heir();
-            let may_go = |copy: &&Copy| !self.layout.leads(self.shard, copy.node) || heir.is_some();
+            let successor = self.successor();
+            let may_go = |copy: &&Copy| !self.layout.leads(self.shard, copy.node) || successor.is_some();
             let copies = self.layout.copies[self.shard].iter().filter(may_go);
             let Some(worst) = copies.min_by_key(|copy| worth(copy)).map(|copy| copy.node) else { return };
             if self.layout.narrows(self.shard, worst, None) {
                 return;
             }
-            if let Some(heir) = heir.filter(|_| self.layout.leads(self.shard, worst)) {
-                self.layout.promote(self.shard, heir);
+            if let Some(successor) = successor.filter(|_| self.layout.leads(self.shard, worst)) {
+                self.layout.promote(self.shard, successor);
             }
             self.layout.take(self.shard, worst);
-            self.takers.tell(self.layout, worst);
+            self.candidates.update(self.layout, worst);
         }
     }
 
     /// Returns a copy that can be promoted immediately, if the primary's copy has to leave.
-    fn heir(&self) -> Option<NodeIndex> {
+    fn successor(&self) -> Option<NodeIndex> {
         let (primary, others) = self.layout.copies[self.shard].split_first()?;
         let heirs = others.iter().filter(|copy| self.layout.may_lead(copy)).map(|copy| copy.node);
         let least = heirs.min_by_key(|node| (primary_load(self.layout, *node), *node));
@@ -217,7 +217,9 @@ impl Force<'_, '_> {
         let mut bad: Vec<NodeIndex> = self.copies().filter(|node| !self.usage(*node).keeps()).collect();
         let next = |this: &Self, bad: &[NodeIndex]| {
             [Counting::All, Counting::Staying].into_iter().find_map(|counting| {
-                let to = |from: &NodeIndex| this.takers.taker(this.layout, this.shard, Some(*from), counting);
+                let to = |from: &NodeIndex| {
+                    this.candidates.best_target(this.layout, this.shard, Some(*from), counting)
+                };
                 bad.iter().enumerate().find_map(|(place, from)| Some((place, to(from)?)))
             })
         };
@@ -238,7 +240,7 @@ impl Force<'_, '_> {
                 usage.keeps() && usage.is_up() && !fails && !is_full_copy && is_spread
             };
             let idle = self.layout.problem.shards[self.shard].idle.iter().find(may_be_filled).copied();
-            let Some(to) = idle.or_else(|| self.taker(None)) else { return Some(self.why_not(None)) };
+            let Some(to) = idle.or_else(|| self.best_target(None)) else { return Some(self.why_not(None)) };
             self.put(to);
         }
         None
@@ -259,8 +261,9 @@ impl Force<'_, '_> {
             };
             crowd.sort_by_key(|node| std::cmp::Reverse(rank(node)));
             let to = |from: &NodeIndex| {
-                let taker = self.takers.taker(self.layout, self.shard, Some(*from), Counting::Staying);
-                taker.map(|to| (*from, to))
+                let target =
+                    self.candidates.best_target(self.layout, self.shard, Some(*from), Counting::Staying);
+                target.map(|to| (*from, to))
             };
             let Some((from, to)) = crowd.iter().find_map(to) else {
                 return Some(self.why_not(crowd.first().copied()));

@@ -94,7 +94,7 @@ impl Buckets {
     fn order(&self, shard: ShardId) -> impl Iterator<Item = NodeIndex> {
         let buckets = u32::try_from(self.nodes.len()).unwrap_or(u32::MAX);
         let draws = if buckets == 0 { 0 } else { MAX_DRAWS };
-        let drawn = (0..draws).filter_map(move |draw| {
+        let solved = (0..draws).filter_map(move |draw| {
             let bucket = jump_hash(hash_of_key(&format!("{shard}/{draw}")), buckets);
             let (node, weight) = self.nodes[bucket as usize];
             weight.filter(|weight| self.accepts(shard, draw, *weight)).map(|_| node)
@@ -104,13 +104,13 @@ impl Buckets {
             let (before, from) = self.nodes.split_at(start.min(self.nodes.len()));
             from.iter().chain(before).filter(|(_, weight)| weight.is_some()).map(|(node, _)| *node)
         });
-        drawn.chain(rest)
+        solved.chain(rest)
     }
 
     /// Returns whether a node accepts a draw. The probability is its weight divided by the largest weight.
     fn accepts(&self, shard: ShardId, draw: u32, weight: u64) -> bool {
-        let chance = || u128::from(hash_of_key(&format!("{shard}/{draw}/weight")) >> 32);
-        weight == self.heaviest || chance() * u128::from(self.heaviest) < u128::from(weight) << 32
+        let random_draw = || u128::from(hash_of_key(&format!("{shard}/{draw}/weight")) >> 32);
+        weight == self.heaviest || random_draw() * u128::from(self.heaviest) < u128::from(weight) << 32
     }
 }
 
@@ -135,9 +135,11 @@ pub(crate) fn lead(layout: &mut Layout<'_>, orders: &Orders<'_>) {
         let may_lead = |node: &NodeIndex| {
             layout.copies[shard].iter().any(|copy| copy.node == *node && layout.may_lead(copy))
         };
-        let heir = orders.order(shard).find(may_lead);
-        if let Some(heir) = heir.filter(|heir| layout.is_movable(shard) && !layout.leads(shard, *heir)) {
-            layout.promote(shard, heir);
+        let successor = orders.order(shard).find(may_lead);
+        if let Some(successor) =
+            successor.filter(|successor| layout.is_movable(shard) && !layout.leads(shard, *successor))
+        {
+            layout.promote(shard, successor);
         }
     }
 }
@@ -156,7 +158,7 @@ fn wanted(layout: &Layout<'_>, shard: usize, order: impl Iterator<Item = NodeInd
         let in_zone = wanted.iter().filter(|other| zone(**other) == zone(node)).count();
         let has_copy = layout.copies[shard].iter().any(|copy| copy.node == node);
         let may =
-            has_copy || (layout.takes(node) && layout.has_room(shard, node) && !layout.has(shard, node));
+            has_copy || (layout.takes(node) && layout.has_space(shard, node) && !layout.has(shard, node));
         if may && in_rack < layout.caps.rack && in_zone < layout.caps.zone && !wanted.contains(&node) {
             wanted.push(node);
         }

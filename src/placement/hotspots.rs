@@ -10,19 +10,19 @@ use super::layout::Layout;
 use super::loads::{COOL_DOWN_MS, Loads, NodeLoads, counts};
 use super::plan::by_policy;
 use super::problem::{Action, NodeIndex, Step, Tolerance, Why};
-use super::solve::{Levelling, OnLoad, solve_with_load};
+use super::solve::{Balancing, OnLoad, solve_with_load};
 use crate::leader_view::{LeaderView, Now};
 use crate::load::SUSTAINED_MS;
 use crate::metadata::{Metadata, MigrationRow};
 
 /// Maximum number of shards reported, and of nodes.
-const MAX_TOLD: usize = 1_000;
+const MAX_REPORTED: usize = 1_000;
 
 /// A shard with less than one request per second is never hot, whatever the load of the others.
 const LEAST_LOAD: u64 = 1_000;
 
-const MORE_THAN_A_NODE: &str = "is more than any node's share: spread its keys over more shards, serve reads from replicas, or \
-    give its node more capacity";
+const MORE_THAN_A_NODE: &str = "has more load than any node's share: spread its keys over more shards, serve reads from \
+    replicas, or give its node more capacity";
 
 /// Returns the current hotspots. Pure: the same state gives the same result.
 pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hotspots {
@@ -41,8 +41,8 @@ pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hots
     let start = Tolerance { upto_thousandths: policy.start_imbalance.0.clamp(1_000, 2_000) };
     let by = by_policy(policy, &loads, within);
     let solution =
-        solve_with_load(&built.problem, Some(Levelling { start, stop: within }), OnLoad::Level(by));
-    let steps = solution.steps.into_iter().filter(|step| step.why == Why::LevelLoad).collect();
+        solve_with_load(&built.problem, Some(Balancing { start, stop: within }), OnLoad::Balance(by));
+    let steps = solution.steps.into_iter().filter(|step| step.why == Why::BalanceLoad).collect();
     let view = View {
         metadata,
         built: &built,
@@ -57,7 +57,7 @@ pub fn hotspots(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Hots
 /// Returns a clause on what currently delays load balancing, to append to a planned move.
 fn waits(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> String {
     if !metadata.policy().enabled {
-        ", once the policy's `enabled` is true or an operator asks by `rebalance run`".to_owned()
+        ", once the policy's `enabled` is true or an operator runs `rebalance run`".to_owned()
     } else if metadata.paused() {
         ", once balancing is resumed by `rebalance resume`".to_owned()
     } else if !leader_view.load_watch.may_level(now.boot_ms) {
@@ -89,15 +89,15 @@ impl View<'_> {
         let is_hot = |place: &usize| load(*place) >= LEAST_LOAD && factor(*place) >= hot_factor;
         let mut hot: Vec<usize> = (0..specs.len()).filter(is_hot).collect();
         hot.sort_by_key(|place| (std::cmp::Reverse(load(*place)), *place));
-        hot.truncate(MAX_TOLD);
-        let told = |place: usize| HotShard {
+        hot.truncate(MAX_REPORTED);
+        let to_wire = |place: usize| HotShard {
             id: self.built.shards[place],
             primary: self.metadata.shard(self.built.shards[place]).and_then(|row| row.primary.clone()),
             load: Thousandths(load(place)),
             factor: Thousandths(factor(place)),
             advice: self.of_shard(place),
         };
-        hot.into_iter().map(told).collect()
+        hot.into_iter().map(to_wire).collect()
     }
 
     fn nodes(&self, start: u64) -> Vec<HotNode> {
@@ -105,14 +105,14 @@ impl View<'_> {
         let is_hot = |node: &NodeIndex| counts(&specs[*node]) && self.nodes.factor(*node) >= start.max(1_001);
         let mut hot: Vec<NodeIndex> = (0..specs.len()).filter(is_hot).collect();
         hot.sort_by_key(|node| (std::cmp::Reverse(self.nodes.factor(*node)), *node));
-        hot.truncate(MAX_TOLD);
-        let told = |node: NodeIndex| HotNode {
+        hot.truncate(MAX_REPORTED);
+        let to_wire = |node: NodeIndex| HotNode {
             id: self.built.nodes[node].clone(),
-            load: Thousandths(self.nodes.told(node)),
+            load: Thousandths(self.nodes.raw_load(node)),
             factor: Thousandths(self.nodes.factor(node)),
             advice: self.of_node(node),
         };
-        hot.into_iter().map(told).collect()
+        hot.into_iter().map(to_wire).collect()
     }
 
     fn name(&self, node: NodeIndex) -> &NodeId {
@@ -124,7 +124,7 @@ impl View<'_> {
         let row = self.metadata.shard(id);
         if let Some(migration) = row.and_then(|row| row.migration).and_then(|id| self.metadata.migration(id))
         {
-            return under_way(migration);
+            return in_flight(migration);
         }
         if self.is_more_than_a_node(place) {
             return format!("this shard alone {MORE_THAN_A_NODE}");
@@ -132,11 +132,13 @@ impl View<'_> {
         let waits = &self.waits;
         if let Some(step) = self.steps.iter().find(|step| step.shard == place) {
             return match step.action {
-                Action::Promote { to, .. } => format!("its primaryship goes to {}{waits}", self.name(to)),
-                Action::Move { from, to } => {
-                    format!("its copy on {} goes to {}{waits}", self.name(from), self.name(to))
+                Action::Promote { to, .. } => {
+                    format!("its primary role will move to {}{waits}", self.name(to))
                 }
-                Action::Add { .. } | Action::Remove { .. } => format!("its copies change{waits}"),
+                Action::Move { from, to } => {
+                    format!("its copy on {} will move to {}{waits}", self.name(from), self.name(to))
+                }
+                Action::Add { .. } | Action::Remove { .. } => format!("its copies will change{waits}"),
             };
         }
         let spec = &self.built.problem.shards[place];
@@ -145,15 +147,15 @@ impl View<'_> {
         };
         let (name, carries) = (self.name(primary), Thousandths(self.nodes.factor(primary)));
         if self.leaves(primary).next().is_some() {
-            return format!("its neighbours on {name} move away{waits}");
+            return format!("other shards will move off {name}{waits}");
         }
         if carries.0 <= self.metadata.policy().start_imbalance.0 {
             return format!(
-                "{name} carries {carries} times its share and bears it: nothing needs to be done"
+                "{name} carries {carries} times its share, which is within start_imbalance: nothing needs to be done"
             );
         }
         if self.loads.rests[place] {
-            return format!("it moved less than {} s ago and is left alone until then", COOL_DOWN_MS / 1_000);
+            return format!("it moved less than {} s ago, and is in its cool-down", COOL_DOWN_MS / 1_000);
         }
         format!("{name} carries {carries} times its share, and {}", NO_MOVE)
     }
@@ -163,10 +165,10 @@ impl View<'_> {
         let own = active.filter(|row| row.from.as_ref() == Some(self.name(node))).count();
         let next = self.leaves(node).count();
         if own > 0 {
-            return format!("{own} of its copies and primaryships are on their way to other nodes");
+            return format!("migrations in flight move {own} of its copies and primary roles to other nodes");
         }
         if next > 0 {
-            return format!("{next} of its copies and primaryships go to other nodes{}", self.waits);
+            return format!("{next} of its copies and primary roles will move to other nodes{}", self.waits);
         }
         let specs = self.built.problem.shards.iter().enumerate();
         let led = specs.filter(|(_, spec)| spec.copies.first().is_some_and(|copy| copy.node == node));
@@ -195,16 +197,16 @@ impl View<'_> {
     }
 }
 
-const NO_MOVE: &str = "no move within the rules on racks, room and even numbers of copies is worth its cost now: add a node, \
-    or raise the capacity of nodes that can bear more";
+const NO_MOVE: &str = "no move that respects racks, free space and copy counts is worth its cost now: add a node, \
+    or raise the capacity of nodes that can handle more load";
 
-fn under_way(row: &MigrationRow) -> String {
+fn in_flight(row: &MigrationRow) -> String {
     let name = |node: &Option<NodeId>| node.as_ref().map_or_else(String::new, ToString::to_string);
     let (from, to, id) = (name(&row.from), name(&row.to), row.id);
     match row.kind {
-        MigrationKind::Promote => format!("its primaryship is going to {to} (migration {id})"),
-        MigrationKind::Move => format!("its copy on {from} is going to {to} (migration {id})"),
-        MigrationKind::Add => format!("a copy is being made on {to} (migration {id})"),
+        MigrationKind::Promote => format!("its primary role is moving to {to} (migration {id})"),
+        MigrationKind::Move => format!("its copy on {from} is moving to {to} (migration {id})"),
+        MigrationKind::Add => format!("a copy is being created on {to} (migration {id})"),
         MigrationKind::Remove => format!("its copy on {from} is being removed (migration {id})"),
     }
 }

@@ -104,13 +104,13 @@ impl<'a> Layout<'a> {
     }
 
     /// Whether `node` has space for the shard, and is not still deleting an earlier copy of it.
-    pub(crate) fn has_room(&self, shard: usize, node: NodeIndex) -> bool {
+    pub(crate) fn has_space(&self, shard: usize, node: NodeIndex) -> bool {
         let spec = &self.problem.shards[shard];
         self.free_bytes[node].is_none_or(|free| free >= spec.bytes) && !spec.barred.contains(&node)
     }
 
     /// Creates the initial layout, but with the free space that remains after a plan.
-    pub(crate) fn with_room(problem: &'a Problem, free_bytes: &[Option<u64>]) -> Self {
+    pub(crate) fn with_free_space(problem: &'a Problem, free_bytes: &[Option<u64>]) -> Self {
         Self { free_bytes: free_bytes.to_vec(), ..Self::new(problem) }
     }
 
@@ -240,16 +240,16 @@ impl<'a> Layout<'a> {
 
     /// Whether the rules allow a copy of `shard` on `to`, ignoring zones and racks.
     pub(crate) fn may_take(&self, shard: usize, to: NodeIndex) -> bool {
-        self.takes(to) && !self.has(shard, to) && self.has_room(shard, to)
+        self.takes(to) && !self.has(shard, to) && self.has_space(shard, to)
     }
 
     /// Whether the plan may undo its removal of the shard's copy from `node`. The copy's space must still be free, but the node
     /// need not accept new copies. It must be up, or the plan would remove a live copy in favor of an absent one.
     pub(crate) fn may_keep(&self, shard: usize, node: NodeIndex) -> bool {
         let spec = &self.problem.shards[shard];
-        let has_room = self.free_bytes[node].is_none_or(|free| free >= spec.bytes);
+        let has_space = self.free_bytes[node].is_none_or(|free| free >= spec.bytes);
         let usage = self.problem.nodes[node].usage;
-        usage.keeps() && usage.is_up() && self.had(shard, node) && !self.stands_on(shard, node) && has_room
+        usage.keeps() && usage.is_up() && self.had(shard, node) && !self.stands_on(shard, node) && has_space
     }
 
     /// Whether the shard gets its first copies here, which cost nothing.

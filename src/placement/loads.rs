@@ -54,15 +54,15 @@ impl Loads {
         shards: &[ShardId],
         leader_view: &LeaderView,
     ) -> Option<Self> {
-        if leader_view.nodes.values().all(|said| said.load.shards.is_empty()) {
+        if leader_view.nodes.values().all(|reported| reported.load.shards.is_empty()) {
             return None;
         }
         let none = || vec![0; shards.len()];
         let mut loads = Self { reads: none(), writes: none(), rests: vec![false; shards.len()] };
         let mut is_primarys = vec![false; shards.len()];
-        for (id, said) in &leader_view.nodes {
+        for (id, reported) in &leader_view.nodes {
             let Ok(node) = nodes.binary_search(id) else { continue };
-            for (shard, load) in &said.load.shards {
+            for (shard, load) in &reported.load.shards {
                 let Some(place) = place_of(shards, *shard) else { continue };
                 let first = problem.shards[place].copies.first();
                 let is_own = first.is_some_and(|copy| copy.node == node);
@@ -136,16 +136,16 @@ impl NodeLoads {
     pub(crate) fn of(layout: &Layout<'_>, loads: &Loads) -> Option<Self> {
         let nodes = &layout.problem.nodes;
         let counted = u32::try_from(nodes.iter().filter(|node| counts(node)).count()).ok()?;
-        let mut told = vec![0_u128; nodes.len()];
+        let mut raw_load = vec![0_u128; nodes.len()];
         for (shard, copies) in layout.copies.iter().enumerate() {
             for (place, copy) in copies.iter().enumerate() {
-                told[copy.node] += u128::from(loads.of_copy(shard, place == 0));
+                raw_load[copy.node] += u128::from(loads.of_copy(shard, place == 0));
             }
         }
         let of_counted = |each: &dyn Fn(NodeIndex) -> u128| -> u128 {
             (0..nodes.len()).filter(|node| counts(&nodes[*node])).map(each).sum()
         };
-        let total = of_counted(&|node| told[node]);
+        let total = of_counted(&|node| raw_load[node]);
         if counted < 2 || total < LEAST_MEAN * u128::from(counted) {
             return None;
         }
@@ -153,7 +153,7 @@ impl NodeLoads {
         let share = |node: NodeIndex, value: u128, of: u128| {
             if counts(&nodes[node]) { scaled(value, of) } else { 0 }
         };
-        let load = (0..nodes.len()).map(|node| share(node, told[node], total)).collect();
+        let load = (0..nodes.len()).map(|node| share(node, raw_load[node], total)).collect();
         let weight = (0..nodes.len())
             .map(|node| share(node, u128::from(nodes[node].weight), capacity).max(1))
             .collect();
@@ -171,7 +171,7 @@ impl NodeLoads {
     }
 
     /// Returns the node's load in thousandths of a request per second.
-    pub(crate) fn told(&self, node: NodeIndex) -> u64 {
+    pub(crate) fn raw_load(&self, node: NodeIndex) -> u64 {
         let load = u128::try_from(self.load[node]).unwrap_or(0);
         u64::try_from((load * self.total + (1 << (PLACES - 1))) >> PLACES).unwrap_or(u64::MAX)
     }

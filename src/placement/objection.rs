@@ -6,10 +6,10 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::RebalancePolicy;
 
 use super::build::{Built, Source};
+use super::describe::Describer;
+use super::eligibility::{Eligibility, eligibility, is_spread_instead};
 use super::layout::{Counting, Crowd, Layout};
 use super::problem::{NodeIndex, NodeUse};
-use super::standing::{Standing, is_spread_instead, standing};
-use super::words::Words;
 use crate::leader_view::LeaderView;
 use crate::metadata::{Metadata, ShardRow};
 
@@ -32,18 +32,18 @@ pub fn objection(
 ) -> Option<String> {
     if shard.primary.as_ref() == Some(from) && shard.in_sync.contains(to) {
         let is_worse = leader_view.fitness(to, shard.id) > leader_view.fitness(from, shard.id);
-        let ailment = leader_view.ailment(to, shard.id).filter(|_| is_worse);
-        return ailment.map(|ailment| format!("{to} {}, and can't lead", ailment.sentence()));
+        let fault = leader_view.fault(to, shard.id).filter(|_| is_worse);
+        return fault.map(|fault| format!("{to} {}, so it can't become the primary", fault.sentence()));
     }
     let source = Source { metadata, leader_view, policy, now_ms, assume_draining: None };
-    let (why, is_about_room) =
+    let (why, is_about_space) =
         WantedMove::of(&Built::of_one(source, shard, Some(to)), from, to)?.against(source)?;
     let built = Built::of_one(source, shard, None);
-    let could = WantedMove::of(&built, from, to)?.takers();
-    let words = Words { metadata, leader_view, policy, now_ms, built: &built };
+    let could = WantedMove::of(&built, from, to)?.candidates();
+    let describer = Describer { metadata, leader_view, policy, now_ms, built: &built };
     match could.is_empty() {
-        false => Some(format!("{why}; what could take it: {}", words.names(&could))),
-        true if is_about_room => Some(format!("{why}; no other node can take it now")),
+        false => Some(format!("{why}; possible targets: {}", describer.names(&could))),
+        true if is_about_space => Some(format!("{why}; no other node can take it now")),
         // All other nodes would break the rule too, or take no copies.
         true => None,
     }
@@ -71,22 +71,22 @@ impl<'a> WantedMove<'a> {
         &self,
         Source { metadata, leader_view, policy, now_ms, .. }: Source<'_>,
     ) -> Option<(String, bool)> {
-        let words = Words { metadata, leader_view, policy, now_ms, built: self.built };
+        let describer = Describer { metadata, leader_view, policy, now_ms, built: self.built };
         let spec = &self.built.problem.nodes[self.to];
-        let named = |(_, why): (&str, String)| (format!("{} {why}", words.name(self.to)), true);
-        match standing(&self.layout, SHARD, self.to) {
-            Standing::Closed if spec.usage == NodeUse::Full && spec.weight > 0 => {
-                words.use_of(self.to).map(named)
+        let named = |(_, why): (&str, String)| (format!("{} {why}", describer.name(self.to)), true);
+        match eligibility(&self.layout, SHARD, self.to) {
+            Eligibility::Closed if spec.usage == NodeUse::Full && spec.weight > 0 => {
+                describer.use_of(self.to).map(named)
             }
-            Standing::Closed if leader_view.unreached(words.name(self.to)).is_some() => {
-                words.use_of(self.to).map(named)
+            Eligibility::Closed if leader_view.unreached(describer.name(self.to)).is_some() => {
+                describer.use_of(self.to).map(named)
             }
             // Apply rejects these cases with its own message.
-            Standing::Closed | Standing::Deleting | Standing::Holds | Standing::Idle => None,
-            Standing::NoRoom => words.closed(&self.layout, SHARD, self.to).map(named),
-            Standing::Crowded(_) | Standing::NoGiver | Standing::Fits(_) => {
+            Eligibility::Closed | Eligibility::Deleting | Eligibility::Holds | Eligibility::Idle => None,
+            Eligibility::NoSpace => describer.closed(&self.layout, SHARD, self.to).map(named),
+            Eligibility::Crowded(_) | Eligibility::NoSource | Eligibility::Fits(_) => {
                 let crowd = self.crowd()?;
-                Some((words.crowd(&self.layout, SHARD, self.to, (crowd, Some(self.from))), false))
+                Some((describer.crowd(&self.layout, SHARD, self.to, (crowd, Some(self.from))), false))
             }
         }
     }
@@ -106,7 +106,7 @@ impl<'a> WantedMove<'a> {
         (!stays).then_some(crowd)
     }
 
-    fn takers(&self) -> Vec<NodeIndex> {
+    fn candidates(&self) -> Vec<NodeIndex> {
         let takes = |node: &NodeIndex| {
             self.layout.may_take(SHARD, *node) && is_spread_instead(&self.layout, SHARD, self.from, *node)
         };

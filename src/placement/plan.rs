@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{Balance, MigrationKind, Move, Plan, RebalancePolicy, Strategy};
 
+use super::balance_load::{LoadBalancing, What};
 use super::build::{Built, Source};
+use super::describe::Describer;
 use super::hashed::Orders;
-use super::level_load::{LoadLevelling, What};
 use super::loads::Loads;
 use super::problem::{Action, Problem, Step, Tolerance, Why};
-use super::solve::{Levelling, OnLoad, Solution, solve_all, solve_by_orders};
-use super::words::Words;
+use super::solve::{Balancing, OnLoad, Solution, solve_all, solve_by_orders};
 use crate::leader_view::LeaderView;
 use crate::metadata::Metadata;
 
@@ -57,11 +57,11 @@ pub enum Extent {
 pub struct PlanOptions {
     /// Milliseconds since 1970; compared with log time.
     pub now_ms: u64,
-    /// What it is for.
+    /// Whether an operator or the coordinator requested the plan.
     pub purpose: Purpose,
     /// How copies are placed.
     pub strategy: Strategy,
-    /// What it does about load. The hashed strategies do nothing.
+    /// How load is balanced. The hashed strategies ignore this.
     pub load: LoadMoves,
     /// Which moves to include.
     pub extent: Extent,
@@ -85,14 +85,14 @@ impl PlanOptions {
         }
     }
 
-    fn on_load<'a>(&self, policy: &RebalancePolicy, loads: Option<&'a Loads>, of: Levelling) -> OnLoad<'a> {
+    fn on_load<'a>(&self, policy: &RebalancePolicy, loads: Option<&'a Loads>, of: Balancing) -> OnLoad<'a> {
         let Some(loads) = loads else { return OnLoad::Idle };
         let watched = by_policy(policy, loads, of.stop);
-        let levelled = LoadLevelling { start: watched.stop, ..watched };
+        let balanced = LoadBalancing { start: watched.stop, ..watched };
         match self.load {
             LoadMoves::Watched => OnLoad::Watch(watched),
-            LoadMoves::Settled => OnLoad::Level(levelled),
-            LoadMoves::All => OnLoad::LevelToo(levelled),
+            LoadMoves::Settled => OnLoad::Balance(balanced),
+            LoadMoves::All => OnLoad::BalanceLast(balanced),
         }
     }
 
@@ -101,30 +101,30 @@ impl PlanOptions {
         &self,
         policy: &RebalancePolicy,
         (bytes, loads): (Option<&'a Loads>, Option<&'a Loads>),
-        of: Levelling,
+        of: Balancing,
     ) -> OnLoad<'a> {
         let Some(bytes) = bytes else { return OnLoad::Nothing };
         let by = by_policy(policy, bytes, of.stop);
         // For bytes, no shard counts as hot.
-        let begins = LoadLevelling { what: What::Bytes { beside: loads }, hot_factor: u64::MAX, ..by };
-        let goes_on = LoadLevelling { start: begins.stop, ..begins };
+        let begins = LoadBalancing { what: What::Bytes { beside: loads }, hot_factor: u64::MAX, ..by };
+        let goes_on = LoadBalancing { start: begins.stop, ..begins };
         match (self.purpose, self.load) {
-            (_, LoadMoves::All) => OnLoad::LevelToo(goes_on),
-            (Purpose::Automatic { levelling_bytes: true, .. }, _) => OnLoad::Level(goes_on),
-            (Purpose::Automatic { levelling_bytes: false, .. }, _) => OnLoad::Level(begins),
+            (_, LoadMoves::All) => OnLoad::BalanceLast(goes_on),
+            (Purpose::Automatic { levelling_bytes: true, .. }, _) => OnLoad::Balance(goes_on),
+            (Purpose::Automatic { levelling_bytes: false, .. }, _) => OnLoad::Balance(begins),
             (Purpose::Operator, LoadMoves::Watched | LoadMoves::Settled) => OnLoad::Nothing,
         }
     }
 
-    fn levelling(&self, policy: &RebalancePolicy) -> Option<Levelling> {
+    fn balancing(&self, policy: &RebalancePolicy) -> Option<Balancing> {
         let tolerance = |value: Thousandths| Tolerance { upto_thousandths: value.0.clamp(1_000, 2_000) };
         let stop = tolerance(policy.stop_imbalance.min(policy.start_imbalance));
         match self.purpose {
-            Purpose::Operator => Some(Levelling { start: Tolerance::NONE, stop: Tolerance::NONE }),
+            Purpose::Operator => Some(Balancing { start: Tolerance::NONE, stop: Tolerance::NONE }),
             Purpose::Automatic { .. } if !policy.enabled => None,
-            Purpose::Automatic { levelling: true, .. } => Some(Levelling { start: stop, stop }),
+            Purpose::Automatic { levelling: true, .. } => Some(Balancing { start: stop, stop }),
             Purpose::Automatic { levelling: false, .. } => {
-                Some(Levelling { start: tolerance(policy.start_imbalance), stop })
+                Some(Balancing { start: tolerance(policy.start_imbalance), stop })
             }
         }
     }
@@ -135,10 +135,10 @@ pub(crate) fn by_policy<'a>(
     policy: &RebalancePolicy,
     loads: &'a Loads,
     upto: Tolerance,
-) -> LoadLevelling<'a> {
+) -> LoadBalancing<'a> {
     let within = |value: Thousandths| value.0.max(1_000);
     let stop = within(policy.stop_imbalance.min(policy.start_imbalance));
-    LoadLevelling {
+    LoadBalancing {
         what: What::Load,
         loads,
         start: within(policy.start_imbalance),
@@ -185,21 +185,21 @@ pub fn planned(
     policy: &RebalancePolicy,
     options: &PlanOptions,
 ) -> Planned {
-    Drawn::of(metadata, leader_view, policy, options).told(metadata, leader_view, policy, options)
+    Solved::of(metadata, leader_view, policy, options).to_planned(metadata, leader_view, policy, options)
 }
 
 /// A solution in terms of indexes, and its problem.
 #[derive(Debug)]
-pub(super) struct Drawn {
+pub(super) struct Solved {
     pub(super) built: Built,
     pub(super) solution: Solution,
     /// `None` if balancing is off.
-    pub(super) levelling: Option<Levelling>,
+    pub(super) balancing: Option<Balancing>,
     /// None while no shard has any load.
     pub(super) loads: Option<Loads>,
 }
 
-impl Drawn {
+impl Solved {
     pub(super) fn of(
         metadata: &Metadata,
         leader_view: &LeaderView,
@@ -209,9 +209,9 @@ impl Drawn {
         let assume_draining = options.assume_draining.as_ref();
         let built =
             Built::of(Source { metadata, leader_view, policy, now_ms: options.now_ms, assume_draining });
-        let levelling = options.levelling(policy);
+        let balancing = options.balancing(policy);
         let joined_ms: Vec<u64> = metadata.nodes().map(|row| row.joined_ms).collect();
-        let orders = levelling.and_then(|_| {
+        let orders = balancing.and_then(|_| {
             Orders::of(&built.problem, &built.nodes, &joined_ms, &built.shards, options.strategy)
         });
         let loads = Loads::of(&built.problem, &built.nodes, &built.shards, leader_view);
@@ -225,15 +225,15 @@ impl Drawn {
             let carried = (bytes.as_ref(), loads.as_ref());
             (options.on_load(policy, carried.1, upto), options.on_bytes(policy, carried, upto))
         };
-        let (on_load, on_bytes) = levelling.map_or((OnLoad::Nothing, OnLoad::Nothing), on);
+        let (on_load, on_bytes) = balancing.map_or((OnLoad::Nothing, OnLoad::Nothing), on);
         let solution = match &orders {
             Some(orders) => solve_by_orders(&built.problem, orders),
-            None => solve_all(&built.problem, levelling, on_load, on_bytes),
+            None => solve_all(&built.problem, balancing, on_load, on_bytes),
         };
-        Self { built, solution, levelling, loads }
+        Self { built, solution, balancing, loads }
     }
 
-    pub(super) fn told(
+    pub(super) fn to_planned(
         &self,
         metadata: &Metadata,
         leader_view: &LeaderView,
@@ -250,25 +250,25 @@ impl Drawn {
             // Automatic plans are made every second, and nothing reads their list of unplaceable shards.
             Purpose::Automatic { .. } => 0,
         };
-        let words = Words { metadata, leader_view, policy, now_ms: options.now_ms, built };
+        let describer = Describer { metadata, leader_view, policy, now_ms: options.now_ms, built };
         Planned {
             plan: Plan {
                 base_revision: metadata.revision(),
-                moves: steps.iter().map(|step| built.told(step)).collect(),
+                moves: steps.iter().map(|step| built.to_move(step)).collect(),
                 before: balance(&built.problem, &solution.before),
                 after: balance(&built.problem, &after(solution, &steps)),
                 lower_bound_moves: solution.lower_bound,
-                infeasible: words.infeasible(solution, most),
+                infeasible: describer.infeasible(solution, most),
             },
             assigned: assigned.collect(),
             is_levelling: steps.iter().any(|step| !step.why.is_forced() && !step.why.is_for_load()),
             for_load: steps.iter().rev().take_while(|step| step.why.is_for_load()).count(),
-            is_levelling_bytes: steps.iter().any(|step| step.why == Why::LevelBytes),
+            is_levelling_bytes: steps.iter().any(|step| step.why == Why::BalanceBytes),
             is_load_uneven: match options.load {
                 LoadMoves::Watched => solution.is_load_uneven,
                 LoadMoves::Settled | LoadMoves::All => {
-                    let is_levelled = steps.iter().any(|step| step.why == Why::LevelLoad);
-                    solution.is_load_uneven.map(|_| is_levelled)
+                    let is_balanced = steps.iter().any(|step| step.why == Why::BalanceLoad);
+                    solution.is_load_uneven.map(|_| is_balanced)
                 }
             },
             forced: steps.iter().take_while(|step| step.why.is_forced()).count(),
@@ -288,7 +288,7 @@ pub(super) fn chosen(steps: &[Step], options: &PlanOptions) -> Vec<Step> {
     let mut last = 0;
     while last < steps.len() {
         // Half a swap would unbalance the numbers of copies or primaries.
-        let both = 1 + usize::from(steps.get(last + 1).is_some_and(|back| back.comes_back_for(&steps[last])));
+        let both = 1 + usize::from(steps.get(last + 1).is_some_and(|back| back.is_swap_with(&steps[last])));
         if last + both > wanted {
             break;
         }
@@ -336,7 +336,7 @@ fn balance(problem: &Problem, counts: &[u64]) -> Balance {
 }
 
 impl Built {
-    pub(super) fn told(&self, step: &Step) -> Move {
+    pub(super) fn to_move(&self, step: &Step) -> Move {
         let name = |node: usize| Some(self.nodes[node].clone());
         let bytes = self.problem.shards[step.shard].bytes;
         let (kind, from, to, bytes) = match step.action {
@@ -354,17 +354,17 @@ impl Why {
     pub(super) fn sentence(self) -> &'static str {
         match self {
             Self::Drain => "its node is being drained",
-            Self::Maintenance => "its node goes into maintenance",
-            Self::Replace => "its node is down for good",
+            Self::Maintenance => "its node is entering maintenance",
+            Self::Replace => "its node has been down for longer than the grace period",
             Self::CutOff => "other data nodes can't reach its node",
             Self::Missing => "copies are missing",
-            Self::Readmit => "a copy on this node is to be filled again",
-            Self::Spread => "copies share a zone or rack although others suffice",
+            Self::Readmit => "a stale copy on this node must be refilled",
+            Self::Spread => "copies share a zone or rack although another is available",
             Self::Surplus => "there are more copies than wanted",
-            Self::Level => "copies lie unevenly",
-            Self::LevelPrimaries => "primaries lie unevenly",
-            Self::LevelLoad => "load lies unevenly over the nodes",
-            Self::LevelBytes => "bytes lie unevenly over the nodes",
+            Self::Balance => "copies are unbalanced",
+            Self::BalancePrimaries => "primaries are unbalanced",
+            Self::BalanceLoad => "load is unbalanced",
+            Self::BalanceBytes => "stored bytes are unbalanced",
         }
     }
 }

@@ -37,20 +37,20 @@ pub(crate) fn are_uneven(layout: &Layout<'_>, shares: &Shares, upto_thousandths:
 }
 
 /// Hands primaries over until all nodes are within `upto_thousandths`, or no further improvement is possible.
-pub(crate) fn level_primaries(layout: &mut Layout<'_>, shares: &Shares, upto_thousandths: u64) {
-    let mut level = Level::of(layout, shares, upto_thousandths);
+pub(crate) fn balance_primaries(layout: &mut Layout<'_>, shares: &Shares, upto_thousandths: u64) {
+    let mut balancer = Balancer::of(layout, shares, upto_thousandths);
     for way in [Way::Giving, Way::Taking] {
         // Each round improves the balance or closes a node, so the loop terminates.
-        while let Some(node) = level.worst(way) {
-            match level.chain(node, way) {
-                Ok(links) => level.hand_over(&links),
-                Err(reached) => level.close(reached),
+        while let Some(node) = balancer.worst(way) {
+            match balancer.chain(node, way) {
+                Ok(links) => balancer.hand_over(&links),
+                Err(reached) => balancer.close(reached),
             }
         }
     }
 }
 
-struct Level<'l, 'a, 's> {
+struct Balancer<'l, 'a, 's> {
     layout: &'l mut Layout<'a>,
     shares: &'s Shares,
     upto: u64,
@@ -61,7 +61,7 @@ struct Level<'l, 'a, 's> {
     is_closed: Vec<bool>,
 }
 
-impl<'l, 'a, 's> Level<'l, 'a, 's> {
+impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
     fn of(layout: &'l mut Layout<'a>, shares: &'s Shares, upto: u64) -> Self {
         let nodes = layout.count.len();
         let mut held = vec![Vec::new(); nodes];
@@ -69,9 +69,9 @@ impl<'l, 'a, 's> Level<'l, 'a, 's> {
             copies.iter().for_each(|copy| held[copy.node].push(shard));
         }
         let (over, under, is_closed) = (BTreeSet::new(), BTreeSet::new(), vec![false; nodes]);
-        let mut level = Self { layout, shares, upto, held, over, under, is_closed };
-        (0..nodes).for_each(|node| level.enter(node));
-        level
+        let mut balancer = Self { layout, shares, upto, held, over, under, is_closed };
+        (0..nodes).for_each(|node| balancer.enter(node));
+        balancer
     }
 
     fn leads(&self, node: NodeIndex) -> bool {

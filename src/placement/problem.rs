@@ -163,11 +163,11 @@ pub(crate) struct Step {
 
 impl Step {
     /// Whether this step and `other` are the two halves of a swap for load or bytes.
-    pub(crate) fn comes_back_for(&self, other: &Self) -> bool {
+    pub(crate) fn is_swap_with(&self, other: &Self) -> bool {
         let is_reverse = match (other.action, self.action) {
-            (Action::Move { from, to }, Action::Move { from: giver, to: taker })
-            | (Action::Promote { from, to }, Action::Promote { from: giver, to: taker }) => {
-                (from, to) == (taker, giver)
+            (Action::Move { from, to }, Action::Move { from: source, to: target })
+            | (Action::Promote { from, to }, Action::Promote { from: source, to: target }) => {
+                (from, to) == (target, source)
             }
             _ => false,
         };
@@ -224,24 +224,24 @@ pub(crate) enum Why {
     /// There are more copies than wanted.
     Surplus,
     /// Copies are unbalanced.
-    Level,
+    Balance,
     /// Primaries are unbalanced.
-    LevelPrimaries,
+    BalancePrimaries,
     /// The source has more than its share of load, or this is the return half of such a swap.
-    LevelLoad,
+    BalanceLoad,
     /// The source has more than its share of bytes, or this is the return half of such a swap.
-    LevelBytes,
+    BalanceBytes,
 }
 
 impl Why {
     /// Whether the step restores a rule, as opposed to balancing.
     pub(crate) fn is_forced(self) -> bool {
-        self < Self::Level
+        self < Self::Balance
     }
 
     /// Whether the step balances load or bytes, as opposed to counts.
     pub(crate) fn is_for_load(self) -> bool {
-        self >= Self::LevelLoad
+        self >= Self::BalanceLoad
     }
 }
 
@@ -251,7 +251,7 @@ pub(crate) enum Blocked {
     /// Fewer usable nodes than copies wanted.
     TooFewNodes,
     /// The remaining nodes are over their disk watermark, or lack space for the shard.
-    NoRoom,
+    NoSpace,
     /// The remaining nodes are in zones or racks that have reached their cap.
     SpreadRule,
     /// No in-sync copy is reachable.

@@ -1,14 +1,14 @@
 //! The solver: restores the rules, balances copies, then balances primaries.
 
+use super::balance::{Balancer, Targets};
+use super::balance_load::{LoadBalancing, balance_load, is_uneven};
 use super::bound::lower_bound;
 use super::cancel;
 use super::chain;
 use super::forced::{self, Unplaced};
 use super::hashed::{self, Orders};
 use super::layout::Layout;
-use super::level::{Level, Targets};
-use super::level_load::{LoadLevelling, is_uneven, level_load};
-use super::primaries::{self, level_primaries};
+use super::primaries::{self, balance_primaries};
 use super::problem::{Blocked, Problem, ShardUse, Step, Tolerance};
 use super::shares::Shares;
 use super::steps::{settle_primaries, steps};
@@ -18,14 +18,14 @@ const MAX_ROUNDS: usize = 4;
 
 /// The start and stop thresholds of balancing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Levelling {
+pub(crate) struct Balancing {
     /// Balancing starts when a node is outside of this tolerance.
     pub(crate) start: Tolerance,
     /// Balancing stops when all nodes are within this tolerance.
     pub(crate) stop: Tolerance,
 }
 
-impl Levelling {
+impl Balancing {
     /// Always balances to the nearest whole number of copies.
     pub(crate) const FULL: Self = Self { start: Tolerance::NONE, stop: Tolerance::NONE };
 }
@@ -38,11 +38,11 @@ pub(crate) enum OnLoad<'a> {
     /// There is no load, so it counts as balanced.
     Idle,
     /// Only reports whether it is unbalanced, if there is nothing else to do.
-    Watch(LoadLevelling<'a>),
+    Watch(LoadBalancing<'a>),
     /// Balances it if there is nothing else to do.
-    Level(LoadLevelling<'a>),
+    Balance(LoadBalancing<'a>),
     /// Balances it after all other steps, using shards that the plan does not otherwise change.
-    LevelToo(LoadLevelling<'a>),
+    BalanceLast(LoadBalancing<'a>),
 }
 
 /// The solution of a problem.
@@ -88,148 +88,148 @@ pub(crate) fn solve_by_orders(problem: &Problem, orders: &Orders<'_>) -> Solutio
     settle_primaries(&mut layout);
     forced::leave_maintenance(&mut layout);
     hashed::lead(&mut layout, orders);
-    told(layout, before, None, lower_bound, unplaced)
+    solution_of(layout, before, None, lower_bound, unplaced)
 }
 
 /// Moves copies until all nodes are balanced or no improvement is possible. `may_chain` allows chains of more than one transfer.
-fn level_copies(layout: &mut Layout<'_>, targets: &Targets<'_>, may_chain: bool) {
-    let mut level = Level::of(layout, targets);
-    level.reaim_fresh();
-    if level.is_uneven() && !level.layout.touched().is_empty() {
-        chain::level_by_chains(&mut level, 0);
+fn balance_copies(layout: &mut Layout<'_>, targets: &Targets<'_>, may_chain: bool) {
+    let mut balancer = Balancer::of(layout, targets);
+    balancer.redirect_fresh();
+    if balancer.is_uneven() && !balancer.layout.touched().is_empty() {
+        chain::balance_by_chains(&mut balancer, 0);
     }
-    level.give();
-    level.receive();
-    if level.is_uneven() {
-        chain::level_by_chains(&mut level, if may_chain { u32::MAX } else { 1 });
+    balancer.give();
+    balancer.receive();
+    if balancer.is_uneven() {
+        chain::balance_by_chains(&mut balancer, if may_chain { u32::MAX } else { 1 });
     }
 }
 
-/// Solves `problem`; without `levelling` only rules are restored.
+/// Solves `problem`; without `balancing` only rules are restored.
 #[cfg(test)]
-pub(crate) fn solve(problem: &Problem, levelling: Option<Levelling>) -> Solution {
-    solve_with_load(problem, levelling, OnLoad::Nothing)
+pub(crate) fn solve(problem: &Problem, balancing: Option<Balancing>) -> Solution {
+    solve_with_load(problem, balancing, OnLoad::Nothing)
 }
 
 /// Solves `problem`, and handles load as `on_load` specifies.
 pub(crate) fn solve_with_load(
     problem: &Problem,
-    levelling: Option<Levelling>,
+    balancing: Option<Balancing>,
     on_load: OnLoad<'_>,
 ) -> Solution {
-    solve_all(problem, levelling, on_load, OnLoad::Nothing)
+    solve_all(problem, balancing, on_load, OnLoad::Nothing)
 }
 
 /// Like `solve_with_load`, and also handles bytes once load needs no moves.
 pub(crate) fn solve_all(
     problem: &Problem,
-    levelling: Option<Levelling>,
+    balancing: Option<Balancing>,
     on_load: OnLoad<'_>,
     on_bytes: OnLoad<'_>,
 ) -> Solution {
     let mut layout = Layout::new(problem);
     let before = layout.count.clone();
     let mut unplaced = forced::force(&mut layout);
-    level_first_copies(&mut layout, &mut unplaced);
-    let levelled = levelling.map(|levelling| level(&mut layout, &before, levelling, &mut unplaced));
+    balance_first_copies(&mut layout, &mut unplaced);
+    let balanced = balancing.map(|balancing| balance(&mut layout, &before, balancing, &mut unplaced));
     forced::remove_idle(&mut layout);
     settle_primaries(&mut layout);
     forced::leave_maintenance(&mut layout);
-    level_first_primaries(&mut layout);
+    balance_first_primaries(&mut layout);
     let mut measure = None;
-    if let Some((levelling, (copies, is_begun))) = levelling.zip(levelled) {
+    if let Some((balancing, (copies, is_begun))) = balancing.zip(balanced) {
         let shares = Shares::of_primaries(problem, &layout.count, &layout.primaries);
-        let (start, stop) = (levelling.start.upto_thousandths, levelling.stop.upto_thousandths);
+        let (start, stop) = (balancing.start.upto_thousandths, balancing.stop.upto_thousandths);
         if primaries::are_uneven(&layout, &shares, start) {
-            level_primaries(&mut layout, &shares, stop);
+            balance_primaries(&mut layout, &shares, stop);
         }
         measure = Some(Measure { copies, primaries: shares, is_begun });
     }
-    let begun = levelling.zip(measure.as_ref().filter(|measure| measure.is_begun));
-    let marks = begun.and_then(|(levelling, measure)| {
-        let targets = Targets::of(&layout, &measure.copies, levelling.stop.upto_thousandths);
+    let begun = balancing.zip(measure.as_ref().filter(|measure| measure.is_begun));
+    let marks = begun.and_then(|(balancing, measure)| {
+        let targets = Targets::of(&layout, &measure.copies, balancing.stop.upto_thousandths);
         (!targets.are_missed(&layout)).then_some(targets.marks)
     });
     let lower_bound = lower_bound(&layout, &before, marks.as_deref());
-    let is_load_uneven = level_carried(&mut layout, on_load, true);
+    let is_load_uneven = balance_load_or_bytes(&mut layout, on_load, true);
     // If load balancing ran and changed nothing, load can't be improved.
-    let is_load_settled = is_load_uneven == Some(false) || matches!(on_load, OnLoad::Level(_));
-    level_carried(&mut layout, on_bytes, is_load_settled);
-    let solution = told(layout, before, measure, lower_bound, unplaced);
+    let is_load_settled = is_load_uneven == Some(false) || matches!(on_load, OnLoad::Balance(_));
+    balance_load_or_bytes(&mut layout, on_bytes, is_load_settled);
+    let solution = solution_of(layout, before, measure, lower_bound, unplaced);
     Solution { is_load_uneven, ..solution }
 }
 
 /// Balances load or bytes, if `on` requests it and it may run now. Returns whether it exceeded the start threshold, or `None` if
 /// that was not checked.
-fn level_carried(layout: &mut Layout<'_>, on: OnLoad<'_>, may_begin: bool) -> Option<bool> {
+fn balance_load_or_bytes(layout: &mut Layout<'_>, on: OnLoad<'_>, may_begin: bool) -> Option<bool> {
     let is_settled = may_begin && layout.is_as_before();
     match on {
         OnLoad::Idle => Some(false),
         OnLoad::Watch(of) if is_settled => Some(is_uneven(layout, &of)),
-        OnLoad::Level(of) if is_settled => Some(level_load(layout, &of)),
-        OnLoad::LevelToo(of) => {
-            level_load(layout, &of);
+        OnLoad::Balance(of) if is_settled => Some(balance_load(layout, &of)),
+        OnLoad::BalanceLast(of) => {
+            balance_load(layout, &of);
             None
         }
-        OnLoad::Nothing | OnLoad::Watch(_) | OnLoad::Level(_) => None,
+        OnLoad::Nothing | OnLoad::Watch(_) | OnLoad::Balance(_) => None,
     }
 }
 
 /// Balances first copies fully, regardless of the thresholds: that is free now, and would need transfers later. Other shards are
 /// unchanged.
-fn level_first_copies(layout: &mut Layout<'_>, unplaced: &mut Unplaced) {
+fn balance_first_copies(layout: &mut Layout<'_>, unplaced: &mut Unplaced) {
     if !layout.new.is_empty() {
         layout.only_new_move = true;
-        level_to(layout, Levelling::FULL.stop, unplaced);
+        balance_to(layout, Balancing::FULL.stop, unplaced);
         layout.only_new_move = false;
     }
 }
 
 /// Balances the primaries of new shards fully, once all copies are placed.
-fn level_first_primaries(layout: &mut Layout<'_>) {
+fn balance_first_primaries(layout: &mut Layout<'_>) {
     if !layout.new.is_empty() {
         layout.only_new_move = true;
         let shares = Shares::of_primaries(layout.problem, &layout.count, &layout.primaries);
-        level_primaries(layout, &shares, Levelling::FULL.stop.upto_thousandths);
+        balance_primaries(layout, &shares, Balancing::FULL.stop.upto_thousandths);
         layout.only_new_move = false;
     }
 }
 
 /// Balances copies if the start threshold is exceeded. Returns the shares, and whether balancing started.
-fn level(
+fn balance(
     layout: &mut Layout<'_>,
     before: &[u64],
-    levelling: Levelling,
+    balancing: Balancing,
     unplaced: &mut Unplaced,
 ) -> (Shares, bool) {
     let shares = Shares::of_copies(layout.problem, &layout.caps, &layout.count);
-    if !Targets::of(layout, &shares, levelling.start.upto_thousandths).are_missed(layout) {
+    if !Targets::of(layout, &shares, balancing.start.upto_thousandths).are_missed(layout) {
         return (shares, false);
     }
-    let shares = level_to(layout, levelling.stop, unplaced);
-    let targets = Targets::of(layout, &shares, levelling.stop.upto_thousandths);
+    let shares = balance_to(layout, balancing.stop, unplaced);
+    let targets = Targets::of(layout, &shares, balancing.stop.upto_thousandths);
     if !targets.are_missed(layout) {
         let needed = lower_bound(layout, before, Some(&targets.marks));
-        let most = cancel::copyings(layout).saturating_sub(needed);
+        let most = cancel::transfers(layout).saturating_sub(needed);
         if most > 0 {
-            cancel::take_back(layout, &targets, most);
+            cancel::cancel_transfers(layout, &targets, most);
         }
     }
     (shares, true)
 }
 
 /// Balances copies, and places those that had no space before. Returns the shares.
-fn level_to(layout: &mut Layout<'_>, stop: Tolerance, unplaced: &mut Unplaced) -> Shares {
+fn balance_to(layout: &mut Layout<'_>, stop: Tolerance, unplaced: &mut Unplaced) -> Shares {
     let problem = layout.problem;
     let stop = stop.upto_thousandths;
     let mut shares = Shares::of_copies(problem, &layout.caps, &layout.count);
     let may_chain = problem.shards.iter().all(|shard| shard.usage != ShardUse::Pinned);
     for _ in 0..MAX_ROUNDS {
-        level_copies(layout, &Targets::of(layout, &shares, stop), may_chain);
-        let (roomless, others): (Unplaced, Unplaced) =
-            unplaced.iter().partition(|(_, why)| *why == Blocked::NoRoom);
-        let still = forced::force_these(layout, roomless.iter().map(|(shard, _)| *shard).collect());
-        let is_settled = still.len() == roomless.len();
+        balance_copies(layout, &Targets::of(layout, &shares, stop), may_chain);
+        let (spaceless, others): (Unplaced, Unplaced) =
+            unplaced.iter().partition(|(_, why)| *why == Blocked::NoSpace);
+        let still = forced::force_these(layout, spaceless.iter().map(|(shard, _)| *shard).collect());
+        let is_settled = still.len() == spaceless.len();
         *unplaced = others.into_iter().chain(still).collect();
         if is_settled {
             break;
@@ -239,7 +239,7 @@ fn level_to(layout: &mut Layout<'_>, stop: Tolerance, unplaced: &mut Unplaced) -
     shares
 }
 
-fn told(
+fn solution_of(
     layout: Layout<'_>,
     before: Vec<u64>,
     measure: Option<Measure>,

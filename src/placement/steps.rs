@@ -97,7 +97,7 @@ impl Change {
     }
 
     /// Returns the target to which the copy on `node` moves, if any.
-    fn heir(&self, node: NodeIndex) -> Option<NodeIndex> {
+    fn target_of(&self, node: NodeIndex) -> Option<NodeIndex> {
         self.pairs.iter().find(|(from, _)| *from == node).map(|(_, to)| *to)
     }
 }
@@ -110,9 +110,9 @@ pub(crate) fn settle_primaries(layout: &mut Layout<'_>) {
         let Some(primary) = spec.copies.first().filter(|_| spec.has_primary) else { continue };
         let change = Change::of(layout.problem, spec, &layout.copies[shard]);
         let wanted = if !change.removed.contains(&primary.node) {
-            change.heir(primary.node).unwrap_or(primary.node)
-        } else if let Some(heir) = heir_of_removed(layout, shard) {
-            heir
+            change.target_of(primary.node).unwrap_or(primary.node)
+        } else if let Some(successor) = successor_of_removed(layout, shard) {
+            successor
         } else {
             continue;
         };
@@ -124,7 +124,7 @@ pub(crate) fn settle_primaries(layout: &mut Layout<'_>) {
 
 /// Chooses the primary when the old one is removed without replacement: a copy that was already in sync, preferably the layout's
 /// current choice.
-fn heir_of_removed(layout: &Layout<'_>, shard: usize) -> Option<NodeIndex> {
+fn successor_of_removed(layout: &Layout<'_>, shard: usize) -> Option<NodeIndex> {
     let may_lead = |copy: &&Copy| {
         let was = layout.problem.shards[shard].copies.iter().any(|before| before == *copy);
         was && layout.may_lead(copy)
@@ -153,9 +153,9 @@ pub(crate) fn steps(layout: &Layout<'_>, before: &[u64], shares: Option<&Shares>
         for (place, (action, why)) in of_shard(layout, shard, dropped.collect()).into_iter().enumerate() {
             let (why, turn) = for_load.get(&shard).copied().unwrap_or((why, 0));
             let rank = match why {
-                Why::LevelLoad | Why::LevelBytes => (3, turn as i128),
-                Why::Level => (1, rank_of(&mut count, action, shares)),
-                Why::LevelPrimaries => (2, 0),
+                Why::BalanceLoad | Why::BalanceBytes => (3, turn as i128),
+                Why::Balance => (1, rank_of(&mut count, action, shares)),
+                Why::BalancePrimaries => (2, 0),
                 _ => (0, safety(layout, shard) as i128),
             };
             // A step never precedes an earlier step of the same shard, on which it depends.
@@ -192,8 +192,8 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
     }
     // Replace absent copies first. The solver may have counted on their replacements to keep the shard spread.
     moves.sort_unstable_by_key(|&(why, from, to)| (problem.nodes[from].usage.is_up(), why, from, to));
-    let is_heir = |node: &NodeIndex| spec.copies.iter().any(|copy| copy.node == *node && copy.in_sync);
-    let heir = leads_to.filter(is_heir);
+    let is_promotable = |node: &NodeIndex| spec.copies.iter().any(|copy| copy.node == *node && copy.in_sync);
+    let successor = leads_to.filter(is_promotable);
     let is_removed = |node: Option<NodeIndex>| node.is_some_and(|node| change.removed.contains(&node));
     let hand_over = |from: &mut Option<NodeIndex>, to: Option<NodeIndex>, why: Why| {
         let action =
@@ -202,7 +202,7 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
         action.map(|action| (action, why))
     };
     if is_removed(primary) {
-        steps.extend(hand_over(&mut primary, heir, Why::Surplus));
+        steps.extend(hand_over(&mut primary, successor, Why::Surplus));
     }
     let is_away =
         |node: Option<NodeIndex>| node.is_some_and(|node| problem.nodes[node].usage == NodeUse::Maintenance);
@@ -210,7 +210,7 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
         // Promote an existing copy immediately, without waiting for a transfer that only balances.
         steps.extend(hand_over(
             &mut primary,
-            heir.or_else(|| heir_of_removed(layout, shard)),
+            successor.or_else(|| successor_of_removed(layout, shard)),
             Why::Maintenance,
         ));
     }
@@ -226,7 +226,7 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
         }
         // If the new primary already has a copy, the hand-over need not wait for the transfer.
         if primary == Some(from) && why.is_forced() {
-            steps.extend(hand_over(&mut primary, heir, why));
+            steps.extend(hand_over(&mut primary, successor, why));
         }
         steps.push((Action::Move { from, to }, why));
         if primary == Some(from) {
@@ -240,7 +240,7 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
     }
     let gone = change.removed.iter().copied().chain(dropped);
     steps.extend(gone.map(|from| (Action::Remove { from }, Why::Surplus)));
-    let why = if is_away(primary) { Why::Maintenance } else { Why::LevelPrimaries };
+    let why = if is_away(primary) { Why::Maintenance } else { Why::BalancePrimaries };
     steps.extend(hand_over(&mut primary, leads_to, why));
     steps
 }
@@ -249,7 +249,7 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
 /// balancing, which has a cool-down.
 fn added(problem: &Problem, caps: &Caps, spec: &ShardSpec, change: &Change) -> (Nodes, Nodes) {
     let is_forced = |from: NodeIndex| why_moved(problem, caps, &spec.copies, from).is_forced();
-    let moved = |node: NodeIndex| change.heir(node).filter(|_| is_forced(node)).unwrap_or(node);
+    let moved = |node: NodeIndex| change.target_of(node).filter(|_| is_forced(node)).unwrap_or(node);
     let before = spec.copies.iter().map(|copy| moved(copy.node));
     let there: Nodes = before.chain(change.added.iter().copied()).collect();
     let rack = |node: NodeIndex| problem.nodes[node].rack;
@@ -275,5 +275,5 @@ fn why_moved(problem: &Problem, caps: &Caps, before: &[Copy], from: NodeIndex) -
     let in_rack = staying().filter(|spec| spec.rack == rack).count();
     let zone = problem.zone_of_rack[rack];
     let in_zone = staying().filter(|spec| problem.zone_of_rack[spec.rack] == zone).count();
-    if in_rack > caps.rack || in_zone > caps.zone { Why::Spread } else { Why::Level }
+    if in_rack > caps.rack || in_zone > caps.zone { Why::Spread } else { Why::Balance }
 }

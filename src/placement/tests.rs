@@ -2,20 +2,20 @@
 //! and input order.
 
 mod bytes;
+mod eligibility;
+mod guarantees;
 mod hashing;
 mod load;
 mod oracle;
-mod promises;
 mod quality;
 mod small;
-mod standing;
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::caps::Caps;
 use super::problem::{Action, Blocked, Copies, Copy, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse, Why};
-use super::solve::{Levelling, Solution, solve};
+use super::solve::{Balancing, Solution, solve};
 
 /// Configures `number` random cases, multiplied by `CASES`.
 fn cases(number: u32) -> ProptestConfig {
@@ -89,7 +89,7 @@ fn carry_out(problem: &mut Problem, solution: &Solution) {
             Action::Promote { from, to } => {
                 assert_eq!(shard.copies[0].node, from);
                 let place =
-                    shard.copies.iter().position(|copy| copy.node == to).expect("the heir has a copy");
+                    shard.copies.iter().position(|copy| copy.node == to).expect("the new primary has a copy");
                 assert!(shard.copies[place].in_sync, "only in-sync copies lead");
                 shard.copies.swap(0, place);
             }
@@ -194,16 +194,16 @@ fn primaries(problem: &Problem) -> Vec<u64> {
 
 fn settled(shards: usize, nodes: Vec<NodeSpec>) -> Problem {
     let mut problem = fresh(shards, nodes);
-    let solution = solve(&problem, Some(Levelling::FULL));
+    let solution = solve(&problem, Some(Balancing::FULL));
     assert!(solution.steps.is_empty() && solution.unplaced.is_empty(), "{:?}", solution.unplaced);
     carry_out(&mut problem, &solution);
     problem
 }
 
 fn settle(problem: &mut Problem) -> Solution {
-    let solution = solve(problem, Some(Levelling::FULL));
+    let solution = solve(problem, Some(Balancing::FULL));
     carry_out(problem, &solution);
-    let again = solve(problem, Some(Levelling::FULL));
+    let again = solve(problem, Some(Balancing::FULL));
     assert_eq!(again.steps, [], "planning a plan's result gives none");
     solution
 }
@@ -263,12 +263,12 @@ proptest! {
     #![proptest_config(cases(192))]
 
     #[test]
-    fn plans_keep_the_rules_and_planning_again_gives_nothing(mut problem in problems()) {
+    fn plans_keep_the_rules_and_are_idempotent(mut problem in problems()) {
         let wanted = problem.replication_factor;
         // The node of a removed out-of-sync or idle copy may be the best target, but only in the next plan.
         let is_whole = |shard: &ShardSpec| shard.idle.is_empty() && shard.copies.iter().all(|copy| copy.in_sync);
         let is_final = problem.shards.iter().all(is_whole);
-        let solution = solve(&problem, Some(Levelling::FULL));
+        let solution = solve(&problem, Some(Balancing::FULL));
         let data_moves = solution.steps.iter().filter(|step| !matches!(step.action, Action::Promote { .. })).count();
         prop_assert!(solution.lower_bound <= data_moves as u64);
         carry_out(&mut problem, &solution);
@@ -279,22 +279,22 @@ proptest! {
                 prop_assert!(shard.copies.iter().all(|copy| problem.nodes[copy.node].usage.keeps()));
             }
         }
-        let again = solve(&problem, Some(Levelling::FULL));
+        let again = solve(&problem, Some(Balancing::FULL));
         if is_final {
             prop_assert_eq!(again.steps, vec![]);
         } else {
             carry_out(&mut problem, &again);
-            prop_assert_eq!(solve(&problem, Some(Levelling::FULL)).steps, vec![]);
+            prop_assert_eq!(solve(&problem, Some(Balancing::FULL)).steps, vec![]);
         }
     }
 
     #[test]
     fn first_assignments_are_even_by_weight_and_spread(nodes in nodes(), shards in 1_usize..80) {
         let mut problem = fresh(shards, nodes);
-        let solution = solve(&problem, Some(Levelling::FULL));
+        let solution = solve(&problem, Some(Balancing::FULL));
         prop_assert!(solution.steps.is_empty());
         carry_out(&mut problem, &solution);
-        prop_assert_eq!(solve(&problem, Some(Levelling::FULL)).steps, vec![]);
+        prop_assert_eq!(solve(&problem, Some(Balancing::FULL)).steps, vec![]);
         for shard in 0..shards {
             prop_assert_eq!(worst_crowding(&problem, shard), 0);
         }

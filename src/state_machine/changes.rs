@@ -15,7 +15,7 @@ use crate::metadata::view::Noted;
 use crate::metadata::{Changed, Metadata, NodeRow};
 
 /// Lower bound for the capacity, in changes.
-const MIN_KEPT: usize = 100_000;
+const MIN_RETAINED: usize = 100_000;
 
 /// The average memory budget per change: twice the size of a shard change.
 const BYTES_EACH: usize = 2 << 10;
@@ -103,7 +103,7 @@ pub struct Compacted {
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Retained {
     events: VecDeque<Arc<Logged>>,
     changes: usize,
     bytes: usize,
@@ -113,7 +113,7 @@ struct Kept {
 
 /// The recent changes. The apply task writes them. Watches hold the read lock only to copy pointers.
 #[derive(Debug, Default)]
-pub struct ChangeLog(RwLock<Kept>);
+pub struct ChangeLog(RwLock<Retained>);
 
 impl ChangeLog {
     /// Returns at most `limit` events after `since` and up to `until`, in order.
@@ -126,14 +126,14 @@ impl ChangeLog {
         until: Revision,
         limit: usize,
     ) -> Result<Vec<Arc<Logged>>, Compacted> {
-        let kept = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        if since < kept.known_since {
-            return Err(Compacted { known_since: kept.known_since });
+        let retained = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        if since < retained.known_since {
+            return Err(Compacted { known_since: retained.known_since });
         }
-        let behind = kept.events.back().is_some_and(|newest| newest.revision().0 > since.0 + 3);
+        let behind = retained.events.back().is_some_and(|newest| newest.revision().0 > since.0 + 3);
         let skipped = u64::from(behind && mutants::is_on(mutants::Mutant::WatchSkips));
-        let start = kept.events.partition_point(|e| e.revision().0 <= since.0 + skipped);
-        let events = kept.events.range(start..).take_while(|e| e.revision() <= until);
+        let start = retained.events.partition_point(|e| e.revision().0 <= since.0 + skipped);
+        let events = retained.events.range(start..).take_while(|e| e.revision() <= until);
         Ok(events.take(limit).cloned().collect())
     }
 
@@ -144,33 +144,33 @@ impl ChangeLog {
             return;
         }
         let mut bytes = 0_usize;
-        let told = changed.iter().filter_map(|change| {
+        let captured = changed.iter().filter_map(|change| {
             let noted = Noted::of(state, change)?;
             bytes = bytes.saturating_add(bytes_of(state, change));
             Some(noted)
         });
-        let changes: Vec<Noted> = told.collect();
+        let changes: Vec<Noted> = captured.collect();
         if changes.is_empty() {
             return;
         }
-        let capacity = MIN_KEPT.max(usize::try_from(state.num_shards()).unwrap_or(0).saturating_mul(4));
-        let mut kept = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        kept.changes = kept.changes.saturating_add(changes.len());
-        kept.bytes = kept.bytes.saturating_add(bytes);
+        let capacity = MIN_RETAINED.max(usize::try_from(state.num_shards()).unwrap_or(0).saturating_mul(4));
+        let mut retained = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        retained.changes = retained.changes.saturating_add(changes.len());
+        retained.bytes = retained.bytes.saturating_add(bytes);
         let logged = Logged { revision: state.revision(), changes, bytes, json: OnceLock::new() };
-        kept.events.push_back(Arc::new(logged));
+        retained.events.push_back(Arc::new(logged));
         let max_bytes = capacity.saturating_mul(BYTES_EACH);
-        while kept.events.len() > 1 && (kept.changes > capacity || kept.bytes > max_bytes) {
-            let Some(oldest) = kept.events.pop_front() else { break };
-            kept.changes = kept.changes.saturating_sub(oldest.changes.len());
-            kept.bytes = kept.bytes.saturating_sub(oldest.bytes);
-            kept.known_since = oldest.revision();
+        while retained.events.len() > 1 && (retained.changes > capacity || retained.bytes > max_bytes) {
+            let Some(oldest) = retained.events.pop_front() else { break };
+            retained.changes = retained.changes.saturating_sub(oldest.changes.len());
+            retained.bytes = retained.bytes.saturating_sub(oldest.bytes);
+            retained.known_since = oldest.revision();
         }
     }
 
     /// Clears the log, because the state was replaced and its history is unknown.
     pub(super) fn forget_before(&self, state: &Metadata) {
-        let mut kept = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        *kept = Kept { known_since: state.revision(), ..Kept::default() };
+        let mut retained = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        *retained = Retained { known_since: state.revision(), ..Retained::default() };
     }
 }

@@ -9,13 +9,13 @@ const FORMAT_JSON: u8 = 1;
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     /// The format tag is unknown to this build.
-    #[error("format {0} is not known; a newer control node may have written it")]
+    #[error("unknown format {0}; a newer control node may have written it")]
     Format(u8),
     /// The input is empty.
-    #[error("there is nothing")]
+    #[error("the input is empty")]
     Empty,
     /// The JSON is invalid or has the wrong shape.
-    #[error("not understood")]
+    #[error("invalid or unexpected JSON")]
     Json(#[from] serde_json::Error),
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Retry backoffs, grace periods, maintenances and the idempotency cache are measured in log time. It therefore advances from the
 //! last timestamp with the monotonic boot clock, regardless of the wall clock. The state stores its offset to wall-clock time
-//! (`metadata/daytime.rs`), and [`LogClock::judge`] decides when to correct that offset.
+//! (`metadata/wall_clock.rs`), and [`LogClock::judge`] decides when to correct that offset.
 //!
 //! Log time stands still only while all control nodes are down. Only the wall clock shows how long that was. It is trusted once
 //! it has run without a jump for [`STEADY_MS`], because it may be wrong just after a machine boots.

@@ -63,13 +63,13 @@ fn changes_are_delivered_once_in_order() {
     let (mut state_machine, _, changes) = founded();
     state_machine.apply(2, 20, &register("a"), true);
     state_machine.apply(3, 30, &register("b"), true);
-    let told = |since, until| -> Vec<u64> {
+    let delivered = |since, until| -> Vec<u64> {
         let events = changes.after(Revision(since), Revision(until), 10).unwrap();
         events.iter().map(|e| e.revision().0).collect()
     };
-    assert_eq!(told(1, 3), [2, 3]);
-    assert_eq!(told(2, 3), [3]);
-    assert_eq!(told(1, 2), [2], "what is not published is not told");
+    assert_eq!(delivered(1, 3), [2, 3]);
+    assert_eq!(delivered(2, 3), [3]);
+    assert_eq!(delivered(1, 2), [2], "unpublished changes are not delivered");
     let first = changes.after(Revision(1), Revision(2), 1).unwrap();
     assert!(first[0].json().contains(r#""type":"node","id":"a""#), "{}", first[0].json());
 }
@@ -127,7 +127,7 @@ fn unknown_command_of_newer_version_reports_the_version() {
 }
 
 #[test]
-#[should_panic(expected = "not understood")]
+#[should_panic(expected = "can't be decoded")]
 fn an_unknown_kind_of_command_is_not_skipped() {
     let (mut state_machine, _, _) = founded();
     let unknown = serde_json::json!({ "version": 1, "actor": "client", "command": { "type": "levitate" } });
@@ -146,7 +146,7 @@ fn an_unknown_field_stops_the_process() {
 }
 
 #[test]
-#[should_panic(expected = "has command version 1, and something of version 3 in it")]
+#[should_panic(expected = "declares command version 1, but contains a command of version 3")]
 fn entry_with_too_low_version_stops_the_process() {
     let (mut state_machine, _, _) = founded();
     let command = Command::SetDay(DayOffset { from_ms: 1, ahead_ms: 1, uncounted: false });
@@ -175,7 +175,7 @@ fn state_of_newer_command_version_is_rejected() {
     version(2, "4").unwrap();
     version(2, "5").unwrap();
     let refused = version(2, "6").unwrap_err().to_string();
-    assert!(refused.contains("rules of version 6"), "{refused}");
+    assert!(refused.contains("uses command version 6"), "{refused}");
 }
 
 /// Rows from an older build or a snapshot would otherwise stay beside the new format, and be loaded again at each start.

@@ -8,8 +8,8 @@
 //! Invariants:
 //! - One background decision runs at a time. Its commands are proposed or dropped before the next snapshot is taken.
 //! - A background decision contains no verdicts, since later heartbeats could have made them stale.
-//! - A change that is stale by the time it is proposed is dropped ([`still_meant`]). One that becomes stale later is rejected by
-//!   its epoch.
+//! - A change that is stale by the time it is proposed is dropped ([`drop_stale_changes`]). One that becomes stale later is
+//!   rejected by its epoch.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
 use super::{Leading, Planner, Shared, aside};
-use crate::coordinator::decide::{Decision, Scope, decide, still_meant};
+use crate::coordinator::decide::{Decision, Scope, decide, drop_stale_changes};
 use crate::leader_view::{LeaderView, Now};
 use crate::load::LoadWatch;
 use crate::metadata::{Answer, Change, Command, Envelope, Metadata, Outcome, Rejection};
@@ -36,10 +36,10 @@ const ROUND_EVERY: Duration = Duration::from_millis(10);
 const ROUND_AT_LEAST_EVERY: Duration = Duration::from_millis(100);
 
 /// The interval of background decisions when nothing changes.
-const WHOLE_EVERY: Duration = Duration::from_secs(1);
+const BACKGROUND_EVERY: Duration = Duration::from_secs(1);
 
 /// The minimum interval of background decisions after a change. They also take at most about a tenth of the time.
-const WHOLE_AFTER: Duration = Duration::from_millis(50);
+const BACKGROUND_AFTER: Duration = Duration::from_millis(50);
 
 /// The actor that is recorded for the coordinator's proposals.
 const ACTOR: &str = "coordinator";
@@ -76,19 +76,19 @@ struct Planning {
 }
 
 /// The updates that a background decision makes to the leader view.
-struct Learnt {
+struct ViewUpdate {
     levelling: Option<bool>,
     load_watch: Option<LoadWatch>,
 }
 
 /// The schedule and pending commands of background decisions.
-struct Patience {
+struct Background {
     planning: Option<Planning>,
     /// Commands that were decided at revision `base` and are not proposed yet.
     waiting: VecDeque<Command>,
     base: Revision,
     /// The revision of the last snapshot.
-    looked_at: Revision,
+    snapshot_revision: Revision,
     /// Whether anything changed since that snapshot.
     is_dirty: bool,
     /// The earliest time of the next snapshot after a change.
@@ -99,13 +99,13 @@ struct Patience {
     took: Duration,
 }
 
-impl Patience {
+impl Background {
     fn new(now: Instant) -> Self {
         Self {
             planning: None,
             waiting: VecDeque::new(),
             base: Revision(0),
-            looked_at: Revision(0),
+            snapshot_revision: Revision(0),
             is_dirty: true,
             not_before: now,
             by: now,
@@ -120,7 +120,7 @@ impl Patience {
     }
 
     /// Waits for the decision in progress, or forever if there is none. Cancel safe.
-    async fn decided(&mut self) -> Learnt {
+    async fn decided(&mut self) -> ViewUpdate {
         let Some(planning) = &mut self.planning else { return std::future::pending().await };
         let decided = planning.decision.as_mut().await;
         let (began, base) = (planning.began, planning.base);
@@ -129,10 +129,10 @@ impl Patience {
             Ok((decision, took)) => {
                 // The faster of the last two counts, or one stall of the thread would delay planning by ten times its length.
                 let pause = took.min(std::mem::replace(&mut self.took, took)) * 10;
-                self.not_before = began + WHOLE_AFTER.max(pause);
-                self.by = began + WHOLE_EVERY.max(pause);
+                self.not_before = began + BACKGROUND_AFTER.max(pause);
+                self.by = began + BACKGROUND_EVERY.max(pause);
                 (self.base, self.waiting) = (base, decision.commands.into());
-                Learnt { levelling: decision.levelling, load_watch: decision.load_watch }
+                ViewUpdate { levelling: decision.levelling, load_watch: decision.load_watch }
             }
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
@@ -145,7 +145,7 @@ impl Patience {
     /// Returns the next pending command, with its stale changes removed.
     fn next(&mut self, metadata: &Metadata) -> Option<Command> {
         while let Some(command) = self.waiting.pop_front() {
-            if let Some(command) = still_meant(command, self.base, metadata) {
+            if let Some(command) = drop_stale_changes(command, self.base, metadata) {
                 return Some(command);
             }
         }
@@ -154,7 +154,7 @@ impl Patience {
 }
 
 impl Driver {
-    /// Runs the decision loop whenever this control node leads.
+    /// Runs the decision loop whenever this control node is the leader.
     pub(super) async fn run(self) {
         let mut leadership = self.shared.control.leadership();
         loop {
@@ -164,20 +164,20 @@ impl Driver {
                 Err(_) => return,
             };
             if let Some(mine) = mine {
-                info!(term = mine.term, "this control node begins to lead");
+                info!(term = mine.term, "this control node became the leader");
                 tokio::select! {
                     () = self.lead(mine) => {}
-                    () = self.keep_in_touch(mine) => {}
+                    () = self.keep_confirming(mine) => {}
                     _ = leadership.wait_for(|state| state.mine != Some(mine)) => {}
                 }
                 *self.shared.leading() = None;
-                info!(term = mine.term, "this control node leads no more");
+                info!(term = mine.term, "this control node is no longer the leader");
             }
         }
     }
 
     /// Confirms the leadership with a quorum whenever no heartbeat has done so for an eighth of a lease. Never returns.
-    async fn keep_in_touch(&self, leadership: Leadership) {
+    async fn keep_confirming(&self, leadership: Leadership) {
         let due_ms =
             |leading: &Leading| leading.confirmed_ms + leading.leader_view.liveness.leader_lease_ms() / 8;
         loop {
@@ -202,35 +202,36 @@ impl Driver {
             return;
         };
         self.begin(leadership, &metadata);
-        let mut patience = Patience::new(Instant::now());
+        let mut background = Background::new(Instant::now());
         loop {
             let round_began = Instant::now();
             let Some(Urgent { commands, next_expiry, seen }) = self.decide_urgent() else { return };
             let took = round_began.elapsed();
-            patience.is_dirty |= published.borrow().decisive_revision() > patience.looked_at;
-            if !self.propose_round(leadership, commands, &mut patience).await {
+            background.is_dirty |= published.borrow().decisive_revision() > background.snapshot_revision;
+            if !self.propose_round(leadership, commands, &mut background).await {
                 // Whatever the failure was, decide everything again.
-                patience.waiting.clear();
-                patience.is_dirty = true;
-                tokio::time::sleep(WHOLE_AFTER).await;
+                background.waiting.clear();
+                background.is_dirty = true;
+                tokio::time::sleep(BACKGROUND_AFTER).await;
             }
-            if !patience.waiting.is_empty() {
+            if !background.waiting.is_empty() {
                 continue;
             }
-            if patience.due().is_some_and(|due| Instant::now() >= due) && !self.begin_planning(&mut patience)
+            if background.due().is_some_and(|due| Instant::now() >= due)
+                && !self.begin_planning(&mut background)
             {
                 return;
             }
             // Limit deciding to about a tenth of the time, however many nodes there are.
             let soonest = round_began + (took * 10).clamp(ROUND_EVERY, ROUND_AT_LEAST_EVERY);
             sleep_until(soonest).await;
-            let wake = next_expiry.map(|after| round_began + after).into_iter().chain(patience.due()).min();
-            let wake = wake.unwrap_or(round_began + WHOLE_EVERY).max(soonest);
+            let wake = next_expiry.map(|after| round_began + after).into_iter().chain(background.due()).min();
+            let wake = wake.unwrap_or(round_began + BACKGROUND_EVERY).max(soonest);
             tokio::select! {
                 biased;
-                learnt = patience.decided() => self.note(leadership, learnt),
+                update = background.decided() => self.update_view(leadership, update),
                 changed = published.wait_for(|state| state.decisive_revision() > seen) => if changed.is_err() { return },
-                () = self.shared.heard.notified() => patience.is_dirty = true,
+                () = self.shared.wake_up.notified() => background.is_dirty = true,
                 () = sleep_until(wake) => {}
             }
         }
@@ -254,25 +255,22 @@ impl Driver {
         *leading = Some(Leading { leadership, since_ms, confirmed_ms: since_ms, leader_view });
     }
 
-    /// Calls `look` with the published state and the leader view, read under one lock. Returns `None` if this node no longer
-    /// leads. Heartbeats are blocked while `look` runs.
-    fn look<T>(&self, look: impl FnOnce(Arc<Metadata>, &LeaderView, Now) -> T) -> Option<T> {
+    /// Calls `step` with the published state and the leader's state, under one lock. The leader view is first reconciled with the
+    /// published state. Returns `None` if this node is no longer the leader. Heartbeats are blocked while `step` runs.
+    fn with_leading<T>(&self, step: impl FnOnce(Arc<Metadata>, &mut Leading, Now) -> T) -> Option<T> {
         let now = self.shared.now();
         let mut leading = self.shared.leading();
         let metadata = self.shared.published.borrow().clone();
         let leading = leading.as_mut()?;
-        let is_in_touch = leading.is_in_touch(now.boot_ms);
-        let leader_view = &mut leading.leader_view;
-        leader_view.observe_state(&metadata, now.boot_ms);
-        if is_in_touch {
-            leader_view.stop_granting(&metadata, now.boot_ms);
-        }
-        Some(look(metadata, leader_view, now))
+        leading.leader_view.observe_state(&metadata, now.boot_ms);
+        Some(step(metadata, leading, now))
     }
 
     /// Makes the urgent decisions.
     fn decide_urgent(&self) -> Option<Urgent> {
-        self.look(|metadata, leader_view, now| {
+        self.with_leading(|metadata, leading, now| {
+            leading.stop_granting_overdue_leases(&metadata, now.boot_ms);
+            let leader_view = &leading.leader_view;
             let decision = decide(&metadata, leader_view, now, Scope::Urgent);
             let next_expiry = leader_view.liveness.next_expiry_ms(now.boot_ms);
             let after = |at_ms: u64| Duration::from_millis(at_ms.saturating_sub(now.boot_ms));
@@ -281,32 +279,29 @@ impl Driver {
         })
     }
 
-    /// Starts a background decision on the current state. Returns `false` if this node no longer leads.
-    fn begin_planning(&self, patience: &mut Patience) -> bool {
-        let copied = |metadata, leader_view: &LeaderView, now| Snapshot {
-            metadata,
-            leader_view: leader_view.clone(),
-            now,
-        };
-        let Some(snapshot) = self.look(copied) else {
-            return false;
-        };
+    /// Starts a background decision on the current state. Returns `false` if this node is no longer the leader.
+    fn begin_planning(&self, background: &mut Background) -> bool {
+        let snapshot = self.with_leading(|metadata, leading, now| {
+            leading.stop_granting_overdue_leases(&metadata, now.boot_ms);
+            Snapshot { metadata, leader_view: leading.leader_view.clone(), now }
+        });
+        let Some(snapshot) = snapshot else { return false };
         let base = snapshot.metadata.revision();
-        (patience.is_dirty, patience.looked_at) = (false, base);
+        (background.is_dirty, background.snapshot_revision) = (false, base);
         let planner = self.planner.clone();
         let work = move || {
             let began = Instant::now();
             let decision = planner(&snapshot.metadata, &snapshot.leader_view, snapshot.now);
             (decision, began.elapsed())
         };
-        patience.planning = Some(Planning { began: Instant::now(), base, decision: Box::pin(aside(work)) });
+        background.planning = Some(Planning { began: Instant::now(), base, decision: Box::pin(aside(work)) });
         true
     }
 
-    fn note(&self, leadership: Leadership, learnt: Learnt) {
+    fn update_view(&self, leadership: Leadership, update: ViewUpdate) {
         let mut leading = self.shared.leading();
         if let Some(leading) = leading.as_mut().filter(|leading| leading.leadership == leadership) {
-            leading.leader_view.observe_decision(learnt.levelling, learnt.load_watch);
+            leading.leader_view.observe_decision(update.levelling, update.load_watch);
         }
     }
 
@@ -315,7 +310,7 @@ impl Driver {
         &self,
         leadership: Leadership,
         urgent: Vec<Command>,
-        patience: &mut Patience,
+        background: &mut Background,
     ) -> bool {
         for command in urgent {
             if !self.propose(leadership, command).await {
@@ -323,7 +318,7 @@ impl Driver {
             }
         }
         let metadata = self.shared.published.borrow().clone();
-        match patience.next(&metadata) {
+        match background.next(&metadata) {
             Some(command) => self.propose(leadership, command).await,
             None => true,
         }
@@ -332,9 +327,9 @@ impl Driver {
     async fn propose(&self, leadership: Leadership, command: Command) -> bool {
         let envelope = Envelope::new(ACTOR, None, command);
         match self.shared.control.propose_fenced(leadership, &envelope).await {
-            Ok(outcome) => note_rejections(&envelope.command, &outcome) == 0,
+            Ok(outcome) => log_rejections(&envelope.command, &outcome) == 0,
             Err(error) => {
-                warn!(%error, "a decision has no outcome; it is decided anew");
+                warn!(%error, "a coordinator proposal failed or timed out; the next round decides again");
                 false
             }
         }
@@ -342,9 +337,9 @@ impl Driver {
 }
 
 /// Logs and counts the rejected changes. Either the state changed between deciding and applying, or the two disagree.
-fn note_rejections(command: &Command, outcome: &Outcome) -> usize {
-    let note = |what: &dyn std::fmt::Debug, rejection: &Rejection| {
-        debug!(?what, code = rejection.code.as_str(), detail = %rejection.detail, "a decision was refused");
+fn log_rejections(command: &Command, outcome: &Outcome) -> usize {
+    let log = |what: &dyn std::fmt::Debug, rejection: &Rejection| {
+        debug!(?what, code = rejection.code.as_str(), detail = %rejection.detail, "a coordinator change was rejected");
     };
     match (&outcome.result, command) {
         (Ok(Answer::Coordinated { changes: results }), Command::Coordinate { changes }) => {
@@ -353,12 +348,12 @@ fn note_rejections(command: &Command, outcome: &Outcome) -> usize {
                 .zip(results)
                 .filter_map(|(change, result)| Some((change, result.as_ref().err()?)))
                 .collect();
-            refused.iter().for_each(|(change, rejection)| note(change, rejection));
+            refused.iter().for_each(|(change, rejection)| log(change, rejection));
             refused.len()
         }
         (Ok(_), _) => 0,
         (Err(rejection), _) => {
-            note(command, rejection);
+            log(command, rejection);
             1
         }
     }
@@ -372,26 +367,26 @@ mod tests {
     #[tokio::test]
     async fn next_plan_is_delayed_only_by_planning_time() {
         let began = Instant::now().checked_sub(Duration::from_secs(8)).unwrap();
-        let mut patience = Patience { took: Duration::from_secs(8), ..Patience::new(began) };
+        let mut background = Background { took: Duration::from_secs(8), ..Background::new(began) };
         let decided = Ok((Decision::default(), Duration::from_millis(20)));
         let decision = Box::pin(std::future::ready(decided));
-        patience.planning = Some(Planning { began, base: Revision(0), decision });
-        patience.decided().await;
-        assert_eq!(patience.due(), Some(began + Duration::from_millis(200)));
+        background.planning = Some(Planning { began, base: Revision(0), decision });
+        background.decided().await;
+        assert_eq!(background.due(), Some(began + Duration::from_millis(200)));
     }
 
     #[tokio::test]
     async fn only_consecutive_slow_decisions_delay_the_next_one() {
         let began = Instant::now();
-        let mut patience = Patience::new(began);
+        let mut background = Background::new(began);
         for (took_ms, pause_ms) in
             [(1, 50), (400, 50), (1, 50), (400, 50), (300, 3_000), (400, 3_000), (1, 50)]
         {
             let decided = Ok((Decision::default(), Duration::from_millis(took_ms)));
             let decision = Box::pin(std::future::ready(decided));
-            patience.planning = Some(Planning { began, base: Revision(0), decision });
-            patience.decided().await;
-            assert_eq!(patience.due(), Some(began + Duration::from_millis(pause_ms)), "{took_ms}");
+            background.planning = Some(Planning { began, base: Revision(0), decision });
+            background.decided().await;
+            assert_eq!(background.due(), Some(began + Duration::from_millis(pause_ms)), "{took_ms}");
         }
     }
 }

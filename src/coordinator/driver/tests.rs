@@ -13,7 +13,7 @@ use crate::metadata::{
 };
 
 /// A timeout that is long enough for a loaded machine. Waits end as soon as their condition holds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Alone {
     leadership: watch::Sender<LeadershipState>,
@@ -92,7 +92,7 @@ impl Alone {
 
     async fn until(&self, what: &str, holds: impl FnMut(&Arc<Metadata>) -> bool) {
         let mut published = self.published.subscribe();
-        let waited = tokio::time::timeout(PATIENCE, published.wait_for(holds)).await;
+        let waited = tokio::time::timeout(TIMEOUT, published.wait_for(holds)).await;
         waited.unwrap_or_else(|_| panic!("never: {what}")).unwrap();
     }
 }
@@ -138,7 +138,7 @@ async fn until_leading(coordinator: &Coordinator) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, leading).await.expect("it begins to lead");
+    tokio::time::timeout(TIMEOUT, leading).await.expect("the node becomes the leader");
 }
 
 #[tokio::test]
@@ -192,7 +192,7 @@ async fn unconfirmed_or_deposed_leader_grants_no_lease() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, deposed).await.expect("it begins to lead again");
+    tokio::time::timeout(TIMEOUT, deposed).await.expect("the node becomes the leader again");
     alone.confirms.send_replace(true);
     assert!(matches!(beat.await.unwrap(), Err(HeartbeatError::NotLeader { .. })));
     shutdown.cancel();
@@ -248,8 +248,8 @@ async fn leader_view_is_tied_to_its_leadership() {
     let (alone, coordinator, shutdown) = Alone::start(60_000);
     alone.lead(Some(1));
     until_leading(&coordinator).await;
-    let heard_under = |term| coordinator.look_under(Leadership { term }, |_| ()).is_some();
-    assert!(heard_under(1) && !heard_under(2));
+    let has_view_under = |term| coordinator.look_under(Leadership { term }, |_| ()).is_some();
+    assert!(has_view_under(1) && !has_view_under(2));
     shutdown.cancel();
 }
 
@@ -299,7 +299,7 @@ impl Gate {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, waited).await.unwrap_or_else(|_| panic!("never: {what}"));
+        tokio::time::timeout(TIMEOUT, waited).await.unwrap_or_else(|_| panic!("never: {what}"));
     }
 }
 
@@ -363,7 +363,7 @@ async fn a_plan_that_outlasts_its_leadership_is_dropped() {
 
 /// The control case for the test above: the same plan is proposed if the leadership lasts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_plan_is_proposed_once_it_is_made() {
+async fn plan_is_proposed_when_it_completes() {
     let gate = Arc::new(Gate::default());
     let wanted =
         || Command::Coordinate { changes: vec![Change::Drained { node: NodeId::new("x").unwrap() }] };
@@ -384,7 +384,7 @@ async fn a_plan_is_proposed_once_it_is_made() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, proposed).await.expect("it is proposed");
+    tokio::time::timeout(TIMEOUT, proposed).await.expect("it is proposed");
     assert!(coordinator.leader_view().unwrap().levelling);
     shutdown.cancel();
 }

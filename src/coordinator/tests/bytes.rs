@@ -46,7 +46,7 @@ fn fullest(world: &World) -> u64 {
 }
 
 /// Returns how many moves the coordinator would plan now to balance bytes.
-fn meant(world: &World) -> usize {
+fn planned_moves(world: &World) -> usize {
     let options = plan_options(&world.metadata, &world.leader_view, world.now());
     let planned = planned(&world.metadata, &world.leader_view, world.metadata.policy(), &options);
     assert!(planned.plan.moves.iter().all(|step| step.reason.contains("bytes")), "{:?}", planned.plan.moves);
@@ -89,33 +89,33 @@ fn bytes_are_balanced_by_exchanges_to_the_stop_threshold() {
 fn byte_balancing_waits_for_all_primary_sizes() {
     let mut world = settled();
     skew(&mut world);
-    world.tells_no_sizes = true;
+    world.reports_no_sizes = true;
     world.lead();
     world.run_ms(10_000);
     assert_eq!(world.decided, [], "a leader that has just begun");
-    world.tells_no_sizes = false;
+    world.reports_no_sizes = false;
     world.set_policy(|policy| policy.enabled = false);
     world.run_ms(2_000);
     world.set_policy(|policy| policy.enabled = true);
-    assert!(meant(&world) > 0);
+    assert!(planned_moves(&world) > 0);
     let shard = world.metadata.shards().find(|shard| shard.primary == Some(id("d3"))).unwrap().id;
     let heard = world.leader_view.clone();
     let forget = |world: &mut World, change: fn(&mut crate::leader_view::LastHeartbeat, ShardId)| {
         world.leader_view = heard.clone();
         change(Arc::make_mut(world.leader_view.nodes.get_mut(&id("d3")).unwrap()), shard);
-        assert_eq!(meant(world), 0);
+        assert_eq!(planned_moves(world), 0);
     };
-    forget(&mut world, |said, shard| assert!(said.held.remove(&shard).is_some()));
-    forget(&mut world, |said, _| said.complete = false);
-    forget(&mut world, |said, _| said.incarnation.0 -= 1);
+    forget(&mut world, |reported, shard| assert!(reported.held.remove(&shard).is_some()));
+    forget(&mut world, |reported, _| reported.complete = false);
+    forget(&mut world, |reported, _| reported.incarnation.0 -= 1);
     world.leader_view = heard.clone();
     world.leader_view.nodes.remove(&id("d3"));
-    assert_eq!(meant(&world), 0);
+    assert_eq!(planned_moves(&world), 0);
     // A replica's report doesn't matter.
     world.leader_view = heard.clone();
     let replica = world.metadata.shard(shard).unwrap().replicas.first().unwrap().clone();
     Arc::make_mut(world.leader_view.nodes.get_mut(&replica).unwrap()).held.remove(&shard);
-    assert!(meant(&world) > 0);
+    assert!(planned_moves(&world) > 0);
     let incarnation = world.metadata.node(&id("d3")).unwrap().incarnation;
     world.leader_view = heard;
     world.apply(crate::metadata::Command::Coordinate {
@@ -134,13 +134,13 @@ fn byte_moves_are_explained_and_exchanges_start_together() {
     world.nodes.values_mut().for_each(|node| node.idles = true);
     world.run_ms(2_000);
     let now = world.now();
-    let told =
+    let explanation =
         (0..64).map(|shard| explain(&world.metadata, Some(&world.leader_view), now, ShardId(shard)).unwrap());
-    let next: Vec<_> = told.filter(|told| !told.next.is_empty()).collect();
+    let next: Vec<_> = explanation.filter(|explanation| !explanation.next.is_empty()).collect();
     assert!(next.len() > 1, "{next:?}");
-    for told in next {
-        assert!(told.next[0].reason.contains("bytes"), "{told:?}");
-        assert!(!told.waits.is_empty(), "{told:?}");
+    for explanation in next {
+        assert!(explanation.next[0].reason.contains("bytes"), "{explanation:?}");
+        assert!(!explanation.waits.is_empty(), "{explanation:?}");
     }
     world.nodes.values_mut().for_each(|node| node.idles = false);
     world.set_policy(|policy| policy.max_migrations = 8);

@@ -54,10 +54,10 @@ fn explain_reports_the_end_of_the_cool_down() {
     let now = world.now();
     let mut cooling = 0;
     for shard in (0..64).map(ShardId) {
-        let told = explain(&world.metadata, Some(&world.leader_view), now, shard).unwrap();
-        let Some(why) = told.waits.iter().find(|why| why.code == "cool_down") else { continue };
-        assert_eq!(told.next[0].from, Some(id("d7")));
-        let moved = |row: &&MigrationRow| row.shard == shard && row.kind == told.next[0].kind;
+        let explanation = explain(&world.metadata, Some(&world.leader_view), now, shard).unwrap();
+        let Some(why) = explanation.waits.iter().find(|why| why.code == "cool_down") else { continue };
+        assert_eq!(explanation.next[0].from, Some(id("d7")));
+        let moved = |row: &&MigrationRow| row.shard == shard && row.kind == explanation.next[0].kind;
         let ended_ms = world.metadata.migrations().filter(moved).map(|row| row.updated_ms).max().unwrap();
         let until = time(ended_ms + COOL_DOWN_MS).format("%H:%M:%SZ").to_string();
         assert!(why.detail.contains(&until), "{until} is not in: {}", why.detail);

@@ -134,7 +134,9 @@ fn transfers_of_a_day_stay_within_the_bound() {
         }
         assert_eq!(world.begun(), after, "something moved again in hour {hour}");
         let (copies, hand_overs) = (after.0 - before.0, after.1 - before.1);
-        println!("hour {hour}: {copies} copies, at least {called_for} level fully; {hand_overs} hand-overs");
+        println!(
+            "hour {hour}: {copies} copies, at least {called_for} to balance fully; {hand_overs} hand-overs"
+        );
         fewest += called_for;
         events += 1;
         assert!(hand_overs <= 64, "{hand_overs} primaries were handed over in hour {hour}");

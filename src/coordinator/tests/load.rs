@@ -121,9 +121,9 @@ fn load_averages_follow_the_primary_role() {
     // d1's lease expires, and it never sends another heartbeat.
     world.kill("d1");
     world.run_ms(5_000);
-    let heir = world.metadata.shard(shard.id).unwrap().primary.clone().unwrap();
-    assert_ne!(heir, id("d1"));
-    assert!(sure(&world, &heir).is_some_and(|reads| reads > 39_000), "{:?}", sure(&world, &heir));
+    let successor = world.metadata.shard(shard.id).unwrap().primary.clone().unwrap();
+    assert_ne!(successor, id("d1"));
+    assert!(sure(&world, &successor).is_some_and(|reads| reads > 39_000), "{:?}", sure(&world, &successor));
 }
 
 /// A dead node's last rates must not remain its shards' load after the requests have stopped.
@@ -138,7 +138,7 @@ fn load_of_a_dead_node_decays_at_the_new_primary() {
     world.load.retain(|shard, _| !led.contains(shard));
     world.run_ms(10 * LONG_MS);
     let sure = |shard: &ShardId| {
-        let known = world.leader_view.nodes.values().filter_map(|said| said.load.shards.get(shard));
+        let known = world.leader_view.nodes.values().filter_map(|reported| reported.load.shards.get(shard));
         known.map(|load| load.reads.sure()).max().unwrap_or(0)
     };
     assert!(led.iter().all(|shard| sure(shard) < 100), "{:?}", led.iter().map(sure).collect::<Vec<_>>());
@@ -155,7 +155,7 @@ fn balancing_continues_while_all_slots_are_taken() {
     world.now_ms += SUSTAINED_MS;
     world.set_policy(|policy| policy.max_migrations = 1);
     let row = world.metadata.shards().next().unwrap().clone();
-    let ask = NewMigration {
+    let request = NewMigration {
         shard: row.id,
         kind: Some(MigrationKind::Promote),
         from: None,
@@ -163,7 +163,7 @@ fn balancing_continues_while_all_slots_are_taken() {
         if_epoch: None,
         reason: "asked".to_owned(),
     };
-    world.apply(Command::Migrate { migrations: vec![ask], plan: None });
+    world.apply(Command::Migrate { migrations: vec![request], plan: None });
     let mut watch = world.leader_view.load_watch;
     for _ in 0..5 {
         world.now_ms += 30_000;
@@ -185,16 +185,16 @@ fn explain_reports_load_moves_and_their_waits() {
             .map(|shard| explain(&world.metadata, Some(&world.leader_view), now, ShardId(shard)).unwrap())
             .collect()
     };
-    let says = |told: &Explanation, code: &str, text: &str| {
-        told.waits.iter().any(|why| why.code == code && why.detail.contains(text))
+    let says = |explanation: &Explanation, code: &str, text: &str| {
+        explanation.waits.iter().any(|why| why.code == code && why.detail.contains(text))
     };
     world.run_ms(LONG_MS);
     let leads =
         |world: &World, shard: ShardId| world.metadata.shard(shard).unwrap().primary == Some(id("d1"));
     let watched = all(&world);
-    let mut of_d1 = watched.iter().filter(|told| leads(&world, told.shard));
-    assert!(of_d1.all(|told| says(told, "load_watched", "d1 carries ")), "{watched:?}");
-    assert!(watched.iter().all(|told| told.next.is_empty()));
+    let mut of_d1 = watched.iter().filter(|explanation| leads(&world, explanation.shard));
+    assert!(of_d1.all(|explanation| says(explanation, "load_watched", "d1 carries ")), "{watched:?}");
+    assert!(watched.iter().all(|explanation| explanation.next.is_empty()));
     world.nodes.values_mut().for_each(|node| node.idles = true);
     for _ in 0..4 * SUSTAINED_MS / TICK_MS {
         if !world.decided.is_empty() {
@@ -202,15 +202,19 @@ fn explain_reports_load_moves_and_their_waits() {
         }
         world.tick();
     }
-    let told = all(&world);
-    let pending: Vec<&str> =
-        told.iter().filter_map(|told| told.pending.as_ref()).map(|row| row.reason.as_str()).collect();
+    let explanation = all(&world);
+    let pending: Vec<&str> = explanation
+        .iter()
+        .filter_map(|explanation| explanation.pending.as_ref())
+        .map(|row| row.reason.as_str())
+        .collect();
     assert!(pending.len() == 1 && pending[0].contains("load"), "{pending:?}");
-    let next: Vec<&Explanation> = told.iter().filter(|told| !told.next.is_empty()).collect();
-    assert!(next.len() > 1, "{told:?}");
-    for told in next {
-        assert!(told.next[0].reason.contains("load"), "{told:?}");
-        assert!(says(told, "no_free_slot", "max_migrations"), "{told:?}");
+    let next: Vec<&Explanation> =
+        explanation.iter().filter(|explanation| !explanation.next.is_empty()).collect();
+    assert!(next.len() > 1, "{explanation:?}");
+    for explanation in next {
+        assert!(explanation.next[0].reason.contains("load"), "{explanation:?}");
+        assert!(says(explanation, "no_free_slot", "max_migrations"), "{explanation:?}");
     }
 }
 

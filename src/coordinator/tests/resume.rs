@@ -179,7 +179,7 @@ impl Restored {
             let (id, epoch) = (ShardId(shard), Epoch(epoch));
             (id, HeldShard { id, epoch, position, filling, ..HeldShard::default() })
         });
-        let said = LastHeartbeat {
+        let reported = LastHeartbeat {
             load: Default::default(),
             incarnation: self.metadata.node(&id(node)).unwrap().incarnation,
             last_heartbeat_wall_ms: 0,
@@ -188,7 +188,7 @@ impl Restored {
             held: held.collect(),
             complete: true,
         };
-        self.leader_view.nodes.insert(id(node), Arc::new(said));
+        self.leader_view.nodes.insert(id(node), Arc::new(reported));
     }
 
     fn leader(&self, shard: u32) -> (NodeId, Vec<NodeId>) {
@@ -223,10 +223,10 @@ fn stale_or_partial_reports_are_ignored() {
     let change = |restored: &mut Restored, change: fn(&mut LastHeartbeat)| {
         change(Arc::make_mut(restored.leader_view.nodes.get_mut(&id("b")).unwrap()));
     };
-    change(&mut restored, |said| said.incarnation.0 -= 1);
+    change(&mut restored, |reported| reported.incarnation.0 -= 1);
     assert_eq!(missing(&restored), [id("b")]);
-    change(&mut restored, |said| said.incarnation.0 += 1);
-    change(&mut restored, |said| said.complete = false);
+    change(&mut restored, |reported| reported.incarnation.0 += 1);
+    change(&mut restored, |reported| reported.complete = false);
     assert_eq!(missing(&restored), [id("b")]);
 }
 

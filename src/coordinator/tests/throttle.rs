@@ -102,7 +102,7 @@ fn rate_limit_survives_leader_changes() {
 fn wait_for_unknown_sizes_is_bounded() {
     let mut world = sized(1_000);
     world.set_policy(|policy| policy.max_bytes_per_s = 1_000);
-    world.tells_no_sizes = true;
+    world.reports_no_sizes = true;
     world.lead();
     world.join("d7", "r1");
     let began_ms = world.now_ms;
@@ -110,7 +110,7 @@ fn wait_for_unknown_sizes_is_bounded() {
     assert!(starts(&world, began_ms).is_empty(), "sizes may come");
     world.run_ms(3_000);
     assert!(!starts(&world, began_ms).is_empty(), "they did not come");
-    world.tells_no_sizes = false;
+    world.reports_no_sizes = false;
     world.settle_within(5_000);
     assert!(world.copies()[6] >= 20, "{:?}", world.copies());
 }
@@ -140,7 +140,7 @@ fn sizes_of_unavailable_shards_are_not_awaited() {
         Some((shard.id, primary.clone(), to.clone()))
     });
     let (shard, from, to) = asked.expect("some shard can be moved");
-    let ask = NewMigration {
+    let request = NewMigration {
         shard,
         kind: Some(MigrationKind::Move),
         from: Some(from),
@@ -148,7 +148,7 @@ fn sizes_of_unavailable_shards_are_not_awaited() {
         if_epoch: None,
         reason: "asked".to_owned(),
     };
-    world.apply(Command::Migrate { migrations: vec![ask], plan: None });
+    world.apply(Command::Migrate { migrations: vec![request], plan: None });
     world.run_ms(1_000);
     assert_eq!(starts(&world, began_ms).len(), 1);
 }

@@ -57,7 +57,7 @@ fn hand_overs(world: &World) -> Vec<&MigrationRow> {
 fn got_something(world: &World, name: &str) -> bool {
     let node = id(name);
     world.decided.iter().any(|change| match change {
-        Change::Migrate(ask) => ask.to.as_ref() == Some(&node),
+        Change::Migrate(request) => request.to.as_ref() == Some(&node),
         Change::Assign { primary, replicas, .. } => *primary == node || replicas.contains(&node),
         Change::Failover { to, .. } => *to == node,
         _ => false,
@@ -72,11 +72,11 @@ fn primary_with_a_full_disk_hands_over_immediately() {
     world.run_ms(4 * TICK_MS);
     assert_eq!(led(&world, "d1"), 0);
     assert!(hand_overs(&world).iter().all(|row| row.phase == Phase::Done && row.from == Some(id("d1"))));
-    assert!(hand_overs(&world)[0].reason.contains("d1 has no room on its disk (No space left on device)"));
+    assert!(hand_overs(&world)[0].reason.contains("d1 has a full disk (No space left on device)"));
 }
 
 #[test]
-fn relief_ignores_pause_policy_cool_down_and_slots() {
+fn unfit_primary_is_replaced_despite_pause_policy_cool_down_and_slots() {
     let mut world = settled();
     world.join("d7", "r1");
     world.nodes.get_mut(&id("d7")).unwrap().idles = true;
@@ -238,7 +238,7 @@ fn reports_of_nodes_that_are_down_and_of_other_addresses_do_not_count() {
     world.run_ms(TICK_MS);
     world.kill("d1");
     world.run_ms(20_000);
-    let is_cut_off = |row: &&&MigrationRow| row.reason.contains("not reached");
+    let is_cut_off = |row: &&&MigrationRow| row.reason.contains("unreachable from");
     assert_eq!(hand_overs(&world).iter().filter(is_cut_off).count(), 0, "d1 is down");
 }
 
@@ -272,7 +272,7 @@ fn mass_unreachability_delays_rebuilding() {
     let shard = world.metadata.shards_of(&id("d1")).next().unwrap();
     let explained = explain(&world.metadata, Some(&world.leader_view), world.now(), shard).unwrap();
     assert!(explained.waits.iter().any(|wait| wait.code == "mass_failure"), "{explained:?}");
-    assert!(!explained.summary.contains("are rebuilt"), "{}", explained.summary);
+    assert!(!explained.summary.contains("will be rebuilt"), "{}", explained.summary);
     world.run_ms(300_000);
     world.settle();
     assert_eq!((world.copies()[0], world.copies()[1]), (0, 0), "rebuilt after the hold");
@@ -340,22 +340,25 @@ fn explain_names_the_node_and_the_cause() {
     let explained = |shard: ShardId| {
         json!(explain(&world.metadata, Some(&world.leader_view), world.now(), shard).unwrap())
     };
-    let of_node = |told: &serde_json::Value, list: &str, name: &str| {
-        let found = told[list].as_array().unwrap().iter().find(|one| one["node"] == name);
+    let of_node = |explanation: &serde_json::Value, list: &str, name: &str| {
+        let found = explanation[list].as_array().unwrap().iter().find(|one| one["node"] == name);
         found.unwrap().clone()
     };
     let full = explained(*held("d1").first().unwrap());
     let copy = of_node(&full, "copies", "d1");
     assert_eq!(copy["code"], "failing");
-    assert!(full["summary"].as_str().unwrap().contains("d1 has no room on its disk"), "{full}");
-    assert!(of_node(&full, "nodes", "d1")["detail"].as_str().unwrap().contains("may not lead"), "{full}");
+    assert!(full["summary"].as_str().unwrap().contains("d1 has a full disk"), "{full}");
+    assert!(
+        of_node(&full, "nodes", "d1")["detail"].as_str().unwrap().contains("can't be the primary"),
+        "{full}"
+    );
     let cut_off = explained(*held("d2").first().unwrap());
     assert_eq!(of_node(&cut_off, "copies", "d2")["code"], "unreachable");
     assert!(
-        cut_off["summary"].as_str().unwrap().contains("d2 is not reached by other data nodes"),
+        cut_off["summary"].as_str().unwrap().contains("d2 is unreachable from other data nodes"),
         "{cut_off}"
     );
     let elsewhere = explained(*held("d4").difference(&held("d1")).next().unwrap());
-    let taker = of_node(&elsewhere, "nodes", "d1");
-    assert_eq!((&taker["may_take"], &taker["code"]), (&json!(false), &json!("shortage")), "{taker}");
+    let target = of_node(&elsewhere, "nodes", "d1");
+    assert_eq!((&target["may_take"], &target["code"]), (&json!(false), &json!("shortage")), "{target}");
 }

@@ -38,7 +38,7 @@ pub(super) struct World {
     /// The size of each shard's copies. The default is 10 bytes.
     pub(super) sizes: BTreeMap<ShardId, u64>,
     /// If set, heartbeats list no copies.
-    pub(super) tells_no_sizes: bool,
+    pub(super) reports_no_sizes: bool,
     /// The reads and writes at each shard's primary, in thousandths per second.
     pub(super) load: BTreeMap<ShardId, (u64, u64)>,
     index: u64,
@@ -60,7 +60,7 @@ impl World {
             nodes: BTreeMap::new(),
             now_ms: 1_000_000,
             sizes: BTreeMap::new(),
-            tells_no_sizes: false,
+            reports_no_sizes: false,
             load: BTreeMap::new(),
             index: 0,
             decided: Vec::new(),
@@ -241,8 +241,8 @@ impl World {
         let size_bytes = |shard| self.sizes.get(shard).copied().unwrap_or(10);
         let leads = |shard| self.metadata.shard(shard).is_some_and(|row| row.primary.as_ref() == Some(node));
         let load = |shard| self.load.get(&shard).filter(|_| leads(shard)).copied().unwrap_or_default();
-        let told = data.held.iter().filter(|_| !self.tells_no_sizes);
-        let held = told.map(|shard| HeldShard {
+        let reported = data.held.iter().filter(|_| !self.reports_no_sizes);
+        let held = reported.map(|shard| HeldShard {
             id: *shard,
             size_bytes: size_bytes(shard),
             reads_per_s: Thousandths(load(*shard).0),
@@ -252,7 +252,7 @@ impl World {
         let request = HeartbeatRequest {
             incarnation: data.incarnation,
             installed_revision: self.metadata.revision(),
-            partial: self.tells_no_sizes,
+            partial: self.reports_no_sizes,
             shards: held.collect(),
             disk_free_bytes: None,
         };

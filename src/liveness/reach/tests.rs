@@ -54,7 +54,7 @@ proptest! {
     }
 
     #[test]
-    fn a_node_that_reaches_nobody_harms_nobody(nodes in 3..40_usize, mute in 0..40_usize) {
+    fn node_that_reaches_no_peer_gets_no_peer_blamed(nodes in 3..40_usize, mute in 0..40_usize) {
         let mute = mute % nodes;
         prop_assert_eq!(found(&reports(nodes, |_| false, |node| node == mute)), [0; 0]);
     }
@@ -88,7 +88,7 @@ proptest! {
 /// Evaluates a report of `d02` by `d01`, if `is_reported`. The last heartbeats arrived at `heard_ms`.
 fn observe(reach: &mut Reach, now_ms: u64, heard_ms: u64, is_reported: bool) {
     let complaint = Complaint { of: id(2), by: id(1), detail: "no answer".to_owned() };
-    let heard = |_: &NodeId| Some(LastHeard { incarnation: Incarnation(1), heard_ms });
+    let heard = |_: &NodeId| Some(LastContact { incarnation: Incarnation(1), heard_ms });
     let complaints = if is_reported { vec![complaint] } else { Vec::new() };
     reach.observe(complaints, heard, (now_ms, INTERVAL_MS));
 }
@@ -142,7 +142,7 @@ fn new_incarnation_clears_the_reports() {
     for now_ms in [10_000, 11_000, 12_000] {
         observe(&mut reach, now_ms, now_ms, true);
     }
-    let heard = |_: &NodeId| Some(LastHeard { incarnation: Incarnation(2), heard_ms: 12_500 });
+    let heard = |_: &NodeId| Some(LastContact { incarnation: Incarnation(2), heard_ms: 12_500 });
     reach.observe(Vec::new(), heard, (12_500, INTERVAL_MS));
     assert!(reach.is_empty());
 }

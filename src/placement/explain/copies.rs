@@ -4,11 +4,12 @@ use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{CopyExplained, Infeasible, MigrationKind, Origin, Phase, Role};
 
 use super::Case;
-use crate::leader_view::Ailment;
+use crate::leader_view::Fault;
 use crate::metadata::{EventRow, MigrationRow};
+use crate::placement::describe::{Describer, Finding, at, counted};
+use crate::placement::eligibility::must_leave;
 use crate::placement::problem::{Action, NodeIndex, NodeUse, ShardUse, Step, Why};
-use crate::placement::standing::must_leave;
-use crate::placement::words::{Finding, at, counted};
+use crate::text::reword_stored;
 
 impl Case<'_> {
     /// Explains every copy, with the primary first and retiring copies last.
@@ -20,15 +21,15 @@ impl Case<'_> {
             let origin = self.origin(node, role);
             Some(CopyExplained { node: node.clone(), role, in_sync, origin, code: code.to_owned(), detail })
         });
-        let metadata = self.words.metadata;
+        let metadata = self.describer.metadata;
         let retiring = metadata.retiring_in(self.row.id).map(|row| CopyExplained {
             node: row.node.clone(),
             role: Role::Retiring,
             in_sync: false,
-            origin: Origin { migration: None, detail: "left over: the shard has no use for it".to_owned() },
+            origin: Origin { migration: None, detail: "left over: the shard no longer needs it".to_owned() },
             code: "deleting".to_owned(),
             detail: format!(
-                "{} is to delete it and report `retired`, and takes no other copy of this shard before",
+                "{} must delete it and report `retired` before it can take another copy of this shard",
                 row.node
             ),
         });
@@ -40,25 +41,25 @@ impl Case<'_> {
         let is_about = |row: &&MigrationRow| {
             row.shard == self.row.id && row.to.as_ref() == Some(node) && row.phase == Phase::Done
         };
-        let ended = || self.words.metadata.migrations().filter(is_about);
+        let ended = || self.describer.metadata.migrations().filter(is_about);
         let brings = |row: &&MigrationRow| match row.kind {
             MigrationKind::Move | MigrationKind::Add => true,
             MigrationKind::Promote | MigrationKind::Remove => false,
         };
-        let pending = self.row.migration.and_then(|id| self.words.metadata.migration(id));
+        let pending = self.row.migration.and_then(|id| self.describer.metadata.migration(id));
         let filling = pending.filter(|row| brings(row) && row.to.as_ref() == Some(node));
         let brought = filling.or_else(|| ended().filter(brings).max_by_key(|row| row.revision));
         let mut detail = match brought {
             Some(row) if row.phase != Phase::Done => {
-                format!("migration {} is bringing it: {}", row.id, row.reason)
+                format!("migration {} is transferring it: {}", row.id, reword_stored(&row.reason))
             }
             Some(row) => {
                 let from = row.from.as_ref().map_or(String::new(), |from| format!(" from {from}"));
                 format!(
-                    "migration {} brought it{from} at {}: {}",
+                    "migration {} transferred it{from} at {}: {}",
                     row.id,
                     self.day(row.updated_ms),
-                    row.reason
+                    reword_stored(&row.reason)
                 )
             }
             None => self.first(),
@@ -66,7 +67,7 @@ impl Case<'_> {
         if role == Role::Primary {
             let led = ended().filter(|row| row.kind == MigrationKind::Promote).max_by_key(|row| row.revision);
             let since = brought.map(|row| row.revision);
-            if let Some(leads) = self.leads_since(node, led.filter(|row| Some(row.revision) > since)) {
+            if let Some(leads) = self.primary_since(node, led.filter(|row| Some(row.revision) > since)) {
                 detail = format!("{detail}; {leads}");
             }
         }
@@ -74,88 +75,79 @@ impl Case<'_> {
     }
 
     fn day(&self, log_ms: u64) -> String {
-        at(self.words.metadata.day_ms(log_ms))
+        at(self.describer.metadata.day_ms(log_ms))
     }
 
     /// Describes the origin of a copy that no retained migration accounts for.
     fn first(&self) -> String {
         // Ids start at 1, so the history is complete if migration 1 is retained.
-        match self.words.metadata.migrations().next() {
+        match self.describer.metadata.migrations().next() {
             Some(row) if row.id.0 > 1 => {
                 format!(
-                    "assigned first, or brought by a migration before {}, which is no longer kept",
+                    "from the initial assignment, or from a migration older than migration {}, which is no longer retained",
                     row.id
                 )
             }
-            Some(_) | None => "here since the shard was assigned first".to_owned(),
+            Some(_) | None => "from the shard's initial assignment".to_owned(),
         }
     }
 
     /// Describes what last made `node` the primary: a migration, a failover or a forced promotion.
-    fn leads_since(&self, node: &NodeId, promoted: Option<&MigrationRow>) -> Option<String> {
+    fn primary_since(&self, node: &NodeId, promoted: Option<&MigrationRow>) -> Option<String> {
         let is_about = |row: &&EventRow| {
-            let is_seat = row.kind == "failover" || row.kind == "primary_forced";
-            is_seat && row.shard == Some(self.row.id) && row.node.as_ref() == Some(node)
+            let is_promotion = row.kind == "failover" || row.kind == "primary_forced";
+            is_promotion && row.shard == Some(self.row.id) && row.node.as_ref() == Some(node)
         };
-        let events = self.words.metadata.events(Default::default(), usize::MAX);
-        let seated = events.filter(is_about).last();
-        match (promoted, seated) {
+        let events = self.describer.metadata.events(Default::default(), usize::MAX);
+        let last_event = events.filter(is_about).last();
+        match (promoted, last_event) {
             (Some(row), None) => Some(self.promoted(row)),
             (Some(row), Some(event)) if row.revision > event.revision => Some(self.promoted(row)),
             (_, Some(event)) => {
-                Some(format!("leads since {}: {} ({})", self.day(event.at_ms), event.detail, event.kind))
+                let detail = reword_stored(&event.detail);
+                Some(format!("primary since {}: {detail} ({})", self.day(event.at_ms), event.kind))
             }
             (None, None) => None,
         }
     }
 
     fn promoted(&self, row: &MigrationRow) -> String {
-        format!("leads since migration {} at {}: {}", row.id, self.day(row.updated_ms), row.reason)
+        let reason = reword_stored(&row.reason);
+        format!("primary since migration {} at {}: {reason}", row.id, self.day(row.updated_ms))
     }
 
     /// Explains whether the copy stays.
     fn stays(&self, node: &NodeId, role: Role, infeasible: Option<&Infeasible>) -> Finding {
-        if let Some(said) = self.migrating(node) {
-            return said;
+        if let Some(finding) = self.migrating(node) {
+            return finding;
         }
-        let Ok(index) = self.words.built.nodes.binary_search(node) else {
+        let Ok(index) = self.describer.built.nodes.binary_search(node) else {
             return ("unknown", format!("{node} is not registered"));
         };
-        if let Some(said) = self.goes_next(index) {
-            return said;
+        if let Some(finding) = self.goes_next(index) {
+            return finding;
         }
-        let state = self.words.use_of(index);
+        let state = self.describer.use_of(index);
         match self.layout.problem.shards[self.shard].usage {
             ShardUse::Unavailable => {
-                let why = infeasible.map_or("no copy in sync answers", |why| &why.detail);
+                let why = infeasible.map_or("no in-sync copy is reachable", |why| &why.detail);
                 return ("unavailable", format!("nothing can be copied: {why}"));
             }
             ShardUse::Pinned | ShardUse::Unassigned if self.row.founding => {
                 return (
                     "pinned",
-                    "the shard is being opened: its primary has not reported an in-sync set yet".to_owned(),
+                    "the shard is initializing: its primary has not reported an in-sync set yet".to_owned(),
                 );
             }
-            ShardUse::Pinned if self.row.migration.is_none() => {
-                let primary = self.row.primary.as_ref();
-                let ailment =
-                    primary.and_then(|node| Some((node, self.words.leader_view.ailment(node, self.row.id)?)));
-                if ailment.is_none() && primary.is_some_and(|node| self.words.metadata.is_alive(node)) {
-                    let why = "the shard has a copy too many, and gives one up once all are in sync";
-                    return ("pinned", why.to_owned());
-                }
-                let why = ailment.map_or_else(
-                    || "the primary's node is down".to_owned(),
-                    |(node, ailment)| format!("{node} {}", ailment.sentence()),
-                );
-                return ("pinned", format!("{why}: another copy takes over before anything moves"));
-            }
+            ShardUse::Pinned if self.row.migration.is_none() => return ("pinned", self.why_pinned()),
             ShardUse::Pinned | ShardUse::Unassigned | ShardUse::Open => {}
         }
         if role == Role::Learner {
             return (
                 "idle",
-                format!("{node} is to fill it again, or to delete it, once the shard has room for that"),
+                format!(
+                    "the copy on {node} is stale, and will be refilled or deleted once the shard can be migrated"
+                ),
             );
         }
         if let Some(infeasible) = infeasible.filter(|_| must_leave(&self.layout, self.shard, index)) {
@@ -163,43 +155,60 @@ impl Case<'_> {
                 .map_or("its rack or zone holds more copies than it should".to_owned(), |(_, text)| {
                     format!("{node} {text}")
                 });
-            return ("stuck", format!("{why}, but the copy has no other place: {}", infeasible.detail));
+            return ("stuck", format!("{why}, but no other node can take the copy: {}", infeasible.detail));
         }
-        if let Some(ailment) = self.words.leader_view.ailment(node, self.row.id) {
-            let (code, text) = match (ailment, state) {
-                (Ailment::Unreached(_), Some(state)) => state,
-                (ailment, _) => (ailment.code(), format!("{}, and does not lead for it", ailment.sentence())),
+        if let Some(fault) = self.describer.leader_view.fault(node, self.row.id) {
+            let (code, text) = match (fault, state) {
+                (Fault::Unreached(_), Some(state)) => state,
+                (fault, _) => {
+                    (fault.code(), format!("{}, so it is not chosen as a primary", fault.sentence()))
+                }
             };
             return (code, format!("{node} {text}{}", self.prospect(index)));
         }
         match self.layout.problem.nodes[index].usage {
             NodeUse::Away | NodeUse::Maintenance => state
-                .map_or(("away", format!("{node} is away")), |(code, text)| {
+                .map_or(("away", format!("{node} is temporarily absent")), |(code, text)| {
                     (code, format!("{node} {text}{}", self.prospect(index)))
                 }),
             NodeUse::Open | NodeUse::Full | NodeUse::Draining | NodeUse::Dead | NodeUse::CutOff => {
-                self.levelled(index, role)
+                self.balanced(index, role)
             }
         }
     }
 
+    /// Explains why an initialized shard without a migration can't be changed.
+    fn why_pinned(&self) -> String {
+        let Describer { metadata, leader_view, .. } = self.describer;
+        let primary = self.row.primary.as_ref();
+        let fault = primary.and_then(|node| Some((node, leader_view.fault(node, self.row.id)?)));
+        if fault.is_none() && primary.is_some_and(|node| metadata.is_alive(node)) {
+            return "the shard has a surplus copy, which is removed once all copies are in sync".to_owned();
+        }
+        let why = fault.map_or_else(
+            || "the primary's node is down".to_owned(),
+            |(node, fault)| format!("{node} {}", fault.sentence()),
+        );
+        format!("{why}: another copy must become the primary before anything moves")
+    }
+
     /// Explains a copy that is the source or target of a migration in flight.
     fn migrating(&self, node: &NodeId) -> Option<Finding> {
-        let row = self.words.metadata.migration(self.row.migration?)?;
-        let (id, reason) = (row.id, &row.reason);
+        let row = self.describer.metadata.migration(self.row.migration?)?;
+        let (id, reason) = (row.id, reword_stored(&row.reason));
         let is_from = row.from.as_ref() == Some(node);
         let to = row.to.as_ref().map_or(String::new(), |to| format!(" to {to}"));
         let phase = phase(row.phase);
         match row.kind {
             MigrationKind::Move | MigrationKind::Add if row.to.as_ref() == Some(node) => {
-                Some(("arriving", format!("migration {id} ({phase}) brings it here: {reason}")))
+                Some(("arriving", format!("migration {id} ({phase}) transfers it to this node: {reason}")))
             }
             MigrationKind::Move if is_from => {
                 Some(("moving", format!("migration {id} ({phase}) moves it{to}: {reason}")))
             }
             MigrationKind::Promote if is_from => Some((
                 "handing_over",
-                format!("stays; migration {id} ({phase}) hands its primaryship{to}: {reason}"),
+                format!("stays; migration {id} ({phase}) hands over its primary role{to}: {reason}"),
             )),
             MigrationKind::Remove if is_from => {
                 Some(("leaving", format!("migration {id} ({phase}) removes it: {reason}")))
@@ -210,24 +219,25 @@ impl Case<'_> {
 
     /// Explains a copy that the plan moves, removes or refills, or whose primary role it hands over.
     fn goes_next(&self, node: NodeIndex) -> Option<Finding> {
-        let said = |step: &Step| {
+        let finding = |step: &Step| {
             let reason = step.why.sentence();
             match step.action {
-                Action::Move { from, to } if from == node => {
-                    Some(("moves_next", format!("the plan moves it to {}: {reason}", self.words.name(to))))
-                }
+                Action::Move { from, to } if from == node => Some((
+                    "moves_next",
+                    format!("the plan moves it to {}: {reason}", self.describer.name(to)),
+                )),
                 Action::Remove { from } if from == node => {
                     Some(("leaves_next", format!("the plan removes it: {reason}")))
                 }
                 Action::Promote { from, to } if from == node => {
-                    let to = self.words.name(to);
+                    let to = self.describer.name(to);
                     Some((
                         "hands_over_next",
-                        format!("stays; the plan hands its primaryship to {to}: {reason}"),
+                        format!("stays; the plan hands over its primary role to {to}: {reason}"),
                     ))
                 }
                 Action::Add { to } if to == node => {
-                    Some(("filled_next", format!("the plan fills it again: {reason}")))
+                    Some(("filled_next", format!("the plan refills it: {reason}")))
                 }
                 Action::Move { .. } | Action::Remove { .. } | Action::Promote { .. } | Action::Add { .. } => {
                     None
@@ -236,40 +246,42 @@ impl Case<'_> {
         };
         // A leaving primary hands over first if it can. Report that it leaves, not the hand-over.
         let hands_over = |step: &&Step| matches!(step.action, Action::Promote { .. });
-        let leaves = self.steps.iter().filter(|step| !hands_over(step)).find_map(said);
-        leaves.or_else(|| self.steps.iter().filter(hands_over).find_map(said))
+        let leaves = self.steps.iter().filter(|step| !hands_over(step)).find_map(finding);
+        leaves.or_else(|| self.steps.iter().filter(hands_over).find_map(finding))
     }
 
     /// Explains a copy that no rule forces to move, so that only balancing could move it.
-    fn levelled(&self, node: NodeIndex, role: Role) -> Finding {
-        let name = self.words.name(node);
+    fn balanced(&self, node: NodeIndex, role: Role) -> Finding {
+        let name = self.describer.name(node);
         let Some(shares) = &self.shares else {
-            let detail =
-                format!("the strategy's order of nodes wants it on {name}, or on a node that can't take it");
+            let detail = format!("the hashed strategy places it on {name}, or on a node that can't take it");
             return ("ordered", detail);
         };
         let share = format!("{name}: {}", self.share(node));
         let (count, ceil) = (self.layout.count[node], shares.ceil(node));
         if count <= ceil {
-            return ("even", format!("{share}: nothing to level{}", self.primaries(node, role)));
+            return ("even", format!("{share}: nothing to balance{}", self.primaries(node, role)));
         }
-        let Some(levelling) = self.drawn.levelling else {
-            return ("levelling_off", format!("{share}, but levelling is off (policy: enabled)"));
+        let Some(balancing) = self.solved.balancing else {
+            return (
+                "levelling_off",
+                format!("{share}, but balancing is off (the policy's `enabled` is false)"),
+            );
         };
-        let is_begun = self.drawn.solution.measure.as_ref().is_some_and(|measure| measure.is_begun);
+        let is_begun = self.solved.solution.measure.as_ref().is_some_and(|measure| measure.is_begun);
         let (upto, name) = match is_begun {
-            true => (levelling.stop.upto_thousandths, "levelling ends there: stop_imbalance"),
-            false => (levelling.start.upto_thousandths, "levelling begins above it: start_imbalance"),
+            true => (balancing.stop.upto_thousandths, "balancing stops there: stop_imbalance"),
+            false => (balancing.start.upto_thousandths, "balancing starts above that: start_imbalance"),
         };
         let high = shares.high(node, upto);
         if count <= high {
-            return ("within_thresholds", format!("{share}; up to {high} are left alone ({name})"));
+            return ("within_thresholds", format!("{share}; the tolerance allows up to {high} ({name})"));
         }
         let goes = |action| matches!(action, Action::Move { from, .. } if from == node);
         let others =
-            self.drawn.solution.steps.iter().filter(|step| step.why == Why::Level && goes(step.action));
+            self.solved.solution.steps.iter().filter(|step| step.why == Why::Balance && goes(step.action));
         match others.count() as u64 {
-            0 => ("no_taker", format!("{share}, but no node that has too few may take one of its copies")),
+            0 => ("no_taker", format!("{share}, but no node below its share can take one of its copies")),
             others => {
                 let others = counted(others, "other copy", "other copies");
                 ("others_first", format!("{share}; the plan moves {others} away, which is enough"))
@@ -279,13 +291,13 @@ impl Case<'_> {
 
     /// Describes the node's number of primaries and its share, if this copy is the primary.
     fn primaries(&self, node: NodeIndex, role: Role) -> String {
-        let Some(measure) = self.drawn.solution.measure.as_ref().filter(|_| role == Role::Primary) else {
+        let Some(measure) = self.solved.solution.measure.as_ref().filter(|_| role == Role::Primary) else {
             return String::new();
         };
         let (floor, ceil) = (measure.primaries.floor(node), measure.primaries.ceil(node));
         let share = if floor == ceil { format!("{floor}") } else { format!("{floor} to {ceil}") };
         let led = counted(self.layout.primaries[node], "shard", "shards");
-        format!("; it leads {led}, and its share is {share}")
+        format!("; it is the primary of {led}, and its share is {share}")
     }
 }
 

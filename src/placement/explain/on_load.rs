@@ -12,25 +12,26 @@ impl Case<'_> {
     /// Explains the wait for the shard's most loaded node. Returns `None` if none of its nodes exceeds the start threshold, or if
     /// the plan moves the shard.
     pub(super) fn on_load(&self) -> Option<Reason> {
-        let loads = self.drawn.loads.as_ref().filter(|_| self.steps.is_empty() && self.shares.is_some())?;
-        self.drawn.levelling?;
+        let loads = self.solved.loads.as_ref().filter(|_| self.steps.is_empty() && self.shares.is_some())?;
+        self.solved.balancing?;
         let nodes = NodeLoads::of(&self.layout, loads)?;
         let copies = self.layout.copies[self.shard].iter().map(|copy| copy.node);
         let hottest = copies
             .filter(|node| counts(&self.layout.problem.nodes[*node]))
             .max_by_key(|node| nodes.factor(*node))?;
         let factor = Thousandths(nodes.factor(hottest));
-        if factor <= self.words.policy.start_imbalance {
+        if factor <= self.describer.policy.start_imbalance {
             return None;
         }
-        let carries = format!("{} carries {factor} times its share of the load", self.words.name(hottest));
+        let carries =
+            format!("{} carries {factor} times its share of the load", self.describer.name(hottest));
         let (code, rest) = match self.load {
             LoadMoves::Watched => {
                 let after = SUSTAINED_MS / 1_000;
                 (
                     "load_watched",
                     format!(
-                        "load is levelled once that has lasted for {after} s, after copies and primaries"
+                        "load is balanced once that has lasted for {after} s, and copies and primaries are balanced"
                     ),
                 )
             }
@@ -38,7 +39,7 @@ impl Case<'_> {
                 let ago = COOL_DOWN_MS / 1_000;
                 (
                     "load_cool_down",
-                    format!("but this shard moved less than {ago} s ago and is left alone until then"),
+                    format!("but this shard moved less than {ago} s ago, and is in its cool-down"),
                 )
             }
             LoadMoves::Settled | LoadMoves::All => return None,

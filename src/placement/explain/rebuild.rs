@@ -7,9 +7,9 @@ use ruvector_cluster_protocol::wire::{Infeasible, Reason};
 
 use super::Case;
 use crate::placement::build::is_mass_cut_off;
-use crate::placement::plan::{Drawn, PlanOptions};
+use crate::placement::describe::{Describer, at, held_until_ms};
+use crate::placement::plan::{PlanOptions, Solved};
 use crate::placement::problem::{Action, NodeIndex, NodeUse};
-use crate::placement::words::{Words, at, held_until_ms};
 
 /// The copies of a shard that no node will be able to take.
 #[derive(Default)]
@@ -23,7 +23,7 @@ impl Case<'_> {
     fn absent(&self) -> impl Iterator<Item = (NodeIndex, u64)> {
         let nodes = self.layout.copies[self.shard].iter().map(|copy| copy.node);
         let away = nodes.filter(|node| self.layout.problem.nodes[*node].usage == NodeUse::Away);
-        away.filter_map(|node| Some((node, self.words.replaced_from_ms(self.words.row(node)?)?)))
+        away.filter_map(|node| Some((node, self.describer.replaced_from_ms(self.describer.row(node)?)?)))
     }
 
     /// Finds the absent copies that can't be rebuilt. Costs one plan if a copy is absent.
@@ -31,12 +31,12 @@ impl Case<'_> {
         let Some(now_ms) = self.absent().map(|(_, from_ms)| from_ms).max() else {
             return Stranded::default();
         };
-        let Words { metadata, leader_view, policy, .. } = self.words;
+        let Describer { metadata, leader_view, policy, .. } = self.describer;
         // An unreachable node's age does not depend on `now_ms`, so treat it as draining, which also moves its copies.
-        let mut names = self.absent().map(|(node, _)| self.words.name(node));
+        let mut names = self.absent().map(|(node, _)| self.describer.name(node));
         let assume_draining: Option<NodeId> = names.find(|node| metadata.is_alive(node)).cloned();
         let options = PlanOptions { now_ms: now_ms.max(options.now_ms), assume_draining, ..options.clone() };
-        let Drawn { built, solution, .. } = &Drawn::of(metadata, leader_view, policy, &options);
+        let Solved { built, solution, .. } = &Solved::of(metadata, leader_view, policy, &options);
         let Some(unplaced) = solution.unplaced.iter().find(|(of, _)| *of == self.shard) else {
             return Stranded::default();
         };
@@ -46,7 +46,7 @@ impl Case<'_> {
         };
         let nodes: Vec<NodeIndex> =
             self.absent().map(|(node, _)| node).filter(|node| !is_replaced(*node)).collect();
-        let why = Words { built, ..self.words }.stuck(solution, std::slice::from_ref(unplaced)).pop();
+        let why = Describer { built, ..self.describer }.stuck(solution, std::slice::from_ref(unplaced)).pop();
         Stranded { why: why.filter(|_| !nodes.is_empty()), nodes }
     }
 
@@ -55,7 +55,7 @@ impl Case<'_> {
         let Some((_, from_ms)) = self.absent().find(|(absent, _)| *absent == node) else {
             return String::new();
         };
-        let Words { metadata, leader_view, policy, .. } = self.words;
+        let Describer { metadata, leader_view, policy, .. } = self.describer;
         let from = at(metadata.day_ms(from_ms));
         if self.stranded.nodes.contains(&node) {
             "; no other node can take its copy".to_owned()
@@ -64,13 +64,13 @@ impl Case<'_> {
         } else if metadata.is_suspended() || is_mass_cut_off(metadata, leader_view, policy) {
             "; its copy is not rebuilt for now".to_owned()
         } else {
-            format!("; its copies are rebuilt from {from} on")
+            format!("; its copies will be rebuilt after {from}")
         }
     }
 
     /// Returns what blocks a rebuild, other than the grace period and a pause.
     pub(super) fn rebuild_waits(&self) -> Vec<Reason> {
-        let Words { metadata, leader_view, policy, now_ms, .. } = self.words;
+        let Describer { metadata, leader_view, policy, now_ms, .. } = self.describer;
         let hold = if self.absent().next().is_none() {
             None
         } else if let Some(until_ms) = held_until_ms(metadata, policy, now_ms) {

@@ -2,11 +2,11 @@
 
 use proptest::prelude::*;
 
+use super::super::balance_load::{LoadBalancing, MAX_STEPS, What};
 use super::super::layout::Layout;
-use super::super::level_load::{LoadLevelling, MAX_STEPS, What};
 use super::super::loads::{Loads, NodeLoads};
 use super::super::problem::{Action, NodeUse, Problem, ShardUse, Step, Tolerance, Why};
-use super::super::solve::{Levelling, OnLoad, Solution, solve, solve_all};
+use super::super::solve::{Balancing, OnLoad, Solution, solve, solve_all};
 use super::load::{START, STOP, are_counts_missed, by, hottest, unevenness, zipf};
 use super::{carry_out, cases, counts, node, problems, settled};
 
@@ -15,13 +15,13 @@ const GIB: u64 = 1 << 30;
 /// Plans like the coordinator does when all sizes are known.
 fn plan(problem: &Problem, loads: Option<&Loads>, start: u64) -> Solution {
     let tolerance = |upto_thousandths| Tolerance { upto_thousandths };
-    let levelling = Levelling { start: tolerance(START), stop: tolerance(STOP) };
+    let balancing = Balancing { start: tolerance(START), stop: tolerance(STOP) };
     let bytes = Loads::of_bytes(problem);
-    let on_load = loads.map_or(OnLoad::Idle, |loads| OnLoad::Level(by(loads, STOP)));
+    let on_load = loads.map_or(OnLoad::Idle, |loads| OnLoad::Balance(by(loads, STOP)));
     let what = What::Bytes { beside: loads };
-    let of = |bytes| LoadLevelling { what, hot_factor: u64::MAX, ..by(bytes, start) };
-    let on_bytes = bytes.as_ref().map_or(OnLoad::Nothing, |bytes| OnLoad::Level(of(bytes)));
-    solve_all(problem, Some(levelling), on_load, on_bytes)
+    let of = |bytes| LoadBalancing { what, hot_factor: u64::MAX, ..by(bytes, start) };
+    let on_bytes = bytes.as_ref().map_or(OnLoad::Nothing, |bytes| OnLoad::Balance(of(bytes)));
+    solve_all(problem, Some(balancing), on_load, on_bytes)
 }
 
 /// Returns the fullest node's bytes divided by the mean, in thousandths.
@@ -35,7 +35,7 @@ fn spread(problem: &mut Problem, loads: Option<&Loads>) -> usize {
     for _ in 0..32 {
         let solution = plan(problem, loads, STOP);
         assert!(solution.steps.len() <= MAX_STEPS);
-        assert!(solution.steps.iter().all(|step| step.why == Why::LevelBytes), "{:?}", solution.steps);
+        assert!(solution.steps.iter().all(|step| step.why == Why::BalanceBytes), "{:?}", solution.steps);
         if solution.steps.is_empty() {
             return steps;
         }
@@ -140,8 +140,8 @@ fn byte_balancing_does_not_unbalance_load() {
         loads.reads[shards - 1] = 500_000_000;
         let hot = hottest(&problem, &loads);
         let solution = plan(&problem, Some(&loads), STOP);
-        assert!(solution.steps.iter().any(|step| step.why == Why::LevelLoad), "that comes first");
-        assert!(solution.steps.iter().all(|step| step.why == Why::LevelLoad), "and alone");
+        assert!(solution.steps.iter().any(|step| step.why == Why::BalanceLoad), "that comes first");
+        assert!(solution.steps.iter().all(|step| step.why == Why::BalanceLoad), "and alone");
         for _ in 0..32 {
             let solution = plan(&problem, Some(&loads), STOP);
             carry_by_exchange(&mut problem, &solution, Some(&loads));
@@ -159,10 +159,11 @@ fn bytes_follow_load_in_one_plan_and_share_its_step_limit() {
     loads.rests = vec![false; 256];
     let bytes = Loads::of_bytes(&problem).unwrap();
     let what = What::Bytes { beside: Some(&loads) };
-    let on_bytes = OnLoad::LevelToo(LoadLevelling { what, hot_factor: u64::MAX, ..by(&bytes, STOP) });
-    let solution = solve_all(&problem, Some(Levelling::FULL), OnLoad::LevelToo(by(&loads, STOP)), on_bytes);
-    let of_load = solution.steps.iter().take_while(|step| step.why == Why::LevelLoad).count();
-    assert!(solution.steps[of_load..].iter().all(|step| step.why == Why::LevelBytes));
+    let on_bytes = OnLoad::BalanceLast(LoadBalancing { what, hot_factor: u64::MAX, ..by(&bytes, STOP) });
+    let solution =
+        solve_all(&problem, Some(Balancing::FULL), OnLoad::BalanceLast(by(&loads, STOP)), on_bytes);
+    let of_load = solution.steps.iter().take_while(|step| step.why == Why::BalanceLoad).count();
+    assert!(solution.steps[of_load..].iter().all(|step| step.why == Why::BalanceBytes));
     assert!(of_load > 0 && solution.steps.len() <= MAX_STEPS, "{of_load} of {}", solution.steps.len());
     let mut shards: Vec<usize> = solution.steps.iter().map(|step| step.shard).collect();
     shards.sort_unstable();
@@ -171,7 +172,7 @@ fn bytes_follow_load_in_one_plan_and_share_its_step_limit() {
 }
 
 #[test]
-fn below_a_gibibyte_a_node_bytes_count_as_even() {
+fn bytes_below_1_gib_per_node_count_as_balanced() {
     let mut problem = skewed(96);
     let bytes: u64 = problem.shards.iter().map(|shard| 3 * shard.bytes).sum();
     let per_node = bytes / 8;
@@ -232,7 +233,7 @@ proptest! {
             shard.bytes = (1 << draw.2) + draw.0;
         }
         for _ in 0..2 {
-            let solution = solve(&problem, Some(Levelling::FULL));
+            let solution = solve(&problem, Some(Balancing::FULL));
             carry_out(&mut problem, &solution);
         }
         for (node, room) in problem.nodes.iter_mut().zip(&room).filter(|(node, _)| node.usage == NodeUse::Open) {
@@ -248,7 +249,7 @@ proptest! {
             if solution.steps.is_empty() {
                 break;
             }
-            let of_bytes = solution.steps.iter().filter(|step| step.why == Why::LevelBytes).count();
+            let of_bytes = solution.steps.iter().filter(|step| step.why == Why::BalanceBytes).count();
             prop_assert!(of_bytes == 0 || of_bytes == solution.steps.len(), "they come last, and alone");
             if of_bytes == 0 {
                 carry_out(&mut problem, &solution);

@@ -3,28 +3,28 @@
 use proptest::prelude::*;
 use ruvector_cluster_protocol::wire::RebalancePolicy;
 
+use super::super::balance::Targets;
+use super::super::balance_load::{LoadBalancing, MAX_STEPS, What};
 use super::super::layout::Layout;
-use super::super::level::Targets;
-use super::super::level_load::{LoadLevelling, MAX_STEPS, What};
 use super::super::loads::{Loads, NodeLoads};
 use super::super::plan::{PlanOptions, chosen};
 use super::super::problem::{Action, NodeUse, Problem, ShardUse, Step, Tolerance, Why};
 use super::super::shares::Shares;
-use super::super::solve::{Levelling, OnLoad, Solution, solve, solve_with_load};
+use super::super::solve::{Balancing, OnLoad, Solution, solve, solve_with_load};
 use super::{carry_out, cases, counts, node, primaries, problems, settled};
 
 pub(super) const START: u64 = 1_100;
 pub(super) const STOP: u64 = 1_050;
 
-pub(super) fn by(loads: &Loads, start: u64) -> LoadLevelling<'_> {
-    LoadLevelling { what: What::Load, loads, start, stop: STOP, hot_factor: 2_000, upto: STOP }
+pub(super) fn by(loads: &Loads, start: u64) -> LoadBalancing<'_> {
+    LoadBalancing { what: What::Load, loads, start, stop: STOP, hot_factor: 2_000, upto: STOP }
 }
 
 /// Plans like the coordinator, which balances load only if there is nothing else to do.
 fn plan(problem: &Problem, loads: &Loads, start: u64) -> Solution {
     let tolerance = |upto_thousandths| Tolerance { upto_thousandths };
-    let levelling = Levelling { start: tolerance(START), stop: tolerance(STOP) };
-    solve_with_load(problem, Some(levelling), OnLoad::Level(by(loads, start)))
+    let balancing = Balancing { start: tolerance(START), stop: tolerance(STOP) };
+    solve_with_load(problem, Some(balancing), OnLoad::Balance(by(loads, start)))
 }
 
 /// Plans and applies until a plan is empty. Returns the number of steps.
@@ -33,7 +33,7 @@ fn spread(problem: &mut Problem, loads: &Loads) -> usize {
     for _ in 0..32 {
         let solution = plan(problem, loads, STOP);
         assert!(solution.steps.len() <= MAX_STEPS);
-        assert!(solution.steps.iter().all(|step| step.why == Why::LevelLoad));
+        assert!(solution.steps.iter().all(|step| step.why == Why::BalanceLoad));
         if solution.steps.is_empty() {
             return steps;
         }
@@ -149,7 +149,7 @@ fn reads_are_spread_by_hand_overs_alone() {
 }
 
 #[test]
-fn a_hot_shards_neighbours_go_and_it_stays() {
+fn hot_shard_stays_while_other_shards_move_off_its_node() {
     let mut problem = settled(24, vec![node(1_000, 0); 6]);
     let mut loads = zipf(24, (0, 0), |_| 0);
     for shard in 0..24 {
@@ -193,10 +193,10 @@ fn a_cluster_without_load_or_with_one_node_is_even() {
     lone.nodes[1].usage = NodeUse::Away;
     let loads = Loads { reads: vec![9_000_000; 12], ..idle };
     assert_eq!(
-        solve_with_load(&lone, Some(Levelling::FULL), OnLoad::LevelToo(by(&loads, STOP)))
+        solve_with_load(&lone, Some(Balancing::FULL), OnLoad::BalanceLast(by(&loads, STOP)))
             .steps
             .iter()
-            .filter(|step| step.why == Why::LevelLoad)
+            .filter(|step| step.why == Why::BalanceLoad)
             .count(),
         0
     );
@@ -208,16 +208,16 @@ fn huge_loads_do_not_overflow() {
     problem.nodes[0].weight = (1 << 49) - 1;
     let mut loads = Loads { reads: vec![u64::MAX; 64], writes: vec![u64::MAX; 64], rests: vec![false; 64] };
     plan(&problem, &loads, STOP);
-    solve_with_load(&problem, Some(Levelling::FULL), OnLoad::LevelToo(by(&loads, 1_000)));
+    solve_with_load(&problem, Some(Balancing::FULL), OnLoad::BalanceLast(by(&loads, 1_000)));
     loads.reads = (0..64).map(|shard| if shard == 0 { u64::MAX } else { 1 }).collect();
-    solve_with_load(&problem, Some(Levelling::FULL), OnLoad::LevelToo(by(&loads, 1_000)));
+    solve_with_load(&problem, Some(Balancing::FULL), OnLoad::BalanceLast(by(&loads, 1_000)));
 }
 
 /// If `max_moves` cut a swap in half, the next plan would move that half back.
 #[test]
 fn max_moves_takes_both_halves_of_an_exchange_or_none() {
-    let step = |shard, from, to| Step { shard, action: Action::Move { from, to }, why: Why::LevelLoad };
-    let alone = Step { why: Why::Level, ..step(0, 2, 3) };
+    let step = |shard, from, to| Step { shard, action: Action::Move { from, to }, why: Why::BalanceLoad };
+    let alone = Step { why: Why::Balance, ..step(0, 2, 3) };
     let steps = [alone, step(1, 0, 1), step(2, 1, 0), step(3, 0, 1)];
     let taken = |max_moves| {
         let policy = RebalancePolicy::default();
@@ -254,7 +254,7 @@ proptest! {
             shard.usage = if problem.nodes[shard.copies[0].node].usage.is_up() { ShardUse::Open } else { ShardUse::Pinned };
         }
         for _ in 0..2 {
-            let solution = solve(&problem, Some(Levelling::FULL));
+            let solution = solve(&problem, Some(Balancing::FULL));
             carry_out(&mut problem, &solution);
         }
         let of = |part: fn(&(u64, u64, u8)) -> u64| draws.iter().map(part).take(problem.shards.len()).collect::<Vec<_>>();
@@ -274,12 +274,12 @@ proptest! {
             // `carry_out` checks the hard rules.
             carry_out(&mut problem, &solution);
             let after = unevenness(&problem, &loads);
-            if solution.steps.iter().all(|step| step.why == Why::LevelLoad) {
+            if solution.steps.iter().all(|step| step.why == Why::BalanceLoad) {
                 prop_assert!(solution.steps.iter().all(|step| !loads.rests[step.shard]));
                 prop_assert!(after < before, "{} to {}", before, after);
             } else {
                 // The counts can now be improved. That takes precedence, and gets a plan of its own.
-                prop_assert!(solution.steps.iter().all(|step| step.why != Why::LevelLoad));
+                prop_assert!(solution.steps.iter().all(|step| step.why != Why::BalanceLoad));
             }
             before = after;
         }

@@ -16,7 +16,7 @@ const KEPT: i64 = 1_000_000_000;
 #[derive(Clone, Copy)]
 struct Edge {
     to: usize,
-    room: i64,
+    capacity: i64,
     cost: i64,
 }
 
@@ -32,24 +32,24 @@ impl Flow {
         self.from.len() - 1
     }
 
-    fn edge(&mut self, from: usize, to: usize, room: i64, cost: i64) {
+    fn edge(&mut self, from: usize, to: usize, capacity: i64, cost: i64) {
         self.from[from].push(self.edges.len());
-        self.edges.push(Edge { to, room, cost });
+        self.edges.push(Edge { to, capacity, cost });
         self.from[to].push(self.edges.len());
-        self.edges.push(Edge { to: from, room: 0, cost: -cost });
+        self.edges.push(Edge { to: from, capacity: 0, cost: -cost });
     }
 
     /// Computes the min-cost maximum flow, and returns its amount and cost.
     fn run(&mut self, source: usize, sink: usize) -> (i64, i64) {
         let (mut amount, mut total) = (0, 0);
         while let Some((cost, path)) = self.cheapest(source, sink) {
-            let room = path.iter().map(|edge| self.edges[*edge].room).min().unwrap();
+            let capacity = path.iter().map(|edge| self.edges[*edge].capacity).min().unwrap();
             for edge in path {
-                self.edges[edge].room -= room;
-                self.edges[edge ^ 1].room += room;
+                self.edges[edge].capacity -= capacity;
+                self.edges[edge ^ 1].capacity += capacity;
             }
-            amount += room;
-            total += room * cost;
+            amount += capacity;
+            total += capacity * cost;
         }
         (amount, total)
     }
@@ -62,7 +62,7 @@ impl Flow {
         while let Some(vertex) = queue.pop_front() {
             queued[vertex] = false;
             let (cost, _) = best[vertex].unwrap();
-            for id in self.from[vertex].iter().copied().filter(|id| self.edges[*id].room > 0) {
+            for id in self.from[vertex].iter().copied().filter(|id| self.edges[*id].capacity > 0) {
                 let edge = self.edges[id];
                 if best[edge.to].is_none_or(|(known, _)| cost + edge.cost < known) {
                     best[edge.to] = Some((cost + edge.cost, id));
@@ -91,7 +91,7 @@ pub(super) struct Quality {
     /// Copies above high marks and missing below low marks.
     pub(super) uneven: i64,
     /// Copies that end on a node that had no copy of their shard.
-    pub(super) copyings: i64,
+    pub(super) transfers: i64,
 }
 
 /// Returns the optimum over all plans that give each shard its wanted copies, or `None` if there is no such plan.
@@ -149,5 +149,5 @@ pub(super) fn best(problem: &Problem, marks: &[Marks]) -> Option<Quality> {
         return None;
     }
     let cost = cost + kept * KEPT + missing * UNEVEN;
-    Some(Quality { uneven: cost.div_euclid(UNEVEN), copyings: cost.rem_euclid(UNEVEN) })
+    Some(Quality { uneven: cost.div_euclid(UNEVEN), transfers: cost.rem_euclid(UNEVEN) })
 }

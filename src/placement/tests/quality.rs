@@ -4,17 +4,17 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 
+use super::super::balance::Targets;
 use super::super::bound::Marks;
 use super::super::forced::force;
 use super::super::layout::Layout;
-use super::super::level::Targets;
 use super::super::problem::{Action, Copies, Copy, NodeSpec, NodeUse, Problem, ShardSpec, ShardUse};
 use super::super::shares::Shares;
-use super::super::solve::{Levelling, Solution, solve};
+use super::super::solve::{Balancing, Solution, solve};
 use super::oracle::{Quality, best};
 use super::{carry_out, cases, counts, node, same_cases, settled, worst_crowding};
 
-pub(super) fn copyings(solution: &Solution) -> u64 {
+pub(super) fn transfers(solution: &Solution) -> u64 {
     let copies = |action| matches!(action, Action::Move { .. } | Action::Add { .. });
     solution.steps.iter().filter(|step| copies(step.action)).count() as u64
 }
@@ -34,12 +34,12 @@ pub(super) fn marks(problem: &Problem) -> Vec<Marks> {
         .collect()
 }
 
-fn quality(problem: &Problem, marks: &[Marks], copyings: u64) -> Quality {
+fn quality(problem: &Problem, marks: &[Marks], transfers: u64) -> Quality {
     let outside = |(count, marks): (&u64, &Marks)| {
         (count.saturating_sub(marks.high) + marks.low.saturating_sub(*count)) as i64
     };
     let uneven = counts(problem).iter().zip(marks).map(outside).sum();
-    Quality { uneven, copyings: copyings as i64 }
+    Quality { uneven, transfers: transfers as i64 }
 }
 
 prop_compose! {
@@ -77,12 +77,12 @@ prop_compose! {
 /// Returns the plan's quality, the optimum and the lower bound, or `None` if some copy can't be placed.
 fn planned_and_best(problem: &Problem) -> Option<(Quality, Quality, u64)> {
     let marks = marks(problem);
-    let solution = solve(problem, Some(Levelling::FULL));
+    let solution = solve(problem, Some(Balancing::FULL));
     let exact = best(problem, &marks);
     assert_eq!(exact.is_none(), !solution.unplaced.is_empty(), "what has a place gets it");
     let mut after = problem.clone();
     carry_out(&mut after, &solution);
-    exact.map(|exact| (quality(&after, &marks, copyings(&solution)), exact, solution.lower_bound))
+    exact.map(|exact| (quality(&after, &marks, transfers(&solution)), exact, solution.lower_bound))
 }
 
 /// Plans always reach the optimal balance. They rarely exceed the minimum number of transfers, and then only by one.
@@ -95,8 +95,8 @@ fn plans_match_the_exact_oracle() {
         let Some((planned, exact, bound)) = planned_and_best(&problem) else { continue };
         all += 1;
         assert_eq!(planned.uneven, exact.uneven, "{problem:?}");
-        assert!(bound <= exact.copyings as u64, "the bound is one: {problem:?}");
-        assert!(planned.copyings <= exact.copyings + 1, "{planned:?} {exact:?} {problem:?}");
+        assert!(bound <= exact.transfers as u64, "the bound is one: {problem:?}");
+        assert!(planned.transfers <= exact.transfers + 1, "{planned:?} {exact:?} {problem:?}");
         worse += u64::from(planned > exact);
     }
     println!("of {all} plans {worse} copy once more than the best");
@@ -174,21 +174,21 @@ proptest! {
         prop_assert!(is_even(&problem));
         let newcomer = problem.nodes.len();
         problem.nodes.push(NodeSpec { weight: weight * 500, ..problem.nodes[0].clone() });
-        let joined = solve(&problem, Some(Levelling::FULL));
+        let joined = solve(&problem, Some(Balancing::FULL));
         let is_to_newcomer = |action| matches!(action, Action::Move { to, .. } if to == newcomer);
         // If the new node's share is below one copy, a node with a larger deficit may get the copy instead.
-        let has_its_share = copyings(&joined) == marks(&problem)[newcomer].low;
+        let has_its_share = transfers(&joined) == marks(&problem)[newcomer].low;
         prop_assert!(!has_its_share || copying_steps(&joined).all(is_to_newcomer), "{:?}", joined.steps);
-        prop_assert_eq!(copyings(&joined), joined.lower_bound);
+        prop_assert_eq!(transfers(&joined), joined.lower_bound);
         carry_out(&mut problem, &joined);
         prop_assert!(is_even(&problem));
         problem.nodes[0].usage = NodeUse::Draining;
-        let left = solve(&problem, Some(Levelling::FULL));
+        let left = solve(&problem, Some(Balancing::FULL));
         let is_from_leaver = |action| matches!(action, Action::Move { from: 0, .. });
-        if !copying_steps(&left).all(is_from_leaver) || copyings(&left) != left.lower_bound {
+        if !copying_steps(&left).all(is_from_leaver) || transfers(&left) != left.lower_bound {
             // The emptiest node may already hold all shards that leave. Then no plan is cheaper.
             let exact = best(&problem, &marks(&problem));
-            prop_assert_eq!(exact.map(|exact| exact.copyings as u64), Some(copyings(&left)));
+            prop_assert_eq!(exact.map(|exact| exact.transfers as u64), Some(transfers(&left)));
         }
         carry_out(&mut problem, &left);
         prop_assert!(is_even(&problem));
@@ -206,14 +206,14 @@ proptest! {
             node.weight = node.weight * factor / 2;
         }
         let before = problem.clone();
-        let solution = solve(&problem, Some(Levelling::FULL));
+        let solution = solve(&problem, Some(Balancing::FULL));
         carry_out(&mut problem, &solution);
         if !is_even(&problem) {
             let uneven = planned_and_best(&before).map(|(planned, best, _)| (planned.uneven, best.uneven));
             prop_assert!(uneven.is_some_and(|(planned, best)| planned == best), "{uneven:?}");
         }
         prop_assert!((0..shards).all(|shard| worst_crowding(&problem, shard) == 0));
-        prop_assert!(copyings(&solution) >= solution.lower_bound);
-        prop_assert_eq!(solve(&problem, Some(Levelling::FULL)).steps, vec![]);
+        prop_assert!(transfers(&solution) >= solution.lower_bound);
+        prop_assert_eq!(solve(&problem, Some(Balancing::FULL)).steps, vec![]);
     }
 }

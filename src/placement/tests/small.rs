@@ -17,7 +17,7 @@ fn a_newcomer_gets_its_share_and_nothing_moves_between_the_others() {
     let mut problem = settled(64, vec![node(1_000, 0); 5]);
     problem.nodes.push(node(1_000, 0));
     let solution = settle(&mut problem);
-    let moves: Vec<_> = solution.steps.iter().filter(|step| step.why == Why::Level).collect();
+    let moves: Vec<_> = solution.steps.iter().filter(|step| step.why == Why::Balance).collect();
     assert_eq!(moves.len(), 32);
     assert_eq!(solution.lower_bound, 32);
     assert!(moves.iter().all(|step| matches!(step.action, Action::Move { to: 5, .. })));
@@ -26,7 +26,7 @@ fn a_newcomer_gets_its_share_and_nothing_moves_between_the_others() {
 }
 
 #[test]
-fn a_drained_node_is_emptied_with_one_move_a_copy() {
+fn drain_takes_one_move_per_copy() {
     let mut problem = settled(
         60,
         vec![node(1_000, 0), node(1_000, 1), node(1_000, 2), node(1_000, 0), node(1_000, 1), node(1_000, 2)],
@@ -43,20 +43,20 @@ fn a_drained_node_is_emptied_with_one_move_a_copy() {
 fn unplaceable_copy_is_reported_and_stays() {
     let mut problem = settled(8, vec![node(1_000, 0); 3]);
     problem.nodes[1].usage = NodeUse::Draining;
-    let solution = solve(&problem, Some(Levelling::FULL));
+    let solution = solve(&problem, Some(Balancing::FULL));
     assert_eq!(solution.unplaced.len(), 8);
     assert!(solution.unplaced.iter().all(|(_, why)| *why == Blocked::TooFewNodes));
     assert!(solution.steps.iter().all(|step| matches!(step.action, Action::Promote { .. })));
     problem.nodes[1].usage = NodeUse::Open;
     problem.nodes[2].usage = NodeUse::Dead;
     problem.nodes.push(NodeSpec { usage: NodeUse::Full, ..node(1_000, 0) });
-    assert!(solve(&problem, None).unplaced.iter().all(|(_, why)| *why == Blocked::NoRoom));
+    assert!(solve(&problem, None).unplaced.iter().all(|(_, why)| *why == Blocked::NoSpace));
 }
 
 #[test]
 fn fewer_nodes_than_copies_wanted_get_one_each() {
     let mut problem = fresh(4, vec![node(1_000, 0), node(1_000, 1)]);
-    let solution = solve(&problem, Some(Levelling::FULL));
+    let solution = solve(&problem, Some(Balancing::FULL));
     assert_eq!(solution.unplaced.len(), 4);
     carry_out(&mut problem, &solution);
     assert_eq!(counts(&problem), [4, 4]);
@@ -67,7 +67,7 @@ fn fewer_nodes_than_copies_wanted_get_one_each() {
 }
 
 #[test]
-fn a_new_rack_draws_the_copies_that_share_one() {
+fn copies_that_share_a_rack_move_to_a_new_one() {
     let mut problem = settled(30, vec![node(1_000, 0), node(1_000, 0), node(1_000, 1), node(1_000, 1)]);
     problem.zone_of_rack.push(0);
     problem.nodes.push(node(1_000, 2));
@@ -178,14 +178,14 @@ fn balancing_respects_start_and_stop_thresholds() {
     let mut problem = settled(1_000, vec![node(1_000, 0); 10]);
     problem.nodes.push(node(1_000, 0));
     let tolerance = |upto_thousandths| Tolerance { upto_thousandths };
-    let levelling = Levelling { start: tolerance(1_100), stop: tolerance(1_050) };
-    let solution = solve(&problem, Some(levelling));
+    let balancing = Balancing { start: tolerance(1_100), stop: tolerance(1_050) };
+    let solution = solve(&problem, Some(balancing));
     carry_out(&mut problem, &solution);
     let counts = counts(&problem);
     // The share is 272.7: nodes within 5 % of it are left alone.
     assert!(counts.iter().all(|count| (259..=286).contains(count)), "{counts:?}");
-    assert!(solve(&problem, Some(levelling)).steps.is_empty());
-    let narrower = Levelling { start: tolerance(1_000), stop: tolerance(1_000) };
+    assert!(solve(&problem, Some(balancing)).steps.is_empty());
+    let narrower = Balancing { start: tolerance(1_000), stop: tolerance(1_000) };
     assert!(!solve(&problem, Some(narrower)).steps.is_empty());
 }
 
@@ -214,8 +214,8 @@ fn missing_copy_does_not_wait_for_balancing() {
         ],
         replication_factor: 3,
     };
-    let steps = solve(&problem, Some(Levelling::FULL)).steps;
-    assert!(steps.iter().filter(|step| step.shard == 0).count() > 1, "it is levelled, too: {steps:?}");
+    let steps = solve(&problem, Some(Balancing::FULL)).steps;
+    assert!(steps.iter().filter(|step| step.shard == 0).count() > 1, "it is also balanced: {steps:?}");
     assert!(steps[0].shard == 0 && matches!(steps[0].action, Action::Add { .. }), "{steps:?}");
 }
 
@@ -228,11 +228,11 @@ fn a_node_that_still_deletes_a_copy_is_not_planned_to_take_another() {
     problem.nodes[2].usage = NodeUse::Dead;
     problem.shards[0] =
         ShardSpec { usage: ShardUse::Open, copies, has_primary: true, barred: vec![1], ..unassigned() };
-    let solution = solve(&problem, Some(Levelling::FULL));
+    let solution = solve(&problem, Some(Balancing::FULL));
     assert_eq!(solution.steps, vec![]);
-    assert_eq!(solution.unplaced, vec![(0, Blocked::NoRoom)]);
+    assert_eq!(solution.unplaced, vec![(0, Blocked::NoSpace)]);
     problem.shards[0].barred.clear();
-    assert_eq!(solve(&problem, Some(Levelling::FULL)).steps.len(), 1);
+    assert_eq!(solve(&problem, Some(Balancing::FULL)).steps.len(), 1);
 }
 
 /// The rack without a full copy has an idle one. The first plan removes that, and the second moves a copy there.
@@ -244,11 +244,11 @@ fn node_takes_a_copy_after_its_idle_copy_is_removed() {
     problem.shards[0] =
         ShardSpec { usage: ShardUse::Open, copies, has_primary: true, idle: vec![0], ..unassigned() };
     let actions = |solution: &Solution| solution.steps.iter().map(|step| step.action).collect::<Vec<_>>();
-    let first = solve(&problem, Some(Levelling::FULL));
+    let first = solve(&problem, Some(Balancing::FULL));
     assert_eq!(actions(&first), [Action::Remove { from: 0 }]);
     carry_out(&mut problem, &first);
-    let second = solve(&problem, Some(Levelling::FULL));
+    let second = solve(&problem, Some(Balancing::FULL));
     assert_eq!(actions(&second), [Action::Move { from: 1, to: 0 }]);
     carry_out(&mut problem, &second);
-    assert_eq!(solve(&problem, Some(Levelling::FULL)).steps, vec![]);
+    assert_eq!(solve(&problem, Some(Balancing::FULL)).steps, vec![]);
 }

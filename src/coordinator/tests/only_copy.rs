@@ -20,7 +20,7 @@ fn handing_over(others: &[&str]) -> (World, NodeId, NodeId) {
     world.set_policy(|policy| policy.max_migrations = 1);
     let from = shard(&world).primary.clone().unwrap();
     let to = idle(&world);
-    ask_move(&mut world, SHARD, &to);
+    request_move(&mut world, SHARD, &to);
     world.tick_until(|world| world.metadata.active_migrations().all(|row| row.phase == Phase::HandingOver));
     assert!(shard(&world).migration.is_some());
     (world, from, to)
@@ -32,8 +32,8 @@ fn idle(world: &World) -> NodeId {
     world.nodes.keys().find(is_idle).cloned().unwrap()
 }
 
-fn ask_move(world: &mut World, shard: ShardId, to: &NodeId) {
-    let ask = NewMigration {
+fn request_move(world: &mut World, shard: ShardId, to: &NodeId) {
+    let request = NewMigration {
         shard,
         kind: Some(MigrationKind::Move),
         from: None,
@@ -41,7 +41,7 @@ fn ask_move(world: &mut World, shard: ShardId, to: &NodeId) {
         if_epoch: None,
         reason: "asked".to_owned(),
     };
-    world.apply(Command::Migrate { migrations: vec![ask], plan: None });
+    world.apply(Command::Migrate { migrations: vec![request], plan: None });
 }
 
 fn shard(world: &World) -> &ShardRow {
@@ -81,7 +81,7 @@ fn a_hand_over_whose_nodes_are_down_holds_no_slot() {
     world.settle_within(20_000);
     assert!(shard(&world).migration.is_some(), "{:?}", shard(&world));
     let (other, goes_to) = (ShardId(1), idle(&world));
-    ask_move(&mut world, other, &goes_to);
+    request_move(&mut world, other, &goes_to);
     world.settle();
     assert_eq!(world.metadata.shard(other).unwrap().copies().collect::<Vec<_>>(), [&goes_to]);
     world.join(from.as_str(), "");
@@ -98,9 +98,9 @@ fn primary_must_report_its_copy() {
     let now = world.metadata.revision();
     let held = HeldShard { id: SHARD, ..HeldShard::default() };
     let begins = HeldShard { begins: true, ..held };
-    let heard = |said: &[(Revision, bool, &[HeldShard])], idle_ms| {
+    let heard = |reported: &[(Revision, bool, &[HeldShard])], idle_ms| {
         let mut leader_view = LeaderView::default();
-        for (installed_revision, partial, shards) in said {
+        for (installed_revision, partial, shards) in reported {
             let request = HeartbeatRequest {
                 incarnation: world.nodes[&from].incarnation,
                 installed_revision: *installed_revision,
@@ -113,7 +113,7 @@ fn primary_must_report_its_copy() {
         leader_view.has_heard_primary(&world.metadata, shard(&world), idle_ms)
     };
     assert!(heard(&[(now, true, &[held])], 0) && heard(&[(now, false, &[held])], 0));
-    assert!(!heard(&[(now, true, &[])], 60_000), "it said nothing yet");
+    assert!(!heard(&[(now, true, &[])], 60_000), "it has not listed its copies yet");
     assert!(!heard(&[(now, false, &[])], 0) && heard(&[(now, false, &[])], 60_000), "it may never list any");
     assert!(!heard(&[(now, true, &[begins])], 60_000));
     assert!(heard(&[(now, true, &[begins]), (now, true, &[held])], 0));

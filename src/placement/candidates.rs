@@ -15,9 +15,9 @@ const LOAD_SCALE: u128 = 1 << 60;
 /// The sort key of a target: load, then tie-breaker.
 type Rank = (u128, u64);
 
-/// The candidate targets of a layout. Call `tell` after each change of a node's count.
+/// The candidate targets of a layout. Call `update` after each change of a node's count.
 #[derive(Debug)]
-pub(crate) struct Takers {
+pub(crate) struct Candidates {
     /// By rack, the least loaded first.
     nodes: Vec<BTreeSet<(Rank, NodeIndex)>>,
     /// The best rank in each rack that has candidates.
@@ -48,26 +48,26 @@ fn scaled(copies: u64, weight: u64) -> u128 {
     u128::from(copies) * LOAD_SCALE / u128::from(weight.max(1))
 }
 
-impl Takers {
+impl Candidates {
     pub(crate) fn of(layout: &Layout<'_>) -> Self {
-        let mut takers = Self {
+        let mut candidates = Self {
             nodes: vec![BTreeSet::new(); layout.problem.zone_of_rack.len()],
             racks: BTreeSet::new(),
             rank: vec![(0, 0); layout.count.len()],
         };
         for node in 0..layout.count.len() {
-            takers.tell(layout, node);
+            candidates.update(layout, node);
         }
-        takers
+        candidates
     }
 
     /// Updates the node's rank after its count changed.
-    pub(crate) fn tell(&mut self, layout: &Layout<'_>, node: NodeIndex) {
+    pub(crate) fn update(&mut self, layout: &Layout<'_>, node: NodeIndex) {
         if !layout.takes(node) {
             return;
         }
         let rack = layout.problem.nodes[node].rack;
-        let first = |takers: &Self| takers.nodes[rack].first().map(|(rank, _)| (*rank, rack));
+        let first = |candidates: &Self| candidates.nodes[rack].first().map(|(rank, _)| (*rank, rack));
         let before = first(self);
         self.nodes[rack].remove(&(self.rank[node], node));
         self.rank[node] = (load(layout, node), turn(node, layout.count[node]));
@@ -82,7 +82,7 @@ impl Takers {
     }
 
     /// The least loaded node that may take a copy of `shard`, once `leaving` has left.
-    pub(crate) fn taker(
+    pub(crate) fn best_target(
         &self,
         layout: &Layout<'_>,
         shard: usize,
@@ -97,7 +97,7 @@ impl Takers {
             }
             let inherits = |node: NodeIndex| leaving.is_none_or(|from| layout.may_inherit(shard, from, node));
             let may = |node: &NodeIndex| {
-                !layout.has(shard, *node) && layout.has_room(shard, *node) && inherits(*node)
+                !layout.has(shard, *node) && layout.has_space(shard, *node) && inherits(*node)
             };
             self.nodes[*rack].iter().map(|(_, node)| *node).find(may)
         })

@@ -94,7 +94,7 @@ impl Sinks {
 
 /// The state of a balancing pass.
 #[derive(Debug)]
-pub(crate) struct Level<'l, 'a, 's> {
+pub(crate) struct Balancer<'l, 'a, 's> {
     pub(crate) layout: &'l mut Layout<'a>,
     pub(crate) targets: &'s Targets<'s>,
     /// The movable shards of each node.
@@ -113,7 +113,7 @@ pub(crate) struct Level<'l, 'a, 's> {
     spare: BTreeSet<(Reverse<i128>, NodeIndex)>,
 }
 
-impl<'l, 'a, 's> Level<'l, 'a, 's> {
+impl<'l, 'a, 's> Balancer<'l, 'a, 's> {
     pub(crate) fn of(layout: &'l mut Layout<'a>, targets: &'s Targets<'s>) -> Self {
         let nodes = layout.count.len();
         let racks = layout.problem.zone_of_rack.len();
@@ -122,7 +122,7 @@ impl<'l, 'a, 's> Level<'l, 'a, 's> {
             copies.iter().for_each(|copy| held[copy.node].push(shard));
         }
         let sinks = || Sinks { nodes: vec![BTreeSet::new(); racks], racks: BTreeSet::new() };
-        let mut level = Self {
+        let mut balancer = Self {
             layout,
             targets,
             held,
@@ -135,11 +135,11 @@ impl<'l, 'a, 's> Level<'l, 'a, 's> {
             slack: sinks(),
             spare: BTreeSet::new(),
         };
-        (0..nodes).for_each(|node| level.enter(node));
-        for place in 0..level.layout.touched().len() {
-            level.note_changed(level.layout.touched()[place]);
+        (0..nodes).for_each(|node| balancer.enter(node));
+        for place in 0..balancer.layout.touched().len() {
+            balancer.note_changed(balancer.layout.touched()[place]);
         }
-        level
+        balancer
     }
 
     fn note_changed(&mut self, shard: usize) {
@@ -248,7 +248,7 @@ impl<'l, 'a, 's> Level<'l, 'a, 's> {
     }
 
     /// Redirects fresh copies where that improves the balance, which costs nothing.
-    pub(super) fn reaim_fresh(&mut self) {
+    pub(super) fn redirect_fresh(&mut self) {
         for place in 0..self.layout.touched().len() {
             let shard = self.layout.touched()[place];
             if self.too_many == 0 && self.too_few == 0 {

@@ -8,7 +8,7 @@ use super::problem::{NodeIndex, NodeUse};
 
 /// A node's eligibility for a shard's next copy. If several rules forbid it, the first variant in this order applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum Eligibility {
     /// Has a full copy.
     Holds,
     /// Has a copy that was dropped from the shard.
@@ -18,11 +18,11 @@ pub(crate) enum Standing {
     /// Is still deleting an earlier copy.
     Deleting,
     /// The copy does not fit.
-    NoRoom,
+    NoSpace,
     /// Its rack or zone is at its cap, and none of the copies there can be replaced by this one.
     Crowded(Crowd),
     /// No copy is missing, and none may leave its node.
-    NoGiver,
+    NoSource,
     /// May take one.
     Fits(Places),
 }
@@ -43,29 +43,29 @@ impl Places {
 }
 
 /// Returns the eligibility of `node` for a copy of `shard`.
-pub(crate) fn standing(layout: &Layout<'_>, shard: usize, node: NodeIndex) -> Standing {
+pub(crate) fn eligibility(layout: &Layout<'_>, shard: usize, node: NodeIndex) -> Eligibility {
     if layout.stands_on(shard, node) {
-        return Standing::Holds;
+        return Eligibility::Holds;
     }
     if layout.has(shard, node) {
-        return Standing::Idle;
+        return Eligibility::Idle;
     }
     if !layout.takes(node) {
-        return Standing::Closed;
+        return Eligibility::Closed;
     }
     if !layout.may_take(shard, node) {
         let is_deleting = layout.problem.shards[shard].barred.contains(&node);
-        return if is_deleting { Standing::Deleting } else { Standing::NoRoom };
+        return if is_deleting { Eligibility::Deleting } else { Eligibility::NoSpace };
     }
     let places = places(layout, shard, node);
     if !places.is_none() {
-        return Standing::Fits(places);
+        return Eligibility::Fits(places);
     }
     let rack = layout.problem.nodes[node].rack;
-    let has_giver = layout.copies[shard].iter().any(|copy| may_leave(layout, copy.node));
+    let has_source = layout.copies[shard].iter().any(|copy| may_leave(layout, copy.node));
     let lacks = layout.copies[shard].len() < layout.problem.replication_factor;
-    let crowd = layout.crowd_in(shard, rack, None, Counting::Staying).filter(|_| has_giver || lacks);
-    crowd.map_or(Standing::NoGiver, Standing::Crowded)
+    let crowd = layout.crowd_in(shard, rack, None, Counting::Staying).filter(|_| has_source || lacks);
+    crowd.map_or(Eligibility::NoSource, Eligibility::Crowded)
 }
 
 /// Returns the purposes that the zone and rack caps allow for a copy on `node`, ignoring the state of the node itself.

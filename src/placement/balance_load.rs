@@ -17,9 +17,9 @@
 //! Caveats: the algorithm is greedy, and may miss the optimum. It considers only the least loaded nodes as targets for copies. A
 //! shard whose load alone exceeds a node's share keeps that node overloaded.
 
+use super::balance::Targets;
 use super::bound::Marks;
 use super::layout::{Counting, Layout};
-use super::level::Targets;
 use super::loads::{ALL, Loads, NodeLoads};
 use super::problem::{NodeIndex, ShardUse, Why};
 use super::shares::Shares;
@@ -47,7 +47,7 @@ const LEAST_NET: i128 = 5;
 const GIVEN: usize = 48;
 
 /// Number of least loaded candidate targets: overall, and in the source's rack, where the rack cap never blocks a move.
-const TAKERS: (usize, usize) = (20, 8);
+const MAX_TARGETS: (usize, usize) = (20, 8);
 
 /// Number of copies examined on each side of the best fit for a swap.
 const LOOKED_AT: usize = 6;
@@ -71,8 +71,8 @@ pub(crate) enum What<'a> {
 impl What<'_> {
     fn why(self) -> Why {
         match self {
-            Self::Load => Why::LevelLoad,
-            Self::Bytes { .. } => Why::LevelBytes,
+            Self::Load => Why::BalanceLoad,
+            Self::Bytes { .. } => Why::BalanceBytes,
         }
     }
 
@@ -86,7 +86,7 @@ impl What<'_> {
 
 /// What to balance, and the thresholds.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LoadLevelling<'a> {
+pub(crate) struct LoadBalancing<'a> {
     /// The quantity to balance.
     pub(crate) what: What<'a>,
     /// The load of each shard.
@@ -129,28 +129,28 @@ enum Class {
 }
 
 /// Whether some node carries more than `start` of its share.
-pub(crate) fn is_uneven(layout: &Layout<'_>, levelling: &LoadLevelling<'_>) -> bool {
+pub(crate) fn is_uneven(layout: &Layout<'_>, balancing: &LoadBalancing<'_>) -> bool {
     let nodes = 0..layout.problem.nodes.len();
-    NodeLoads::of(layout, levelling.loads)
-        .is_some_and(|of| nodes.clone().any(|node| of.factor(node) > levelling.start))
+    NodeLoads::of(layout, balancing.loads)
+        .is_some_and(|of| nodes.clone().any(|node| of.factor(node) > balancing.start))
 }
 
 /// Balances load if it exceeds the start threshold. Returns whether it does.
-pub(crate) fn level_load(layout: &mut Layout<'_>, levelling: &LoadLevelling<'_>) -> bool {
-    let begins = is_uneven(layout, levelling);
-    if begins && let Some(mut level) = LevelLoad::of(layout, levelling) {
-        match levelling.what {
-            What::Load => level.run(Means::HandOver),
+pub(crate) fn balance_load(layout: &mut Layout<'_>, balancing: &LoadBalancing<'_>) -> bool {
+    let begins = is_uneven(layout, balancing);
+    if begins && let Some(mut balancer) = LoadBalancer::of(layout, balancing) {
+        match balancing.what {
+            What::Load => balancer.run(Means::HandOver),
             What::Bytes { .. } => {}
         }
-        level.run(Means::Copy);
+        balancer.run(Means::Copy);
     }
     begins
 }
 
-struct LevelLoad<'l, 'a, 'o> {
+struct LoadBalancer<'l, 'a, 'o> {
     layout: &'l mut Layout<'a>,
-    levelling: &'o LoadLevelling<'o>,
+    balancing: &'o LoadBalancing<'o>,
     nodes: NodeLoads,
     /// The load that must stay balanced while bytes are moved.
     beside: Option<(&'o Loads, NodeLoads)>,
@@ -162,34 +162,34 @@ struct LevelLoad<'l, 'a, 'o> {
     hot_from: u128,
 }
 
-impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
-    fn of(layout: &'l mut Layout<'a>, levelling: &'o LoadLevelling<'o>) -> Option<Self> {
+impl<'l, 'a, 'o> LoadBalancer<'l, 'a, 'o> {
+    fn of(layout: &'l mut Layout<'a>, balancing: &'o LoadBalancing<'o>) -> Option<Self> {
         let problem = layout.problem;
-        let nodes = NodeLoads::of(layout, levelling.loads)?;
-        let beside = match levelling.what {
+        let nodes = NodeLoads::of(layout, balancing.loads)?;
+        let beside = match balancing.what {
             What::Bytes { beside: Some(loads) } => NodeLoads::of(layout, loads).map(|nodes| (loads, nodes)),
             What::Bytes { beside: None } | What::Load => None,
         };
         let shares = Shares::of_copies(problem, &layout.caps, &layout.count);
-        let marks = Targets::of(layout, &shares, levelling.upto).marks.into_iter().enumerate();
+        let marks = Targets::of(layout, &shares, balancing.upto).marks.into_iter().enumerate();
         // If a node that can't take copies went below its share, its share would fall and all others would rise.
         let least = |node| if layout.takes(node) { 0 } else { shares.ceil(node) };
         let copies = marks.map(|(node, marks)| Marks { low: marks.low.max(least(node)), ..marks }).collect();
         let shares = Shares::of_primaries(problem, &layout.count, &layout.primaries);
         let mark =
-            |node| Marks { low: shares.low(node, levelling.upto), high: shares.high(node, levelling.upto) };
+            |node| Marks { low: shares.low(node, balancing.upto), high: shares.high(node, balancing.upto) };
         let primaries = (0..problem.nodes.len()).map(mark).collect();
         let all: u128 =
-            (0..problem.shards.len()).map(|shard| u128::from(levelling.loads.of_copy(shard, true))).sum();
+            (0..problem.shards.len()).map(|shard| u128::from(balancing.loads.of_copy(shard, true))).sum();
         let hot_from =
-            all.saturating_mul(levelling.hot_factor.into()) / (1_000 * problem.shards.len().max(1) as u128);
+            all.saturating_mul(balancing.hot_factor.into()) / (1_000 * problem.shards.len().max(1) as u128);
         let mut held = vec![Vec::new(); problem.nodes.len()];
         for (shard, copies) in
-            layout.copies.iter().enumerate().filter(|(id, _)| is_free(layout, levelling, *id))
+            layout.copies.iter().enumerate().filter(|(id, _)| is_free(layout, balancing, *id))
         {
             copies.iter().for_each(|copy| held[copy.node].push(shard));
         }
-        Some(Self { layout, levelling, nodes, beside, held, copies, primaries, hot_from })
+        Some(Self { layout, balancing, nodes, beside, held, copies, primaries, hot_from })
     }
 
     /// Relieves the most loaded nodes until none can be relieved further.
@@ -199,7 +199,7 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
         while closed < MAX_CLOSED {
             let ranked = self.nodes.ranked(self.layout);
             let Some(from) = ranked.iter().copied().find(|node| !is_closed[*node]) else { return };
-            if self.nodes.factor(from) <= self.levelling.stop {
+            if self.nodes.factor(from) <= self.balancing.stop {
                 return;
             }
             let best = |class| match means {
@@ -242,7 +242,7 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
                 Means::HandOver => self.layout.promote(shard, to),
                 Means::Copy => self.layout.relocate(shard, from, to),
             }
-            self.layout.for_load.push((shard, self.levelling.what.why()));
+            self.layout.for_load.push((shard, self.balancing.what.why()));
             self.nodes.shift(from, to, amount);
         }
     }
@@ -250,8 +250,8 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
     /// Returns the load, as a share, that leaves `node` with the shard's primary role or copy.
     fn amount(&self, shard: usize, node: NodeIndex, means: Means) -> i128 {
         self.nodes.share(match means {
-            Means::HandOver => self.levelling.loads.reads[shard],
-            Means::Copy => self.levelling.loads.of_copy(shard, self.layout.leads(shard, node)),
+            Means::HandOver => self.balancing.loads.reads[shard],
+            Means::Copy => self.balancing.loads.of_copy(shard, self.layout.leads(shard, node)),
         })
     }
 
@@ -287,7 +287,7 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
     }
 
     fn class(&self, shard: usize) -> Class {
-        let load = u128::from(self.levelling.loads.of_copy(shard, true));
+        let load = u128::from(self.balancing.loads.of_copy(shard, true));
         if load >= self.hot_from { Class::Hot } else { Class::Neighbours }
     }
 
@@ -347,12 +347,12 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
         let rack = |node: NodeIndex| self.layout.problem.nodes[node].rack;
         let coolest =
             || ranked.iter().rev().copied().filter(|node| *node != from && self.layout.takes(*node));
-        let mut takers: Vec<NodeIndex> = coolest().take(TAKERS.0).collect();
-        takers.extend(coolest().filter(|node| rack(*node) == rack(from)).take(TAKERS.1));
-        takers.sort_unstable();
-        takers.dedup();
-        let of_taker = |to| self.best_copy_to(from, to, &given);
-        takers.into_iter().filter_map(of_taker).max()
+        let mut candidates: Vec<NodeIndex> = coolest().take(MAX_TARGETS.0).collect();
+        candidates.extend(coolest().filter(|node| rack(*node) == rack(from)).take(MAX_TARGETS.1));
+        candidates.sort_unstable();
+        candidates.dedup();
+        let of_target = |to| self.best_copy_to(from, to, &given);
+        candidates.into_iter().filter_map(of_target).max()
     }
 
     fn best_copy_to(&self, from: NodeIndex, to: NodeIndex, given: &[Amount]) -> Option<Change> {
@@ -377,7 +377,7 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
             best = best.max(change(0, None));
             for backs in [&led, &others] {
                 let wanted = amount - self.nodes.ideal(from, to);
-                let (below, above) = near(backs, wanted, self.levelling.what.looked_at());
+                let (below, above) = near(backs, wanted, self.balancing.what.looked_at());
                 // The gain falls with the distance from `wanted`, so the first fit on each side is the best one there.
                 best = best.max(below.iter().rev().find_map(exchange)).max(above.iter().find_map(exchange));
             }
@@ -405,18 +405,18 @@ impl<'l, 'a, 'o> LevelLoad<'l, 'a, 'o> {
         self.beside.as_ref().is_none_or(|(loads, nodes)| {
             let load = |shard, node| nodes.share(loads.of_copy(shard, self.layout.leads(shard, node)));
             let amount = load(shard, from) - back.map_or(0, |back| load(back, to));
-            let upto = self.levelling.stop;
+            let upto = self.balancing.stop;
             nodes.bears(to, amount, upto) && nodes.bears(from, -amount, upto)
         })
     }
 }
 
 /// Whether the plan may change the shard for its load, or its bytes.
-fn is_free(layout: &Layout<'_>, levelling: &LoadLevelling<'_>, shard: usize) -> bool {
+fn is_free(layout: &Layout<'_>, balancing: &LoadBalancing<'_>, shard: usize) -> bool {
     let spec = &layout.problem.shards[shard];
     spec.usage == ShardUse::Open
         && spec.has_primary
-        && !levelling.loads.rests[shard]
+        && !balancing.loads.rests[shard]
         && !layout.is_touched(shard)
 }
 

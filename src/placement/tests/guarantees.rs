@@ -6,9 +6,9 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 
 use super::super::problem::{Action, NodeSpec, NodeUse, Problem, ShardUse};
-use super::super::solve::{Levelling, Solution, solve};
+use super::super::solve::{Balancing, Solution, solve};
 use super::oracle::best;
-use super::quality::{copying_steps, copyings, is_even, marks};
+use super::quality::{copying_steps, is_even, marks, transfers};
 use super::{carry_out, cases, counts, node, same_cases, settle, settled, worst_crowding};
 
 /// Asserts that each node holds its weighted quota, rounded down or up. Valid only if no rack is too small.
@@ -35,41 +35,41 @@ fn cluster(weight: impl Fn(usize) -> u64) -> Problem {
 struct Event {
     name: &'static str,
     change: fn(&mut Problem),
-    giver: Option<usize>,
-    taker: Option<usize>,
+    source: Option<usize>,
+    target: Option<usize>,
 }
 
 const EVENTS: [Event; 6] = [
     Event {
         name: "join",
         change: |problem| problem.nodes.push(node(1_000, 0)),
-        giver: None,
-        taker: Some(45),
+        source: None,
+        target: Some(45),
     },
     Event {
         name: "drain",
         change: |problem| problem.nodes[22].usage = NodeUse::Draining,
-        giver: Some(22),
-        taker: None,
+        source: Some(22),
+        target: None,
     },
-    Event { name: "loss", change: lose_the_seventh, giver: Some(7), taker: None },
+    Event { name: "loss", change: lose_the_seventh, source: Some(7), target: None },
     Event {
         name: "twice the weight",
         change: |problem| problem.nodes[13].weight *= 2,
-        giver: None,
-        taker: Some(13),
+        source: None,
+        target: Some(13),
     },
     Event {
         name: "half the weight",
         change: |problem| problem.nodes[13].weight /= 2,
-        giver: Some(13),
-        taker: None,
+        source: Some(13),
+        target: None,
     },
     Event {
         name: "five join, one a rack",
         change: |problem| problem.nodes.extend((0..5).map(|rack| node(1_000, rack))),
-        giver: None,
-        taker: None,
+        source: None,
+        target: None,
     },
 ];
 
@@ -93,8 +93,8 @@ fn fail_over(problem: &mut Problem) {
 fn assert_goes_between(solution: &Solution, event: &Event) {
     for action in copying_steps(solution) {
         let Action::Move { from, to } = action else { panic!("{}: {action:?}", event.name) };
-        assert!(event.giver.is_none_or(|giver| giver == from), "{}: {action:?}", event.name);
-        assert!(event.taker.is_none_or(|taker| taker == to), "{}: {action:?}", event.name);
+        assert!(event.source.is_none_or(|source| source == from), "{}: {action:?}", event.name);
+        assert!(event.target.is_none_or(|target| target == to), "{}: {action:?}", event.name);
     }
 }
 
@@ -105,8 +105,8 @@ fn joins_leaves_and_weight_changes_meet_the_lower_bound() {
         let mut problem = cluster(|_| 1_000);
         (event.change)(&mut problem);
         let solution = settle(&mut problem);
-        assert!(copyings(&solution) >= 15, "{}: there is something to do", event.name);
-        assert_eq!(copyings(&solution), solution.lower_bound, "{}", event.name);
+        assert!(transfers(&solution) >= 15, "{}: there is something to do", event.name);
+        assert_eq!(transfers(&solution), solution.lower_bound, "{}", event.name);
         assert_goes_between(&solution, event);
         assert_within_one_of_quota(&problem);
         assert!((0..600).all(|shard| worst_crowding(&problem, shard) == 0), "{}", event.name);
@@ -120,7 +120,7 @@ fn mixed_weights_stay_near_the_lower_bound() {
         let mut problem = cluster(|number| 1_000 * (1 + number as u64 % 4));
         (event.change)(&mut problem);
         let solution = settle(&mut problem);
-        assert!(copyings(&solution) * 100 <= solution.lower_bound * 105, "{}", event.name);
+        assert!(transfers(&solution) * 100 <= solution.lower_bound * 105, "{}", event.name);
         assert_within_one_of_quota(&problem);
         assert!((0..600).all(|shard| worst_crowding(&problem, shard) == 0), "{}", event.name);
     }
@@ -150,21 +150,21 @@ fn mixed_weights_and_racks_stay_within_5_percent_of_optimum() {
         let before = problem.clone();
         let solution = settle(&mut problem);
         assert!(is_even(&problem));
-        let (copyings, bound) = (copyings(&solution), solution.lower_bound);
-        copied += copyings;
+        let (transfers, bound) = (transfers(&solution), solution.lower_bound);
+        copied += transfers;
         least += bound;
-        if copyings * 100 > bound * 102 {
-            let exact = best(&before, &marks(&before)).unwrap().copyings as u64;
-            println!("{copyings} copyings, by the bound {bound}, and {exact} is the fewest there is");
-            assert!(exact >= bound && copyings * 100 <= exact * 105);
-            worst = worst.max(copyings * 1_000 / exact);
+        if transfers * 100 > bound * 102 {
+            let exact = best(&before, &marks(&before)).unwrap().transfers as u64;
+            println!("{transfers} copyings, by the bound {bound}, and {exact} is the fewest there is");
+            assert!(exact >= bound && transfers * 100 <= exact * 105);
+            worst = worst.max(transfers * 1_000 / exact);
         }
     }
-    let told = format!(
+    let report = format!(
         "{copied} copyings, by the bounds {least}; the worst of those plans {worst} thousandths of the fewest"
     );
-    println!("{told}");
-    assert!(copied * 100 <= least * 105, "{told}");
+    println!("{report}");
+    assert!(copied * 100 <= least * 105, "{report}");
 }
 
 /// A change to one node.
@@ -173,7 +173,7 @@ enum Change {
     Joins { weight: u64, rack: usize },
     Becomes(NodeUse),
     Weighs(u64),
-    HasRoomFor(u64),
+    HasSpaceFor(u64),
 }
 
 fn change() -> impl Strategy<Value = (Change, usize)> {
@@ -188,7 +188,7 @@ fn change() -> impl Strategy<Value = (Change, usize)> {
         (1_u64..5, 0_usize..5).prop_map(|(weight, rack)| Change::Joins { weight: weight * 500, rack }),
         usage.prop_map(Change::Becomes),
         (0_u64..5).prop_map(|weight| Change::Weighs(weight * 500)),
-        (0_u64..40).prop_map(Change::HasRoomFor),
+        (0_u64..40).prop_map(Change::HasSpaceFor),
     ];
     (change, any::<usize>())
 }
@@ -199,7 +199,7 @@ fn happens(problem: &mut Problem, (change, draw): (Change, usize)) {
         Change::Joins { weight, rack } => problem.nodes.push(node(weight, rack)),
         Change::Becomes(usage) => problem.nodes[place].usage = usage,
         Change::Weighs(weight) => problem.nodes[place].weight = weight,
-        Change::HasRoomFor(bytes) => problem.nodes[place].free_bytes = Some(bytes),
+        Change::HasSpaceFor(bytes) => problem.nodes[place].free_bytes = Some(bytes),
     }
 }
 
@@ -230,8 +230,8 @@ proptest! {
         changes.into_iter().for_each(|change| happens(&mut problem, change));
         fail_over(&mut problem);
         let before = bytes(&problem);
-        let solution = solve(&problem, Some(Levelling::FULL));
-        prop_assert!(solution.lower_bound <= copyings(&solution));
+        let solution = solve(&problem, Some(Balancing::FULL));
+        prop_assert!(solution.lower_bound <= transfers(&solution));
         carry_out(&mut problem, &solution);
         let after = bytes(&problem);
         for (number, node) in problem.nodes.iter().enumerate() {
@@ -260,6 +260,6 @@ proptest! {
             let (came, left) = (after[number].saturating_sub(before[number]), before[number].saturating_sub(after[number]));
             node.free_bytes = node.free_bytes.map(|free| free - came + left);
         }
-        prop_assert_eq!(solve(&problem, Some(Levelling::FULL)).steps, vec![]);
+        prop_assert_eq!(solve(&problem, Some(Balancing::FULL)).steps, vec![]);
     }
 }

@@ -45,17 +45,17 @@ pub struct Room<'a> {
     /// Bytes that transfers in flight have yet to write to each node.
     coming: BTreeMap<&'a NodeId, u64>,
     /// False while the first copies are placed if too few disks are below the watermark, so that a new cluster can still start.
-    minds_disks: bool,
+    checks_disks: bool,
 }
 
 impl<'a> Room<'a> {
     /// Computes the free space, allowing for the migrations in flight.
     pub fn of(metadata: &'a Metadata, leader_view: &'a LeaderView, policy: &'a RebalancePolicy) -> Self {
-        let mut room = Self { metadata, leader_view, policy, coming: BTreeMap::new(), minds_disks: true };
-        let with_room =
+        let mut room = Self { metadata, leader_view, policy, coming: BTreeMap::new(), checks_disks: true };
+        let with_free_space =
             || metadata.nodes().filter(|row| !row.is_down() && room.below_watermark(row) != Some(0)).count();
-        room.minds_disks =
-            metadata.shard_counts().unassigned == 0 || with_room() >= metadata.replication_factor();
+        room.checks_disks =
+            metadata.shard_counts().unassigned == 0 || with_free_space() >= metadata.replication_factor();
         for row in metadata.active_migrations() {
             if let (MigrationKind::Move | MigrationKind::Add, Some(to)) = (row.kind, &row.to) {
                 room.take(to, room.to_come(row, to));
@@ -72,7 +72,7 @@ impl<'a> Room<'a> {
 
     /// Returns the bytes below the node's watermark according to its reports, or `None` if it has no limit.
     pub fn below_watermark(&self, node: &NodeRow) -> Option<u64> {
-        let usage = match self.minds_disks {
+        let usage = match self.checks_disks {
             true => Self::fullest(node, self.leader_view, self.policy),
             false => of_capacity(node, self.leader_view),
         };
@@ -91,7 +91,7 @@ impl<'a> Room<'a> {
     /// What the node has to free before it can take `bytes` more. It includes the excess over the watermark.
     pub(crate) fn lacking(&self, node: &NodeRow, bytes: u64) -> u64 {
         let headroom = limits(node, self.leader_view).map(|limit| limit.headroom(self.policy));
-        let on_disk = self.leader_view.nodes.get(&node.id).and_then(|said| said.disk_free_bytes);
+        let on_disk = self.leader_view.nodes.get(&node.id).and_then(|reported| reported.disk_free_bytes);
         let wanted = i128::from(self.wanted(node, bytes));
         let lacking = headroom.chain(on_disk.map(i128::from)).min().map_or(0, |free| wanted - free);
         u64::try_from(lacking.max(0)).unwrap_or(u64::MAX)
@@ -100,7 +100,7 @@ impl<'a> Room<'a> {
     /// The lowest watermark, in whole per cent, under which the node could take `bytes` more; `None` if no watermark suffices.
     pub(crate) fn watermark_percent_for(&self, node: &NodeRow, bytes: u64) -> Option<u64> {
         let wanted = self.wanted(node, bytes);
-        let on_disk = self.leader_view.nodes.get(&node.id).and_then(|said| said.disk_free_bytes);
+        let on_disk = self.leader_view.nodes.get(&node.id).and_then(|reported| reported.disk_free_bytes);
         let percent = |limit: Limit| {
             ((u128::from(limit.used) + u128::from(wanted)) * 100).div_ceil(limit.total.max(1).into())
         };
@@ -118,7 +118,7 @@ impl<'a> Room<'a> {
     /// Returns the bytes below the watermark, capped by the file system's free space, minus the bytes in flight.
     pub fn left(&self, node: &NodeRow) -> Option<u64> {
         let coming = self.coming.get(&node.id).copied().unwrap_or(0);
-        let on_disk = self.leader_view.nodes.get(&node.id).and_then(|said| said.disk_free_bytes);
+        let on_disk = self.leader_view.nodes.get(&node.id).and_then(|reported| reported.disk_free_bytes);
         let free = self.below_watermark(node).into_iter().chain(on_disk).min();
         free.map(|free| free.saturating_sub(coming))
     }
@@ -137,13 +137,13 @@ impl<'a> Room<'a> {
 }
 
 fn limits(node: &NodeRow, leader_view: &LeaderView) -> impl Iterator<Item = Limit> + use<> {
-    let free = leader_view.nodes.get(&node.id).and_then(|said| said.disk_free_bytes);
+    let free = leader_view.nodes.get(&node.id).and_then(|reported| reported.disk_free_bytes);
     let disk = leader_view.liveness.disk_total_bytes(&node.id).zip(free);
     let disk = disk.map(|(total, free)| Limit { used: total.saturating_sub(free), total, is_disk: true });
     of_capacity(node, leader_view).into_iter().chain(disk)
 }
 
 fn of_capacity(node: &NodeRow, leader_view: &LeaderView) -> Option<Limit> {
-    let used = || leader_view.nodes.get(&node.id).map_or(0, |said| said.size_bytes());
+    let used = || leader_view.nodes.get(&node.id).map_or(0, |reported| reported.size_bytes());
     node.capacity_bytes.map(|total| Limit { used: used(), total, is_disk: false })
 }

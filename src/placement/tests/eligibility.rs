@@ -3,10 +3,10 @@
 use proptest::prelude::*;
 
 use super::super::caps::Caps;
+use super::super::eligibility::{Eligibility, Places, eligibility};
 use super::super::layout::{Counting, Crowd, Layout};
 use super::super::problem::{Action, Copies, Copy, NodeSpec, NodeUse, Problem, Why};
-use super::super::solve::{Levelling, solve};
-use super::super::standing::{Places, Standing, standing};
+use super::super::solve::{Balancing, solve};
 use super::{cases, node, problems, settled};
 
 /// Counts those of `copies` in the rack and in the zone of `node` whose node state satisfies `counts`.
@@ -26,9 +26,9 @@ fn around(
 /// `from`, in addition.
 fn may_have(problem: &Problem, shard: usize, from: Option<usize>, to: usize) -> bool {
     let caps = Caps::of(problem);
-    let (spec, taker) = (&problem.shards[shard], &problem.nodes[to]);
-    let takes = taker.usage == NodeUse::Open && taker.weight > 0;
-    let has_room = taker.free_bytes.is_none_or(|free| free >= spec.bytes) && !spec.barred.contains(&to);
+    let (spec, target) = (&problem.shards[shard], &problem.nodes[to]);
+    let takes = target.usage == NodeUse::Open && target.weight > 0;
+    let has_space = target.free_bytes.is_none_or(|free| free >= spec.bytes) && !spec.barred.contains(&to);
     let is_held = spec.copies.iter().any(|copy| copy.node == to) || spec.idle.contains(&to);
     let stays = |usage: NodeUse| !matches!(usage, NodeUse::Draining | NodeUse::Dead | NodeUse::CutOff);
     let before: Vec<usize> = spec.copies.iter().map(|copy| copy.node).collect();
@@ -50,7 +50,7 @@ fn may_have(problem: &Problem, shard: usize, from: Option<usize>, to: usize) -> 
             }
         },
     };
-    takes && has_room && !is_held && is_fit
+    takes && has_space && !is_held && is_fit
 }
 
 fn places(problem: &Problem, shard: usize, to: usize) -> Places {
@@ -99,8 +99,8 @@ proptest! {
         for shard in 0..problem.shards.len() {
             for to in 0..problem.nodes.len() {
                 let expected = places(&problem, shard, to);
-                match standing(&layout, shard, to) {
-                    Standing::Fits(found) => prop_assert_eq!(found, expected, "shard {} to {}", shard, to),
+                match eligibility(&layout, shard, to) {
+                    Eligibility::Fits(found) => prop_assert_eq!(found, expected, "shard {} to {}", shard, to),
                     found => prop_assert!(expected.is_none(), "shard {} to {}: {:?}", shard, to, found),
                 }
             }
@@ -111,7 +111,7 @@ proptest! {
     #[test]
     fn planned_targets_are_eligible(problem in problems()) {
         let layout = Layout::new(&problem);
-        let solution = solve(&problem, Some(Levelling::FULL));
+        let solution = solve(&problem, Some(Balancing::FULL));
         let is_stuck = |shard: usize| solution.unplaced.iter().any(|(of, _)| *of == shard);
         let copied = |action: Action| match action {
             Action::Move { from, to } => Some((Some(from), to)),
@@ -125,9 +125,9 @@ proptest! {
             if changes.filter(|other| !matches!(other.action, Action::Promote { .. })).count() > 1 {
                 continue;
             }
-            let found = standing(&layout, step.shard, to);
+            let found = eligibility(&layout, step.shard, to);
             let fits = match &found {
-                Standing::Fits(places) => from.map_or(places.is_missing, |from| places.instead_of.contains(&from)),
+                Eligibility::Fits(places) => from.map_or(places.is_missing, |from| places.instead_of.contains(&from)),
                 _ => false,
             };
             prop_assert!(fits, "{:?}: {:?}", step, found);
@@ -136,7 +136,7 @@ proptest! {
 }
 
 #[test]
-fn each_blocking_rule_has_its_own_standing() {
+fn each_blocking_rule_has_its_own_variant() {
     let mut nodes: Vec<NodeSpec> = (0..3).map(|rack| node(1_000, rack)).collect();
     nodes.extend([node(1_000, 2), node(1_000, 3), node(1_000, 4), node(0, 5)]);
     let mut problem = settled(1, nodes);
@@ -145,32 +145,32 @@ fn each_blocking_rule_has_its_own_standing() {
     problem.shards[0].copies = Copies::from_iter(copies);
     problem.nodes[4].free_bytes = Some(0);
     problem.shards[0].barred = vec![5];
-    let found = |problem: &Problem, to: usize| standing(&Layout::new(problem), 0, to);
+    let found = |problem: &Problem, to: usize| eligibility(&Layout::new(problem), 0, to);
     let instead_of =
-        |nodes: &[usize]| Standing::Fits(Places { instead_of: nodes.to_vec(), is_missing: false });
-    assert_eq!(found(&problem, 0), Standing::Holds);
+        |nodes: &[usize]| Eligibility::Fits(Places { instead_of: nodes.to_vec(), is_missing: false });
+    assert_eq!(found(&problem, 0), Eligibility::Holds);
     assert_eq!(found(&problem, 3), instead_of(&[2]), "only the copy in its own rack");
-    assert_eq!(found(&problem, 4), Standing::NoRoom);
-    assert_eq!(found(&problem, 5), Standing::Deleting);
-    assert_eq!(found(&problem, 6), Standing::Closed);
+    assert_eq!(found(&problem, 4), Eligibility::NoSpace);
+    assert_eq!(found(&problem, 5), Eligibility::Deleting);
+    assert_eq!(found(&problem, 6), Eligibility::Closed);
     problem.shards[0].barred.clear();
     assert_eq!(found(&problem, 5), instead_of(&[0, 1, 2]), "any copy: its rack has none");
     problem.shards[0].idle = vec![5];
-    assert_eq!(found(&problem, 5), Standing::Idle);
+    assert_eq!(found(&problem, 5), Eligibility::Idle);
     problem.shards[0].idle.clear();
     problem.nodes[2].usage = NodeUse::Maintenance;
-    assert_eq!(found(&problem, 3), Standing::Crowded(Crowd::Rack));
+    assert_eq!(found(&problem, 3), Eligibility::Crowded(Crowd::Rack));
     for node in 0..3 {
         problem.nodes[node].usage = NodeUse::Maintenance;
     }
-    assert_eq!(found(&problem, 5), Standing::NoGiver);
+    assert_eq!(found(&problem, 5), Eligibility::NoSource);
     // Put each copy's rack in its own zone, with enough racks per zone.
     for node in [0, 2] {
         problem.nodes[node].usage = NodeUse::Open;
     }
     problem.zone_of_rack = vec![0, 1, 2, 0, 1, 2];
     problem.zones = 3;
-    assert_eq!(found(&problem, 5), Standing::Crowded(Crowd::Zone));
+    assert_eq!(found(&problem, 5), Eligibility::Crowded(Crowd::Zone));
     let rack = problem.nodes[5].rack;
     let crowd = Layout::new(&problem).crowd_in(0, rack, None, Counting::Staying);
     assert_eq!(crowd, Some(Crowd::Zone));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::MigrationKind;
 
-use super::super::decide::still_meant;
+use super::super::decide::drop_stale_changes;
 use super::super::{Scope, decide};
 use super::settled;
 use super::world::{World, id};
@@ -23,7 +23,7 @@ fn planned(world: &mut World) -> (ruvector_cluster_protocol::ids::Revision, Comm
 fn shards(command: &Command) -> BTreeSet<ShardId> {
     let Command::Coordinate { changes } = command else { panic!("the leader coordinates") };
     let shard = |change: &Change| match change {
-        Change::Migrate(ask) => ask.shard,
+        Change::Migrate(request) => request.shard,
         other => panic!("nothing else is due: {other:?}"),
     };
     changes.iter().map(shard).collect()
@@ -37,12 +37,12 @@ fn only_stale_moves_of_a_slow_plan_are_dropped() {
     });
     world.join("d7", "r1");
     let (base, command) = planned(&mut world);
-    let meant = shards(&command);
-    assert_eq!(meant.len(), 8);
+    let planned_moves = shards(&command);
+    assert_eq!(planned_moves.len(), 8);
     // Meanwhile an operator moves the first shard, and the primary of other shards dies.
-    let first = *meant.iter().next().unwrap();
+    let first = *planned_moves.iter().next().unwrap();
     let to = world.metadata.shard(first).unwrap().replicas[0].clone();
-    let ask = NewMigration {
+    let request = NewMigration {
         shard: first,
         kind: Some(MigrationKind::Promote),
         from: None,
@@ -50,14 +50,14 @@ fn only_stale_moves_of_a_slow_plan_are_dropped() {
         if_epoch: None,
         reason: "asked".to_owned(),
     };
-    world.apply(Command::Migrate { migrations: vec![ask], plan: None });
-    let dead = world.metadata.shard(*meant.iter().nth(1).unwrap()).unwrap().primary.clone().unwrap();
+    world.apply(Command::Migrate { migrations: vec![request], plan: None });
+    let dead = world.metadata.shard(*planned_moves.iter().nth(1).unwrap()).unwrap().primary.clone().unwrap();
     world.kill(dead.as_str());
     while world.metadata.is_alive(&dead) {
         urgent_round(&mut world);
     }
     let is_touched = |shard: &ShardId| world.metadata.shard(*shard).unwrap().revision > base;
-    let touched: BTreeSet<ShardId> = meant.iter().copied().filter(is_touched).collect();
+    let touched: BTreeSet<ShardId> = planned_moves.iter().copied().filter(is_touched).collect();
     assert!(touched.contains(&first) && touched.len() > 1 && touched.len() < 8, "{touched:?}");
     // Without the filter, `apply` rejects the stale changes individually, and no others.
     let unfiltered = world.metadata.clone();
@@ -66,14 +66,14 @@ fn only_stale_moves_of_a_slow_plan_are_dropped() {
     };
     let Command::Coordinate { changes } = &command else { panic!("the leader coordinates") };
     for (change, result) in changes.iter().zip(&results) {
-        let Change::Migrate(ask) = change else { panic!("nothing else is due") };
-        if !touched.contains(&ask.shard) {
-            assert!(result.is_ok(), "{ask:?}: {result:?}");
+        let Change::Migrate(request) = change else { panic!("nothing else is due") };
+        if !touched.contains(&request.shard) {
+            assert!(result.is_ok(), "{request:?}: {result:?}");
         }
     }
     assert!(results.iter().any(Result::is_err), "{results:?}");
-    let left = still_meant(command, base, &unfiltered).unwrap();
-    assert_eq!(shards(&left), &meant - &touched);
+    let left = drop_stale_changes(command, base, &unfiltered).unwrap();
+    assert_eq!(shards(&left), &planned_moves - &touched);
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn entirely_stale_plan_is_not_proposed() {
     let (base, command) = planned(&mut world);
     world.run_ms(60_000);
     assert!(world.copies()[6] > 0);
-    let moved = still_meant(command, base, &world.metadata);
+    let moved = drop_stale_changes(command, base, &world.metadata);
     assert_eq!(moved, None, "all of it has happened");
     assert_eq!(world.metadata.copies_of(&id("d7")), world.copies()[6]);
 }
@@ -99,10 +99,10 @@ fn pause_or_policy_change_drops_older_moves() {
     let mut world = settled();
     world.join("d7", "r1");
     let (base, command) = planned(&mut world);
-    assert!(still_meant(command.clone(), base, &world.metadata).is_some());
+    assert!(drop_stale_changes(command.clone(), base, &world.metadata).is_some());
     world.apply(Command::SetPaused { paused: true });
-    assert_eq!(still_meant(command.clone(), base, &world.metadata), None);
+    assert_eq!(drop_stale_changes(command.clone(), base, &world.metadata), None);
     world.apply(Command::SetPaused { paused: false });
     world.set_policy(|policy| policy.enabled = false);
-    assert_eq!(still_meant(command, base, &world.metadata), None);
+    assert_eq!(drop_stale_changes(command, base, &world.metadata), None);
 }

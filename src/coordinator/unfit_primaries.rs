@@ -21,18 +21,18 @@ const RETRY_MS: u64 = 2_000;
 
 /// The changes that replace unfit primaries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Relief {
+pub(super) struct Handovers {
     /// The changes, in proposal order.
     pub(super) changes: Vec<Change>,
     /// The migrations that these changes abort.
-    given_up: BTreeSet<MigrationId>,
+    aborted: BTreeSet<MigrationId>,
 }
 
-impl Relief {
+impl Handovers {
     /// Plans a hand-over from each live, unfit primary to a live, fit in-sync copy, if there is one.
     pub(super) fn due(answering: &Answering<'_>, leader_view: &LeaderView, now: Now) -> Self {
         let metadata = answering.metadata;
-        let mut relief = Self::default();
+        let mut handovers = Self::default();
         let mut led = BTreeMap::new();
         let mut failed = None;
         for shard in leader_view.badly_led(metadata) {
@@ -41,33 +41,32 @@ impl Relief {
                 continue;
             };
             let migration = shard.migration.and_then(|id| metadata.migration(id));
-            let Some(heir) = heir(answering, leader_view, shard, &led) else { continue };
-            if migration.is_some_and(|row| !is_in_the_way(answering, leader_view, shard, row)) {
+            let Some(candidate) = best_candidate(answering, leader_view, shard, &led) else { continue };
+            if migration.is_some_and(|row| !must_be_aborted(answering, leader_view, shard, row)) {
                 continue;
             }
             let now_ms = now.wall_ms.max(metadata.log_time_ms());
-            let failed = failed.get_or_insert_with(|| failed_lately(metadata, now_ms));
+            let failed = failed.get_or_insert_with(|| recently_failed(metadata, now_ms));
             if failed.contains(&shard.id) {
                 continue;
             }
-            *led.entry(heir.clone()).or_insert_with(|| metadata.primaries_of(&heir)) += 1;
-            let why =
-                leader_view.ailment(primary, shard.id).map_or(String::new(), |ailment| ailment.sentence());
-            relief.hand_over(shard, migration, heir, format!("{primary} {why}"));
+            *led.entry(candidate.clone()).or_insert_with(|| metadata.primaries_of(&candidate)) += 1;
+            let why = leader_view.fault(primary, shard.id).map_or(String::new(), |fault| fault.sentence());
+            handovers.hand_over(shard, migration, candidate, format!("{primary} {why}"));
         }
-        relief
+        handovers
     }
 
     fn hand_over(
         &mut self,
         shard: &ShardRow,
         migration: Option<&MigrationRow>,
-        heir: NodeId,
+        candidate: NodeId,
         reason: String,
     ) {
         if let Some(row) = migration {
-            self.given_up.insert(row.id);
-            let step = Step::Abort { error: format!("the shard changes its primary first: {reason}") };
+            self.aborted.insert(row.id);
+            let step = Step::Abort { error: format!("the shard's primary must be replaced first: {reason}") };
             let (migration, if_epoch, if_phase) = (row.id, row.epoch, row.phase);
             self.changes.push(Change::Step { migration, if_epoch, if_phase, step });
         }
@@ -75,7 +74,7 @@ impl Relief {
             shard: shard.id,
             kind: Some(MigrationKind::Promote),
             from: shard.primary.clone(),
-            to: Some(heir),
+            to: Some(candidate),
             if_epoch: Some(shard.epoch),
             reason,
         }));
@@ -84,7 +83,7 @@ impl Relief {
     /// Returns whether `change` is still valid. A step of a migration that is aborted here is not.
     pub(super) fn leaves(&self, change: &Change) -> bool {
         match change {
-            Change::Step { migration, .. } => !self.given_up.contains(migration),
+            Change::Step { migration, .. } => !self.aborted.contains(migration),
             _ => true,
         }
     }
@@ -92,7 +91,7 @@ impl Relief {
 
 /// Picks the new primary among the live, fit in-sync copies. Prefers a schedulable node, then the highest reported position, then
 /// the fewest primaries.
-fn heir(
+fn best_candidate(
     answering: &Answering<'_>,
     leader_view: &LeaderView,
     shard: &ShardRow,
@@ -103,7 +102,7 @@ fn heir(
     let fit = fit.filter(|node| shard.full_copies().any(|copy| copy == *node));
     let rank = |node: &&NodeId| {
         let stays = metadata.node(node).is_some_and(|row| row.intent == Intent::Schedulable);
-        let position = leader_view.nodes.get(*node).and_then(|said| said.position(shard.id));
+        let position = leader_view.nodes.get(*node).and_then(|reported| reported.position(shard.id));
         let leads = led.get(*node).copied().unwrap_or_else(|| metadata.primaries_of(node));
         (!stays, Reverse(position.unwrap_or_default()), leads, (*node).clone())
     };
@@ -111,24 +110,24 @@ fn heir(
 }
 
 /// Returns whether the shard's migration can be aborted, and is not already a hand-over to a fit copy.
-fn is_in_the_way(
+fn must_be_aborted(
     answering: &Answering<'_>,
     leader_view: &LeaderView,
     shard: &ShardRow,
     row: &MigrationRow,
 ) -> bool {
-    let relieves = || {
+    let is_repair = || {
         let mut fit = leader_view.fit_heirs(shard, |node| answering.is_alive(node));
-        row.kind == MigrationKind::Promote && fit.any(|heir| row.to.as_ref() == Some(heir))
+        row.kind == MigrationKind::Promote && fit.any(|candidate| row.to.as_ref() == Some(candidate))
     };
     match row.phase {
-        Phase::Queued | Phase::Preparing | Phase::Copying | Phase::Admitting => !relieves(),
+        Phase::Queued | Phase::Preparing | Phase::Copying | Phase::Admitting => !is_repair(),
         Phase::HandingOver | Phase::Done | Phase::Aborted => false,
     }
 }
 
 /// Returns the shards with a recently failed hand-over.
-fn failed_lately(metadata: &Metadata, now_ms: u64) -> BTreeSet<ShardId> {
+fn recently_failed(metadata: &Metadata, now_ms: u64) -> BTreeSet<ShardId> {
     let failed = |row: &&MigrationRow| {
         row.kind == MigrationKind::Promote
             && row.phase == Phase::Aborted

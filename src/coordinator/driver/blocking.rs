@@ -30,19 +30,19 @@ mod tests {
     /// Otherwise a disconnecting client would release its permit while its plan is still being computed.
     #[tokio::test(flavor = "multi_thread")]
     async fn abandoned_work_holds_its_permit_until_it_ends() {
-        let places = Arc::new(Semaphore::new(1));
-        let place = places.clone().try_acquire_owned().unwrap();
+        let permits = Arc::new(Semaphore::new(1));
+        let permit = permits.clone().try_acquire_owned().unwrap();
         let (go_on, may_go_on) = channel::<()>();
         let (begun, has_begun) = tokio::sync::oneshot::channel();
         let work = tokio::spawn(aside(move || {
-            let _place = place;
+            let _permit = permit;
             begun.send(()).unwrap();
             may_go_on.recv().unwrap();
         }));
         has_begun.await.unwrap();
         work.abort();
-        assert!(work.await.is_err() && places.clone().try_acquire_owned().is_err());
+        assert!(work.await.is_err() && permits.clone().try_acquire_owned().is_err());
         go_on.send(()).unwrap();
-        drop(places.acquire().await.unwrap());
+        drop(permits.acquire().await.unwrap());
     }
 }

@@ -10,24 +10,25 @@ use ruvector_cluster_protocol::wire::{Infeasible, Intent, RebalancePolicy};
 
 use super::build::{Built, is_mass_failure};
 use super::caps::is_usable;
+use super::eligibility::{Eligibility, eligibility, must_leave, places};
+use super::free_space::Room;
 use super::layout::{Counting, Crowd, Layout};
 use super::problem::{Action, Blocked, Copy, NodeIndex, NodeUse};
-use super::room::Room;
 use super::solve::Solution;
-use super::standing::{Standing, must_leave, places, standing};
-use crate::leader_view::{Ailment, LeaderView};
+use crate::leader_view::{Fault, LeaderView};
 use crate::metadata::view::time;
 use crate::metadata::{Metadata, NodeRow, Verdict};
 use crate::text::{bytes, bytes_needed, share};
 
-/// Most nodes that a sentence names; the rest is counted.
+/// The maximum number of nodes that a sentence names. The rest are only counted.
 const MAX_NAMED: usize = 4;
 
 /// The code for a node that is down although other nodes still have contact with it.
 pub(super) const HEARD_BY_OTHERS: &str = "heard_by_others";
 
 /// The consequence of that state.
-const HEARD_MEANS: &str = "its copies are not rebuilt while that lasts; drain or delete it to rebuild them";
+const SEEN_BY_GOSSIP_EFFECT: &str =
+    "its copies are not rebuilt while they do; drain or delete it to rebuild them";
 
 /// The code for a node that lacks disk space or file descriptors.
 const SHORTAGE: &str = "shortage";
@@ -37,7 +38,7 @@ pub(super) type Finding = (&'static str, String);
 
 /// The context needed to describe a problem.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Words<'a> {
+pub(super) struct Describer<'a> {
     pub(super) metadata: &'a Metadata,
     pub(super) leader_view: &'a LeaderView,
     pub(super) policy: &'a RebalancePolicy,
@@ -71,7 +72,7 @@ pub(super) fn held_until_ms(metadata: &Metadata, policy: &RebalancePolicy, now_m
     ends.get(first).copied()
 }
 
-impl<'a> Words<'a> {
+impl<'a> Describer<'a> {
     pub(super) fn name(&self, node: NodeIndex) -> &'a NodeId {
         &self.built.nodes[node]
     }
@@ -129,25 +130,31 @@ impl<'a> Words<'a> {
         let spec = &self.built.problem.nodes[node];
         let row = self.row(node)?;
         let down = match row.verdict {
-            Verdict::Down { since_ms } => format!("is down since {}", at(self.metadata.day_ms(since_ms))),
+            Verdict::Down { since_ms } => {
+                format!("has been down since {}", at(self.metadata.day_ms(since_ms)))
+            }
             Verdict::Alive => String::new(),
         };
         let unreachable = || {
             let unreached = self.leader_view.unreached(&row.id)?;
-            let doubt = if unreached.is_certain() { "" } else { ", and gets nothing while that is in doubt" };
-            let ailment = Ailment::Unreached(unreached);
-            Some((ailment.code(), format!("{}{doubt}", ailment.sentence())))
+            let doubt =
+                if unreached.is_certain() { "" } else { ", and gets no new copies until that is resolved" };
+            let fault = Fault::Unreached(unreached);
+            Some((fault.code(), format!("{}{doubt}", fault.sentence())))
         };
         let until_day = |until_ms| format!(" until {}", at(self.metadata.day_ms(until_ms)));
         let until = row.maintenance_until_ms.map_or(String::new(), until_day);
         Some(match spec.usage {
             // This occurs only in a plan for a later time.
             NodeUse::Dead if self.replaced_from_ms(row) > Some(self.now_ms) => ("down", down),
-            NodeUse::Dead => ("down", format!("{down}, for good as far as placement goes")),
+            NodeUse::Dead => ("down", format!("{down}, which is longer than the grace period")),
             NodeUse::Away
                 if row.intent != Intent::Maintenance && self.leader_view.is_heard_by_others(row) =>
             {
-                (HEARD_BY_OTHERS, format!("{down}, but other nodes hear it: {HEARD_MEANS}"))
+                (
+                    HEARD_BY_OTHERS,
+                    format!("{down}, but other nodes still see it by gossip: {SEEN_BY_GOSSIP_EFFECT}"),
+                )
             }
             NodeUse::Away | NodeUse::CutOff if !row.is_down() => unreachable()?,
             NodeUse::CutOff => return None,
@@ -162,8 +169,8 @@ impl<'a> Words<'a> {
                 assumed.unwrap_or_else(|| ("draining", "is being drained".to_owned()))
             }
             NodeUse::Open | NodeUse::Full if spec.weight == 0 => ("no_capacity", "has capacity 0".to_owned()),
-            NodeUse::Full => match self.leader_view.shortage(&row.id).map(Ailment::Failing) {
-                Some(shortage) => (SHORTAGE, format!("{}, and takes no copy", shortage.sentence())),
+            NodeUse::Full => match self.leader_view.shortage(&row.id).map(Fault::Failing) {
+                Some(shortage) => (SHORTAGE, format!("{}, and accepts no new copies", shortage.sentence())),
                 None => ("full", self.full(row)),
             },
             NodeUse::Open => return None,
@@ -174,31 +181,31 @@ impl<'a> Words<'a> {
         let usage = Room::fullest(row, self.leader_view, self.policy).map(|limit| format!("is at {limit}"));
         let watermark = share(self.policy.disk_watermark.0);
         format!(
-            "{}, and takes no copy from {watermark} on (disk_watermark)",
+            "{}, and accepts no new copies at {watermark} or above (disk_watermark)",
             usage.as_deref().unwrap_or("is full")
         )
     }
 
     /// Describes what keeps `node` from taking a copy of `shard`, ignoring zones and racks. Returns `None` if nothing does.
     pub(super) fn closed(&self, layout: &Layout<'_>, shard: usize, node: NodeIndex) -> Option<Finding> {
-        match standing(layout, shard, node) {
-            Standing::Closed => self.use_of(node),
-            Standing::Deleting => {
+        match eligibility(layout, shard, node) {
+            Eligibility::Closed => self.use_of(node),
+            Eligibility::Deleting => {
                 Some(("deleting_copy", "is still deleting an earlier copy of this shard".to_owned()))
             }
-            Standing::NoRoom => {
+            Eligibility::NoSpace => {
                 let left = layout.free_bytes()[node].unwrap_or(0);
                 let needed = self.built.problem.shards[shard].bytes;
                 Some((
                     "no_room",
-                    format!("has {} left and the copy needs {}", bytes(left), bytes_needed(needed)),
+                    format!("has {} available and the copy needs {}", bytes(left), bytes_needed(needed)),
                 ))
             }
-            Standing::Holds
-            | Standing::Idle
-            | Standing::Crowded(_)
-            | Standing::NoGiver
-            | Standing::Fits(_) => None,
+            Eligibility::Holds
+            | Eligibility::Idle
+            | Eligibility::Crowded(_)
+            | Eligibility::NoSource
+            | Eligibility::Fits(_) => None,
         }
     }
 
@@ -224,7 +231,7 @@ impl<'a> Words<'a> {
             Crowd::Zone => (self.zone(node), layout.caps.zone),
         };
         let copies = counted(most as u64, "copy", "copies");
-        format!("{place} has the {copies} that it may have, on {}", self.names(&there))
+        format!("{place} is at its limit of {copies}, on {}", self.names(&there))
     }
 
     /// Describes the first `most` shards that still violate a rule.
@@ -239,7 +246,7 @@ impl<'a> Words<'a> {
             return Vec::new();
         }
         // Apply the plan's steps for these shards, then examine what remains. `left_bytes` already reflects the plan.
-        let mut layout = Layout::with_room(&self.built.problem, &solution.left_bytes);
+        let mut layout = Layout::with_free_space(&self.built.problem, &solution.left_bytes);
         let shards: BTreeSet<usize> = unplaced.iter().map(|(shard, _)| *shard).collect();
         for step in solution.steps.iter().filter(|step| shards.contains(&step.shard)) {
             let copies = &mut layout.copies[step.shard];
@@ -253,13 +260,13 @@ impl<'a> Words<'a> {
                 Action::Promote { .. } => {}
             }
         }
-        unplaced.iter().map(|(shard, blocked)| self.told(&layout, *shard, *blocked)).collect()
+        unplaced.iter().map(|(shard, blocked)| self.infeasible_shard(&layout, *shard, *blocked)).collect()
     }
 
-    fn told(&self, layout: &Layout<'_>, shard: usize, blocked: Blocked) -> Infeasible {
+    fn infeasible_shard(&self, layout: &Layout<'_>, shard: usize, blocked: Blocked) -> Infeasible {
         let (code, detail) = match blocked {
             Blocked::TooFewNodes => ("too_few_nodes", self.too_few_nodes(layout, shard)),
-            Blocked::NoRoom => ("no_room", self.no_room(layout, shard)),
+            Blocked::NoSpace => ("no_room", self.no_space(layout, shard)),
             Blocked::SpreadRule => ("spread_rule", self.spread_rule(layout, shard)),
             Blocked::Unavailable => ("unavailable", self.unavailable(shard)),
         };
@@ -287,21 +294,21 @@ impl<'a> Words<'a> {
         text
     }
 
-    fn no_room(&self, layout: &Layout<'_>, shard: usize) -> String {
+    fn no_space(&self, layout: &Layout<'_>, shard: usize) -> String {
         let fits = |node: &NodeIndex| self.has_place(layout, shard, *node);
         let others = (0..layout.problem.nodes.len()).filter(fits);
         let list = self.listed(others.filter_map(|node| Some((node, self.closed(layout, shard, node)?))));
         let size = bytes_needed(self.built.problem.shards[shard].bytes);
-        format!("no node on which zones and racks allow the copy ({size}) takes it: {list}")
+        format!("no node that the zone and rack rules allow can accept the copy ({size}): {list}")
     }
 
     fn spread_rule(&self, layout: &Layout<'_>, shard: usize) -> String {
         let nodes = || 0..layout.problem.nodes.len();
-        let takers = nodes().filter(|node| layout.may_take(shard, *node));
+        let candidates = nodes().filter(|node| layout.may_take(shard, *node));
         let leaving = self.leaving(layout, shard);
         let mut racks: Vec<(usize, String)> = Vec::new();
         let mut named = Vec::new();
-        for node in takers {
+        for node in candidates {
             let rack = layout.problem.nodes[node].rack;
             let crowd = layout.crowd_in(shard, rack, leaving, Counting::Staying);
             let is_new = racks.iter().all(|(other, _)| *other != rack);
@@ -319,7 +326,7 @@ impl<'a> Words<'a> {
         let elsewhere = nodes().filter(fits);
         let list = self.listed(elsewhere.filter_map(|node| Some((node, self.closed(layout, shard, node)?))));
         if !list.is_empty() {
-            write!(text, ". Elsewhere {list}").ok();
+            write!(text, ". In other racks, {list}").ok();
         }
         text
     }
@@ -342,16 +349,16 @@ impl<'a> Words<'a> {
 
     fn unavailable(&self, shard: usize) -> String {
         let Some(row) = self.metadata.shard(self.built.shards[shard]) else {
-            return "no copy answers".to_owned();
+            return "no copy is reachable".to_owned();
         };
         if row.lost {
             let primary = row.primary.as_ref().map_or("its node", NodeId::as_str);
-            return format!("the last copy in sync, on {primary}, was lost");
+            return format!("the last in-sync copy, on {primary}, was lost");
         }
         let node = |node: &NodeId| self.built.nodes.binary_search(node).ok();
         let in_sync = row.in_sync.iter().filter_map(node);
         let list = self.listed(in_sync.filter_map(|node| Some((node, self.use_of(node)?))));
-        format!("no copy in sync answers, so that there is nothing to copy from: {list}")
+        format!("no in-sync copy is reachable, so there is no source to copy from: {list}")
     }
 
     /// Lists nodes, grouped by their problem.
@@ -363,11 +370,11 @@ impl<'a> Words<'a> {
                 None => groups.push((code, text, vec![node])),
             }
         }
-        let told = |(code, text, nodes): (&str, String, Vec<NodeIndex>)| match nodes[..] {
+        let describe_group = |(code, text, nodes): (&str, String, Vec<NodeIndex>)| match nodes[..] {
             [node] => format!("{} {text}", self.name(node)),
             _ => format!("{} {}", self.names(&nodes), of_many(code)),
         };
-        groups.into_iter().map(told).collect::<Vec<_>>().join("; ")
+        groups.into_iter().map(describe_group).collect::<Vec<_>>().join("; ")
     }
 }
 
@@ -375,15 +382,15 @@ impl<'a> Words<'a> {
 fn of_many(code: &str) -> &'static str {
     match code {
         "down" => "are down",
-        HEARD_BY_OTHERS => "are down, but other nodes hear them",
+        HEARD_BY_OTHERS => "are down, but other nodes still see them by gossip",
         "away" => "are in maintenance",
         "draining" => "are being drained",
         "no_capacity" => "have capacity 0",
         "full" => "are over their disk watermark",
-        SHORTAGE => "lack disk space or files that they may open",
-        "unreachable" => "are not reached by other data nodes",
-        "no_room" => "have less room left than the copy needs",
+        SHORTAGE => "lack disk space or file descriptors",
+        "unreachable" => "are unreachable from other data nodes",
+        "no_room" => "have less space available than the copy needs",
         "deleting_copy" => "are still deleting an earlier copy of this shard",
-        _ => "take none",
+        _ => "accept no new copies",
     }
 }

@@ -1,0 +1,13 @@
+//! Released names of modules that have been renamed. The project itself does not use them.
+
+/// The former name of [`crate::leader_view`].
+#[deprecated(note = "use `leader_view`")]
+pub mod soft {
+    pub use crate::leader_view::*;
+}
+
+/// The former name of [`crate::state_machine`].
+#[deprecated(note = "use `state_machine`")]
+pub mod machine {
+    pub use crate::state_machine::*;
+}
