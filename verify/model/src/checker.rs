@@ -8,7 +8,7 @@ use crate::scenario::Scenario;
 use crate::world::World;
 
 /// The name of the liveness property.
-pub(crate) const GOOD: &str = "something good can still happen";
+pub(crate) const GOOD: &str = "a write can still be acknowledged";
 
 /// The state space of one scenario.
 pub struct Space {
@@ -53,23 +53,25 @@ impl Model for Space {
     fn properties(&self) -> Vec<Property<Self>> {
         let always = Property::<Self>::always;
         vec![
-            always("one primary answers in each epoch, and none after a newer one", |_, world| {
+            always("one primary serves in each epoch, and none after a newer one", |_, world| {
                 keeps(world, Rule::OnePrimary)
             }),
-            always("what was acknowledged or read does not vanish", |_, world| {
+            always("no write that was acknowledged or read is lost", |_, world| {
                 keeps(world, Rule::NothingVanishes)
             }),
             always("each in-sync copy is full and has all that was acknowledged or read", |_, world| {
                 keeps(world, Rule::InSyncHasAll)
             }),
-            always("a primary was in sync when it was named", |_, world| keeps(world, Rule::PromotedInSync)),
+            always("a primary was in sync when it was promoted", |_, world| {
+                keeps(world, Rule::PromotedInSync)
+            }),
             always("a failover replaces only a primary that is down", |_, world| {
                 keeps(world, Rule::FailedOverWhenDown)
             }),
-            always("an accepted in-sync set names its members' present runs", |_, world| {
+            always("an accepted in-sync set names its members' current incarnations", |_, world| {
                 keeps(world, Rule::MembersAreCurrent)
             }),
-            always("an epoch is on disk before it is answered under", |_, world| {
+            always("a primary persists its epoch before it serves", |_, world| {
                 keeps(world, Rule::EpochStored)
             }),
             always("the last in-sync copy is not given up", |_, world| keeps(world, Rule::LastCopyStays)),

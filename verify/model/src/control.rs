@@ -7,12 +7,12 @@
 use std::collections::VecDeque;
 
 use ruvector_cluster::coordinator::{Decision, Scope, decide};
+use ruvector_cluster::leader_view::{LeaderView, Now};
 use ruvector_cluster::metadata::check::check;
 use ruvector_cluster::metadata::{
     COMMAND_VERSION, Change, Command, Entry, Envelope, Extension, Metadata, Outcome, RaiseCheckpoints,
     Settings, apply, apply_entry,
 };
-use ruvector_cluster::soft::{Now, Soft};
 use ruvector_cluster_protocol::ids::Position;
 use ruvector_cluster_protocol::wire::{PEER_AHEAD, RebalancePolicy};
 
@@ -29,7 +29,7 @@ pub(crate) struct Control {
     /// The index of the last log entry.
     index: u64,
     /// The current leader's soft state.
-    pub(crate) soft: Soft,
+    pub(crate) leader_view: LeaderView,
     /// What the leader decided and has not committed yet, in order.
     pub(crate) proposals: VecDeque<Command>,
 }
@@ -42,8 +42,12 @@ pub(crate) fn leader_now(now_ms: u64) -> Now {
 impl Control {
     /// Creates a newly bootstrapped cluster with one shard and its first leader.
     pub(crate) fn founded(copies: u32, now_ms: u64) -> Self {
-        let mut control =
-            Self { metadata: Metadata::new(), index: 0, soft: Soft::default(), proposals: VecDeque::new() };
+        let mut control = Self {
+            metadata: Metadata::new(),
+            index: 0,
+            leader_view: LeaderView::default(),
+            proposals: VecDeque::new(),
+        };
         let settings = Settings {
             num_shards: 1,
             replication_factor: copies,
@@ -81,7 +85,7 @@ impl Control {
             if !is_same(&self.metadata, &again) {
                 ghost.broke(
                     Rule::RepeatsChangeNothing,
-                    format!("{:?} a second time has an effect", envelope.command),
+                    format!("applying {:?} a second time has an effect", envelope.command),
                 );
             }
         }
@@ -109,27 +113,27 @@ impl Control {
     /// now.
     pub(crate) fn begin_leading(&mut self, now_ms: u64) {
         self.proposals.clear();
-        let mut soft = Soft::default();
+        let mut leader_view = LeaderView::default();
         if let Some(founded) = self.metadata.founded() {
             let nodes = self.metadata.nodes().map(|row| (&row.id, row.incarnation));
             let (lease_ms, beat_ms) = (founded.settings.lease_ms, founded.settings.heartbeat_interval_ms);
-            soft.liveness.begin_leading(leader_now(now_ms).boot_ms, lease_ms, beat_ms, nodes);
+            leader_view.liveness.begin_leading(leader_now(now_ms).boot_ms, lease_ms, beat_ms, nodes);
         }
-        self.soft = soft;
+        self.leader_view = leader_view;
     }
 
     /// Returns the leader's next decision and its resulting soft state, or `None` if deciding would have no effect.
-    pub(crate) fn decision(&self, now_ms: u64, scope: Scope) -> Option<(Soft, Decision)> {
+    pub(crate) fn decision(&self, now_ms: u64, scope: Scope) -> Option<(LeaderView, Decision)> {
         if !self.proposals.is_empty() {
             return None;
         }
         let now = leader_now(now_ms);
-        let mut soft = self.soft.clone();
-        soft.observe_state(&self.metadata, now.boot_ms);
-        soft.liveness.stop_granting(now.boot_ms);
-        let decision = decide(&self.metadata, &soft, now, scope);
-        let has_effect = !decision.commands.is_empty() || soft.liveness != self.soft.liveness;
-        has_effect.then_some((soft, decision))
+        let mut leader_view = self.leader_view.clone();
+        leader_view.observe_state(&self.metadata, now.boot_ms);
+        leader_view.liveness.stop_granting(now.boot_ms);
+        let decision = decide(&self.metadata, &leader_view, now, scope);
+        let has_effect = !decision.commands.is_empty() || leader_view.liveness != self.leader_view.liveness;
+        has_effect.then_some((leader_view, decision))
     }
 }
 

@@ -15,7 +15,7 @@ fn hash_control(control: &Control, hasher: &mut impl Hasher) {
     metadata.shards().for_each(|row| row.hash(hasher));
     metadata.migrations().for_each(|row| row.hash(hasher));
     metadata.retiring().for_each(|row| row.hash(hasher));
-    control.soft.hash(hasher);
+    control.leader_view.hash(hasher);
     for command in &control.proposals {
         format!("{command:?}").hash(hasher);
     }

@@ -59,11 +59,11 @@ impl Ghost {
             Some((newest, _)) if epoch < newest => {
                 self.broke(
                     Rule::OnePrimary,
-                    format!("node {at} answers under epoch {epoch}, after one under {newest}"),
+                    format!("node {at} serves at epoch {epoch}, after a node served at epoch {newest}"),
                 );
             }
             Some((newest, by)) if epoch == newest && by != at => {
-                self.broke(Rule::OnePrimary, format!("nodes {by} and {at} answer under epoch {epoch}"));
+                self.broke(Rule::OnePrimary, format!("nodes {by} and {at} both serve at epoch {epoch}"));
             }
             Some(_) | None => self.answered = Some((epoch, at)),
         }

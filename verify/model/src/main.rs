@@ -9,25 +9,25 @@ use ruvector_cluster_model::run::{Explored, Extent, explore, seconds};
 use ruvector_cluster_model::scenario::{ALL, Scenario, named};
 use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 
-/// Explores every order of events of one shard within bounds, over the code that serves.
+/// Model-checks the production code: explores every order of events of one shard, within bounds.
 #[derive(Parser)]
 struct Options {
     /// A scenario's name, or `all`.
     #[arg(long, default_value = "all")]
     scenario: String,
-    /// States generated at most for each scenario; 0 for all of them. Default: the scenario's own.
+    /// The maximum number of states to generate per scenario, or 0 for no limit. Default: the scenario's own.
     #[arg(long)]
     states: Option<usize>,
-    /// Steps from the beginning at most.
+    /// The maximum number of steps from the initial state.
     #[arg(long)]
     depth: Option<usize>,
-    /// Of so many states one is asked whether something good can still happen. Default: the scenario's own.
+    /// Checks liveness in one of every this many states. Default: the scenario's own.
     #[arg(long)]
     good_every: Option<u64>,
-    /// Threads; with more than one, traces and counts of cut runs may differ from run to run.
+    /// The number of threads. With more than one, the traces and counts of an incomplete exploration may vary between runs.
     #[arg(long, default_value_t = 1)]
     threads: usize,
-    /// Leaves one rule of the code out, and expects that to be found: exits 0 if it is. Or `all`, for a table.
+    /// Enables this mutant, a deliberate bug, and exits 0 if it is detected. `all` tries every mutant and prints a table.
     #[cfg(feature = "mutants")]
     #[arg(long)]
     mutant: Option<String>,
@@ -38,8 +38,8 @@ fn chosen(options: &Options) -> anyhow::Result<Vec<&'static Scenario>> {
         return Ok(ALL.iter().collect());
     }
     let names: Vec<&str> = ALL.iter().map(|scenario| scenario.name).collect();
-    let scenario =
-        named(&options.scenario).with_context(|| format!("scenarios are all, {}", names.join(", ")))?;
+    let scenario = named(&options.scenario)
+        .with_context(|| format!("unknown scenario: use all, {}", names.join(", ")))?;
     Ok(vec![scenario])
 }
 
@@ -121,7 +121,9 @@ fn main() -> anyhow::Result<ExitCode> {
         return run_mutant(&options, name);
     }
     if options.states == Some(0) && options.scenario == "all" {
-        bail!("not all spaces end in bearable time: name a scenario, or a number of states");
+        bail!(
+            "some scenarios are too large to explore completely: name a scenario, or limit the number of states"
+        );
     }
     print_head();
     let Some((_, explored)) = run(&options, false)? else { return Ok(ExitCode::SUCCESS) };

@@ -132,7 +132,7 @@ const NONE: Bounds = Bounds {
 pub const ALL: &[Scenario] = &[
     Scenario {
         name: "replication",
-        about: "a write and its messages, stores that take their time, a crash, the failover",
+        about: "a write and its messages, slow stores, a crash, the failover",
         copies: 2,
         bounds: Bounds { ticks: 3, writes: 1, reads: 1, crashes: 1, ..NONE },
         at_once: AtOnce { requests: false, answers: false, stores: false, ..AtOnce::ALL },
@@ -143,7 +143,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "lossy",
-        about: "requests and answers lost, or arriving twice; copies dropped and caught up",
+        about: "requests and responses lost or duplicated; copies dropped and caught up",
         copies: 2,
         bounds: Bounds { ticks: 3, writes: 1, reads: 1, losses: 2, repeats: 1, ..NONE },
         at_once: AtOnce { requests: false, answers: false, ..AtOnce::ALL },
@@ -165,7 +165,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "in-sync",
-        about: "the in-sync set shrinks and grows while reports are late, repeated, or of an earlier run",
+        about: "the in-sync set shrinks and grows while reports are late, repeated, or from an earlier incarnation",
         copies: 2,
         bounds: Bounds { ticks: 3, writes: 1, crashes: 2, repeats: 1, ..NONE },
         at_once: AtOnce { reports: false, outcomes: false, ..AtOnce::ALL },
@@ -198,7 +198,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "hand-over",
-        about: "a primaryship given away while the primary does not hear of it, or reports late",
+        about: "a hand-over that the primary does not learn of, or reports late",
         copies: 2,
         bounds: Bounds { ticks: 4, reads: 2, leaders: 1, ..NONE },
         at_once: AtOnce { beats: false, installs: false, reports: false, ..AtOnce::ALL },
@@ -209,7 +209,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "deaf-primary",
-        about: "a hand-over that its primary neither fetches nor hears of from its successor",
+        about: "a hand-over that the old primary learns of neither from its assignments nor from its successor",
         copies: 2,
         bounds: Bounds { ticks: 4, writes: 1, reads: 2, crashes: 1, leaders: 1, ..NONE },
         at_once: AtOnce { decisions: false, reports: false, ..AtOnce::ALL },
@@ -242,7 +242,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "verdicts",
-        about: "a primary that is not heard and drops a copy, while its failover is decided and committed",
+        about: "a primary whose heartbeats are lost and that drops a copy, while its failover is decided and committed",
         copies: 2,
         bounds: Bounds { ticks: 2, writes: 1, crashes: 1, leaders: 1, ..NONE },
         at_once: AtOnce { beats: false, decisions: false, proposals: false, reports: false, ..AtOnce::ALL },
@@ -253,7 +253,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "wipe",
-        about: "stores lost, names taken by other stores, readmission",
+        about: "stores lost, node ids taken over by new stores, readmission",
         copies: 2,
         bounds: Bounds { ticks: 6, writes: 1, crashes: 2, wipes: 1, ..NONE },
         at_once: AtOnce { decisions: false, reports: false, ..AtOnce::ALL },
@@ -264,7 +264,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "last-copy",
-        about: "the last in-sync copy goes, with its store or without",
+        about: "the last in-sync copy is lost, with or without its store",
         copies: 2,
         bounds: Bounds { ticks: 6, writes: 1, crashes: 2, wipes: 1, ..NONE },
         at_once: AtOnce { reports: false, ..AtOnce::ALL },
@@ -275,7 +275,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "set-back",
-        about: "disks set back to before a write, and nodes that stop and start in any order",
+        about: "disks rolled back to before a write, and nodes that stop and start in any order",
         copies: 2,
         bounds: Bounds { ticks: 4, writes: 1, reads: 1, crashes: 3, set_backs: 2, ..NONE },
         at_once: AtOnce { reports: false, ..AtOnce::ALL },

@@ -1,4 +1,4 @@
-//! Formats a counterexample for people.
+//! Formats a counterexample as readable text.
 
 use crate::actions::Action;
 use crate::control::Control;

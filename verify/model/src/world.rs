@@ -139,7 +139,7 @@ impl World {
                 return;
             }
         }
-        let how = format!("what happens at once never ends: {:?}", self.decided());
+        let how = format!("the immediate steps do not terminate: {:?}", self.decided());
         self.ghost.broke(crate::ghost::Rule::StateHolds, how);
     }
 

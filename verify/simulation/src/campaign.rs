@@ -117,7 +117,7 @@ fn take(outcome: &mut Outcome, report: &Report, prints: bool) {
             println!("  {text}");
         }
         println!(
-            "  {} violations; to see it again: scripts/simulate.sh --seed {}",
+            "  {} violations; to reproduce: scripts/simulate.sh --seed {}",
             report.violations.len(),
             report.seed
         );
@@ -139,7 +139,7 @@ impl Outcome {
         require("metadata reads answered", stats.reads, self.runs * 80);
         require("data writes acknowledged", stats.data_writes.0, self.runs * 80);
         require("data reads answered", stats.data_reads, self.runs * 80);
-        require("data operations judged", stats.judged, self.runs * 150);
+        require("data operations checked", stats.judged, self.runs * 150);
         require("terms with a leader", stats.elections, self.runs * 2);
         require("states checked", stats.states, self.runs * 100);
         if self.runs >= MANY {

@@ -32,7 +32,7 @@ const REGRESSIONS: &[u64] = &[
     1_798_023_011_916,
 ];
 
-/// Simulates whole clusters under faults, from seeds. Exits 1 on a violation, 3 when too little happened to show anything.
+/// Simulates whole clusters under faults derived from seeds. Exits 1 on a violation, and 3 if the runs had too little activity.
 #[derive(Parser)]
 struct Options {
     /// Runs this seed twice, and compares the traces.
@@ -41,35 +41,35 @@ struct Options {
     /// With --seed: prints each event of one run.
     #[arg(long)]
     print: bool,
-    /// Runs so many seeds.
+    /// Runs this many seeds.
     #[arg(long, conflicts_with = "minutes")]
     seeds: Option<u64>,
-    /// Runs the table of migrations: every phase with every fault. Prints it as Markdown, and what is wrong.
+    /// Runs every phase of a migration with every fault. Prints the results as a Markdown table, and any violations.
     #[arg(long, conflicts_with_all = ["seed", "seeds", "minutes"])]
     table: bool,
-    /// With --table: only cells whose name has this in it.
+    /// With --table: runs only the cells whose name contains this text.
     #[arg(long)]
     only: Option<String>,
-    /// With --table: only each so-manieth cell, beginning with one that --from chooses.
+    /// With --table: runs only every Nth cell. --from selects the first.
     #[arg(long, default_value_t = 1)]
     every: usize,
-    /// Begins runs for so long.
+    /// Keeps starting runs for this long.
     #[arg(long)]
     minutes: Option<u64>,
-    /// The first seed; default: by the time of day, printed.
+    /// The first seed. By default it is derived from the current time, and printed.
     #[arg(long)]
     from: Option<u64>,
-    /// Leaves the seeds out that found something once.
+    /// Skips the regression seeds.
     #[arg(long)]
     fresh_only: bool,
-    /// Runs at once.
+    /// The number of concurrent runs.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Leaves one rule of the code out, and expects that to be found: exits 0 if it is. Or `all`, for a table.
+    /// Enables this mutant, a deliberate bug, and exits 0 if it is detected. `all` tries every mutant and prints a table.
     #[cfg(feature = "mutants")]
     #[arg(long)]
     mutant: Option<String>,
-    /// With --mutant: leaves these seeds out, which fail without one.
+    /// With --mutant: skips these seeds, because they also fail without a mutant.
     #[cfg(feature = "mutants")]
     #[arg(long, value_delimiter = ',')]
     without: Vec<u64>,
@@ -79,7 +79,7 @@ fn main() -> ExitCode {
     let options = Options::parse();
     if cfg!(not(tokio_unstable)) {
         eprintln!(
-            "built without --cfg tokio_unstable, a seed would not run the same twice: unset RUSTFLAGS, or add that"
+            "built without --cfg tokio_unstable, so runs are not reproducible: unset RUSTFLAGS, or add that flag to it"
         );
         return ExitCode::from(2);
     }
@@ -146,7 +146,7 @@ fn table(options: &Options) -> ExitCode {
         }
     }
     if cells.is_empty() {
-        println!("TOO LITTLE            no cell is named so");
+        println!("TOO LITTLE            no cell has such a name");
         return ExitCode::from(3);
     }
     if wrong == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }

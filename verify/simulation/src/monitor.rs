@@ -194,7 +194,7 @@ impl Monitor {
             let Some(live) = node.live() else { continue };
             let rows = hash_of_rows(&live.state.borrow());
             if rows != expected {
-                let detail = format!("{} holds other rows than were committed", node.name);
+                let detail = format!("{} has rows that differ from the committed ones", node.name);
                 self.world.recorder.violation("rows-at-rest", detail);
             }
         }

@@ -5,8 +5,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ruvector_cluster::machine::decode;
 use ruvector_cluster::metadata::{Changed, Entry, Metadata, apply_entry};
+use ruvector_cluster::state_machine::decode;
 use ruvector_cluster_protocol::ids::Revision;
 
 use ruvector_cluster_witness::hash_of;

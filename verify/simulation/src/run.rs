@@ -331,7 +331,7 @@ impl Run {
         let bound = self.world().plan.heal_time;
         if self.watching(timeout(bound, mend(self.cluster.clone()))).await.is_err() {
             self.stuck(
-                "the cluster did not become healthy, with its copies apart, after everything had healed",
+                "the cluster did not become healthy, with its copies spread over racks, after everything had healed",
             )
             .await;
         }

@@ -40,12 +40,12 @@ impl World {
 
     /// Runs the leader's `decide`. Returns whether it had any effect.
     pub(crate) fn decide(&mut self) -> bool {
-        let Some((mut soft, decision)) = self.control.decision(self.now_ms, self.scope()) else {
+        let Some((mut leader_view, decision)) = self.control.decision(self.now_ms, self.scope()) else {
             return false;
         };
-        soft.observe_decision(decision.levelling, decision.load_watch);
+        leader_view.observe_decision(decision.levelling, decision.load_watch);
         let control = self.control();
-        control.soft = soft;
+        control.leader_view = leader_view;
         control.proposals = decision.commands.into();
         true
     }
@@ -96,7 +96,7 @@ impl World {
             return false;
         };
         let boot_ms = leader_now(self.now_ms).boot_ms;
-        self.control().soft.observe_registration(&name, row.incarnation, boot_ms);
+        self.control().leader_view.observe_registration(&name, row.incarnation, boot_ms);
         self.begin(at, row.incarnation);
         let is_in_sync =
             self.control.metadata.shard(SHARD).is_some_and(|shard| shard.in_sync.contains(&name));
@@ -117,7 +117,7 @@ impl World {
     fn lease_over(&mut self, name: &NodeId, store_id: &str) -> Option<Incarnation> {
         let row = self.control.metadata.node(name).filter(|row| row.store_id != *store_id)?;
         let (is_down, boot_ms) = (row.is_down(), leader_now(self.now_ms).boot_ms);
-        self.control().soft.liveness.hold_if_over(name, is_down, boot_ms)
+        self.control().leader_view.liveness.hold_if_over(name, is_down, boot_ms)
     }
 
     pub(crate) fn may_beat(&self, at: usize) -> bool {
@@ -147,8 +147,13 @@ impl World {
             disk_free_bytes: Some(1 << 40),
         };
         let control = self.control();
-        let answered =
-            observe_heartbeat(&control.metadata, &mut control.soft, &name, &request, leader_now(now_ms));
+        let answered = observe_heartbeat(
+            &control.metadata,
+            &mut control.leader_view,
+            &name,
+            &request,
+            leader_now(now_ms),
+        );
         if let Ok((answer, _)) = answered
             && answer.lease_ms > 0
         {
@@ -194,7 +199,7 @@ impl World {
         if outcome == ReportOutcome::Accepted {
             self.check_members(body);
             let boot_ms = leader_now(self.now_ms).boot_ms;
-            self.control().soft.observe_report(&node, body, boot_ms);
+            self.control().leader_view.observe_report(&node, body, boot_ms);
         }
         self.send(Message::Outcome { to: from, run, id, outcome });
     }
@@ -208,7 +213,7 @@ impl World {
         let mut members = members.filter(|member| !is_yield || primary == Some(&member.node));
         let is_past = |run, name| metadata.node(name).is_none_or(|row| row.incarnation != run);
         if let Some(past) = members.find(|member| is_past(member.incarnation, &member.node)) {
-            let how = format!("{past:?} was taken in sync, of an earlier run");
+            let how = format!("{past:?} joined the in-sync set with an outdated incarnation");
             self.ghost.broke(Rule::MembersAreCurrent, how);
         }
     }

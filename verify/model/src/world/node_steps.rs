@@ -99,7 +99,7 @@ impl World {
         };
         let stored = self.nodes[at].disk.as_ref().map_or(Epoch(0), |copy| copy.state.adopted);
         if stored < epoch {
-            let how = format!("node {at} answers under epoch {epoch}, with {stored} on disk");
+            let how = format!("node {at} serves at epoch {epoch}, but has persisted only epoch {stored}");
             self.ghost.broke(Rule::EpochStored, how);
         }
     }

@@ -168,7 +168,7 @@ impl Run {
         }
         let taken_in = self.cluster.newest_state().map_or(0, |state| state.nodes().count());
         if taken_in > 0 {
-            world.recorder.violation(APART, format!("it took {taken_in} data nodes in"));
+            world.recorder.violation(APART, format!("it accepted {taken_in} data nodes"));
         }
         self.monitor = monitor;
         let seen = recorder.take();

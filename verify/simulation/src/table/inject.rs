@@ -27,7 +27,7 @@ impl Rig {
     /// Injects the cell's fault. Returns the actions to run after the migration has ended.
     pub(super) async fn inject(&mut self) -> Step<Late> {
         let Some(Parties { primary, from, to }) = self.parties.clone() else {
-            return broken("there are parties", "none");
+            return broken("the migration has a source and a target", "none");
         };
         self.cluster.world.trace.note(&["fault", self.cell.fault.text()]);
         let target = to.unwrap_or_else(|| primary.clone());
@@ -231,7 +231,7 @@ impl Rig {
         });
         // The request may be rejected as a whole, or report by report.
         if !refused && reply.status < 400 {
-            return broken("an old run's report is refused", format!("{:?}", reply.body));
+            return broken("a report from an old incarnation is refused", format!("{:?}", reply.body));
         }
         Ok(Late::default())
     }
@@ -256,7 +256,7 @@ impl Rig {
             return Ok(Late::default());
         }
         if reply.status >= 300 {
-            return broken("a wish is taken", format!("{} {:?}", reply.status, reply.body));
+            return broken("an operator's request is accepted", format!("{} {:?}", reply.status, reply.body));
         }
         Ok(Late { undo: Some(Ask::write(Method::DELETE, path, None)), ..Late::default() })
     }

@@ -35,7 +35,7 @@ impl Rig {
         if let Some(undo) = late.undo {
             let reply = self.ask(undo).await?;
             if reply.status >= 300 {
-                return broken("a wish is taken back", format!("{:?}", reply.body));
+                return broken("an operator's request can be undone", format!("{:?}", reply.body));
             }
         }
         Ok(())
@@ -77,7 +77,7 @@ impl Rig {
             let whole = copies == state.replication_factor().min(living) && row.learners.is_empty();
             let in_sync = |copy: &NodeId| row.in_sync.contains(copy) && state.is_alive(copy);
             if row.lost || row.founding || !is_led || !whole || !row.full_copies().all(in_sync) {
-                return Some(format!("{row:?} is not whole, or not served"));
+                return Some(format!("{row:?} lacks in-sync copies, or is not served"));
             }
         }
         for (node, held) in copies_on_disks(&self.cluster) {

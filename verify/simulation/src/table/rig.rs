@@ -196,7 +196,7 @@ impl Rig {
         }
         self.put_right(late).await?;
         if let Some(why) = self.rest_within(REST_WITHIN).await {
-            return broken("everything comes to rest", format!("{why}; {}", self.describe()));
+            return broken("the cluster settles", format!("{why}; {}", self.describe()));
         }
         self.migrate_again().await?;
         self.read_back().await
@@ -257,7 +257,7 @@ impl Rig {
         let detail = format!("{ask:?}");
         match cluster.insist_for(&ask, REACHED_WITHIN, answered).await {
             Some(reply) => Ok(reply),
-            None => broken("an operator is answered", detail),
+            None => broken("an operator gets a response", detail),
         }
     }
 
@@ -267,7 +267,7 @@ impl Rig {
             .wait(REACHED_WITHIN, |rig, state| state.num_nodes() == DATA_NODES && rig.unrest(state).is_none())
             .await;
         if !founded {
-            return broken("the cluster is founded", self.describe());
+            return broken("the cluster is bootstrapped", self.describe());
         }
         let policy = RebalancePolicy {
             // Automatic balancing is not under test here.
@@ -293,7 +293,7 @@ impl Rig {
     async fn begin(&mut self) -> Step {
         let Some(state) = self.cluster.newest_state() else { return broken("a state", "there is none") };
         let Some(parties) = state.shard(SHARDS.0).and_then(|row| parties(self.cell.kind, &state, row)) else {
-            return broken("there are parties", self.describe());
+            return broken("the migration has a source and a target", self.describe());
         };
         self.parties = Some(parties.clone());
         self.cluster.world.net.withhold(Some(withheld(self.cell.stage, parties.to.clone())));
@@ -394,7 +394,7 @@ impl Rig {
 
     async fn rest_again(&mut self) -> Step {
         match self.rest_within(REST_WITHIN).await {
-            Some(why) => broken("a later migration comes to rest", format!("{why}; {}", self.describe())),
+            Some(why) => broken("a later migration settles", format!("{why}; {}", self.describe())),
             None => Ok(()),
         }
     }

@@ -182,7 +182,7 @@ pub(super) fn wrong_end(watched: &Watched, row: &MigrationRow, state: &Metadata)
     let Some(shard) = state.shard(row.shard) else { return wrong };
     let mut say = |what: &str| {
         let detail = format!("{what}: {row:?}, {shard:?}");
-        wrong.push(Violation { rule: "what an end leaves", detail });
+        wrong.push(Violation { rule: "the state after a migration ends", detail });
     };
     let is_seat = |role| matches!(role, Role::Primary | Role::Replica);
     let role = |node: &Option<NodeId>| node.as_ref().and_then(|node| state.role_of(row.shard, node));
@@ -213,7 +213,7 @@ pub(super) fn wrong_end(watched: &Watched, row: &MigrationRow, state: &Metadata)
         Kind::Remove => left,
     };
     if !right || row.error.is_some() {
-        say("it is called done, and is not");
+        say("the migration is marked done, but its result is missing");
     }
     wrong
 }
