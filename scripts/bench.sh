@@ -8,8 +8,9 @@
 #   scripts/bench.sh scale        10,000, 100,000 and 1,000,000 shards: memory, restart, a new follower, snapshots beside writes, the map, 5,000 watchers
 #   scripts/bench.sh migration    primaries that move under load: exits with 1 if a request failed, or anything was lost, stale or twice
 # Options: --rounds N and --seconds N (writes, reads, tls), --minutes N (steady), --shards N,... (scale), --migrations N, --vectors N, --load PERCENT (migration).
-# Missed goals are named, and do not fail the run.
+#   --compare FILE                also measures the writes of another build's ruvector-cluster binary in the same run; may be repeated
 set -euo pipefail
+started_in=$PWD
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
@@ -23,8 +24,14 @@ case "${1-}" in
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
 esac
-control=() steady=() scale=() migration=()
+control=() compare=() steady=() scale=() migration=()
 while [ $# -gt 0 ]; do
+    if [ "$1" = --compare ]; then
+        case "${2-}" in /*) other=$2 ;; *) other=$started_in/${2-} ;; esac
+        if [ ! -f "$other" ] || [ ! -x "$other" ]; then fail "--compare takes a ruvector-cluster binary, and '${2-}' is not an executable file"; fi
+        compare+=(--compare "$other") && shift 2
+        continue
+    fi
     case "${2-}" in '' | *[!0-9,]*) usage >&2 && exit 2 ;; esac
     case "$1" in
         --rounds | --seconds) control+=("$1" "$2") ;;
@@ -54,7 +61,8 @@ run() {
     run_program "$bin/$1" "${@:2}" --bin-dir "$bin" --work-dir "$work" || status=$?
 }
 
-for each in writes reads failover tls; do
+if wants writes; then run bench-control writes ${control[@]+"${control[@]}"} ${compare[@]+"${compare[@]}"}; fi
+for each in reads failover tls; do
     if wants "$each"; then run bench-control "$each" ${control[@]+"${control[@]}"}; fi
 done
 if wants steady; then run bench-control steady ${steady[@]+"${steady[@]}"}; fi

@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 
 use cluster::{Cluster, Condition, NOW_MS, Node};
 use criterion::Criterion;
+use ruvector_cluster::leader_view::LeaderView;
 use ruvector_cluster::metadata::Metadata;
 use ruvector_cluster::placement::{PlanOptions, Planned, planned};
-use ruvector_cluster::soft::Soft;
 use ruvector_cluster_protocol::ids::Thousandths;
 use ruvector_cluster_protocol::wire::{MigrationKind, RebalancePolicy};
 
@@ -30,7 +30,7 @@ struct Case {
     name: &'static str,
     cluster: Cluster,
     metadata: Metadata,
-    soft: Soft,
+    soft: LeaderView,
 }
 
 impl Case {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::Common;
 use crate::client::{Client, PATIENCE, until};
-use crate::figures::{goal, median, ms, percentile, table};
+use crate::figures::{median, ms, percentile, print_ratio, table};
 use crate::peers::{self, Peer};
 
 /// Leaders of ours that are killed.
@@ -56,9 +56,7 @@ pub(crate) async fn run(_: &Common, all: &mut Processes) -> Result<()> {
     );
     let middle = |times: &[Duration]| median(&times.iter().map(Duration::as_secs_f64).collect::<Vec<f64>>());
     println!();
-    goal("0.5 s over the median after a kill", 0.5 / middle(&killed), 1.0);
-    goal("0.05 s over the median of a transfer", 0.05 / middle(&handed_over), 1.0);
-    goal("etcd's median after a kill over ours", middle(&etcd) / middle(&killed), 1.0);
+    print_ratio("etcd's median after a kill, ratio to this build's", middle(&etcd) / middle(&killed));
     Ok(())
 }
 

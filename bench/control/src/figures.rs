@@ -29,7 +29,7 @@ pub(crate) fn ms(time: Duration) -> String {
 
 /// A number without places, its thousands apart.
 pub(crate) fn whole(number: f64) -> String {
-    ruvector_cluster_local::narrator::count(number.round().max(0.0) as usize)
+    ruvector_cluster_local::progress::format_count(number.round().max(0.0) as usize)
 }
 
 /// Prints a table in Markdown.
@@ -42,16 +42,9 @@ pub(crate) fn table(title: &str, head: &[&str], rows: &[Vec<String>]) {
     }
 }
 
-/// Says whether a goal is met: `value` against `goal`, of which more is better.
-pub(crate) fn goal(what: &str, value: f64, at_least: f64) {
-    let verdict = if value >= at_least { "met" } else { "MISSED" };
-    println!("goal {verdict}: {what}: {value:.2}, at least {at_least:.2}");
-}
-
-/// As [`goal`], where less is better.
-pub(crate) fn at_most(what: &str, value: f64, at_most: f64) {
-    let verdict = if value <= at_most { "met" } else { "MISSED" };
-    println!("goal {verdict}: {what}: {value:.2}, at most {at_most:.2}");
+/// Prints the ratio of two figures.
+pub(crate) fn print_ratio(what: &str, ratio: f64) {
+    println!("{what}: {ratio:.2}");
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The benchmarks behind `scripts/bench.sh writes|reads|failover|tls|steady|scale`. They run three control nodes of the built
 //! binary on loopback, and etcd in the same run under the same load generator.
 //!
-//! Each benchmark prints a table of medians over its rounds, and whether its goals were met. No process is left behind, however
+//! Each benchmark prints a table of medians over its rounds. No process is left behind, however
 //! the run ends.
 
 mod client;
@@ -50,8 +50,14 @@ struct Common {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Part {
-    /// Labels of 1,000 data nodes are changed, beside etcd's puts.
-    Writes(Common),
+    /// Changes the labels of 1,000 data nodes, beside etcd's puts.
+    Writes {
+        #[command(flatten)]
+        common: Common,
+        /// The `ruvector-cluster` binary of another build, to measure in the same run. May be repeated.
+        #[arg(long, value_name = "FILE")]
+        compare: Vec<PathBuf>,
+    },
     /// A shard is asked for, beside etcd's ranges and a bare axum handler.
     Reads(Common),
     /// Leaders are killed, and asked to hand over.
@@ -90,7 +96,9 @@ enum Part {
 async fn main() -> ExitCode {
     let ended = match Options::parse().part {
         Part::Bare { listen, body } => reads::serve_bare(&listen, &body).await.map(|()| ExitCode::SUCCESS),
-        Part::Writes(common) => part(&common, async |at, all| writes::run(at, all).await).await,
+        Part::Writes { common, compare } => {
+            part(&common, async |at, all| writes::run(at, &compare, all).await).await
+        }
         Part::Reads(common) => part(&common, async |at, all| reads::run(at, all).await).await,
         Part::Failover(common) => part(&common, async |at, all| failover::run(at, all).await).await,
         Part::Tls(common) => part(&common, async |at, all| tls::run(at, all).await).await,

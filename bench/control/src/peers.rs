@@ -100,7 +100,48 @@ pub(crate) async fn start_ours(client: &Client, all: &mut Processes) -> Result<P
 /// When nobody does.
 pub(crate) async fn find_our_leader(client: &Client, all: &Processes) -> Result<Peer> {
     let names: Vec<String> = (1..=CONTROL_NODES).map(|n| format!("n{n}")).collect();
-    let urls: Vec<String> = (1..=CONTROL_NODES).map(|n| format!("http://{}", all.control_addr(n))).collect();
+    let urls = (1..=CONTROL_NODES).map(|n| format!("http://{}", all.control_addr(n))).collect();
+    find_leader(client, names, urls).await
+}
+
+/// Starts three control nodes from the binary `program`, on empty directories. `build` distinguishes them from other clusters.
+///
+/// # Errors
+/// If they don't start, or elect no leader.
+pub(crate) async fn start_other_build(
+    client: &Client,
+    all: &mut Processes,
+    build: usize,
+    program: &Path,
+) -> Result<Peer> {
+    let (urls, peer_urls) = free_urls()?;
+    let addr = |url: &String| url.trim_start_matches("http://").to_owned();
+    let seeds = urls.iter().map(addr).collect::<Vec<String>>().join(",");
+    let names: Vec<String> = (1..=CONTROL_NODES).map(|n| format!("n{n}-other{build}")).collect();
+    for ((name, url), peer_url) in names.iter().zip(&urls).zip(&peer_urls) {
+        let folder = all.folder(name);
+        empty(&folder)?;
+        let (listen, peer_listen) = (addr(url), addr(peer_url));
+        let args = [
+            "server",
+            "--node-id",
+            name,
+            "--listen",
+            &listen,
+            "--peer-listen",
+            &peer_listen,
+            "--data-dir",
+            &folder,
+            "--seeds",
+            &seeds,
+        ];
+        let args = args.map(str::to_owned).into_iter().chain(control_args_for(SHARDS)).collect();
+        all.start_program(name, &listen, program, args)?;
+    }
+    find_leader(client, names, urls).await
+}
+
+async fn find_leader(client: &Client, names: Vec<String>, urls: Vec<String>) -> Result<Peer> {
     let leader = until("a leader that all know", async || {
         let mut known = Vec::new();
         for url in &urls {
@@ -163,7 +204,7 @@ fn etcd_program() -> Result<PathBuf> {
 /// When they find no leader.
 pub(crate) async fn start_etcd(client: &Client, all: &mut Processes) -> Result<Peer> {
     let program = etcd_program()?;
-    let (client_urls, peer_urls) = (free_urls()?, free_urls()?);
+    let (client_urls, peer_urls) = free_urls()?;
     let names: Vec<String> = (1..=3).map(|n| format!("etcd{n}")).collect();
     let members: Vec<String> =
         names.iter().zip(&peer_urls).map(|(name, url)| format!("{name}={url}")).collect();
@@ -228,8 +269,12 @@ fn empty(folder: &str) -> Result<()> {
     Ok(())
 }
 
-fn free_urls() -> Result<Vec<String>> {
+/// Returns URLs with free ports: three for clients, and three for peers.
+fn free_urls() -> Result<(Vec<String>, Vec<String>)> {
     let listeners: Vec<_> =
-        (0..3).map(|_| std::net::TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    listeners.iter().map(|listener| Ok(format!("http://{}", listener.local_addr()?))).collect()
+        (0..6).map(|_| std::net::TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
+    let urls = listeners.iter().map(|listener| Ok(format!("http://{}", listener.local_addr()?)));
+    let mut urls = urls.collect::<Result<Vec<String>>>()?;
+    let peer_urls = urls.split_off(3);
+    Ok((urls, peer_urls))
 }

@@ -16,7 +16,7 @@ use ruvector_cluster_local::processes::Processes;
 
 use crate::Common;
 use crate::client::{Client, until};
-use crate::figures::{goal, median, ms, table, whole};
+use crate::figures::{median, ms, print_ratio, table, whole};
 use crate::load::{self, Measured, Requests, grpc, http_request};
 use crate::peers::{self, DATA_NODES, Peer, SHARDS};
 use crate::writes;
@@ -197,8 +197,8 @@ fn print(bare: &[Cost], costs: &[[Vec<Cost>; 2]; WAYS.len()]) {
     table(&format!("Reads of a shard by {CLIENTS} clients"), &head, &rows);
     let per_s = |costs: &[Cost]| over(costs, |cost| cost.measured.per_s());
     println!();
-    goal("stale over the bare handler", per_s(&costs[0][0]) / per_s(bare), 0.7);
+    print_ratio("stale reads, ratio to the bare handler", per_s(&costs[0][0]) / per_s(bare));
     for (way, [ours, etcd]) in WAYS.iter().zip(costs).filter(|(way, _)| !way.is_beside_writes) {
-        goal(&format!("{}: reads of ours over etcd's", way.title), per_s(ours) / per_s(etcd), 5.0);
+        print_ratio(&format!("{}, ratio to etcd", way.title), per_s(ours) / per_s(etcd));
     }
 }

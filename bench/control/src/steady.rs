@@ -39,6 +39,5 @@ pub(crate) async fn run(minutes: u64, all: &mut Processes) -> Result<()> {
     table(&format!("Writes without a pause at {CLIENTS} clients"), &head, &[row]);
     ensure!(after == before, "{} elections, with nobody dead", after - before);
     ensure!(measured.errors == 0, "{} requests failed", measured.errors);
-    println!("\ngoal met: no election, no failed request");
     Ok(())
 }

@@ -7,7 +7,7 @@ use ruvector_cluster_local::processes::Processes;
 use ruvector_cluster_security::{Access, SecurityDir, now_ms};
 
 use crate::client::Client;
-use crate::figures::{goal, median, table, whole};
+use crate::figures::{median, table, whole};
 use crate::load::{self, Requests};
 use crate::peers::{self, DATA_NODES, SHARDS};
 use crate::{Common, failover, reads, writes};
@@ -63,13 +63,6 @@ pub(crate) async fn run(common: &Common, all: &mut Processes) -> Result<()> {
     ));
     rows.push(row("the same, longest", longest(open), longest(secure)));
     table(&format!("Three control nodes, {SHARDS} shards"), &["", "open", "TLS and tokens", "ratio"], &rows);
-    println!();
-    goal(
-        "writes of 64 clients with TLS over those without",
-        median(&secure.per_s[1]) / median(&open.per_s[1]),
-        0.85,
-    );
-    goal("0.5 s over the median after a kill, with TLS", 500.0 / median(&secure.failover_ms), 1.0);
     Ok(())
 }
 

@@ -1,5 +1,5 @@
 // Ports for test clusters: pairs (p, p + 1000) below the ephemeral range, each held by a lock file until the process ends.
-// The same folder and ranges as tests/support/ports.rs, so that Rust's tests may run beside these.
+// The same folder and ranges as verify/local/src/ports.rs, so that Rust's tests may run beside these.
 
 import { spawnSync } from "node:child_process";
 import { closeSync, mkdirSync, openSync } from "node:fs";

@@ -9,8 +9,3 @@ pub mod ports;
 pub mod process;
 pub mod processes;
 pub mod progress;
-
-/// The path under which bench/control uses [`progress::format_count`].
-pub mod narrator {
-    pub use crate::progress::format_count as count;
-}

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::asked::WATCHERS;
 use super::{Memory, Size};
-use crate::figures::{at_most, ms, percentile, table, whole};
+use crate::figures::{ms, percentile, print_ratio, table, whole};
 
 /// The rate that the share of a core is told for: a heartbeat a second of 10,000 data nodes.
 const BEATS_PER_S: f64 = 10_000.0;
@@ -137,7 +137,7 @@ fn round(ratio: f64) -> String {
     format!("{ratio:.2}")
 }
 
-/// Prints the table, the growth and the goals.
+/// Prints the table, with the growth per shard.
 pub(super) fn print(empty: Memory, sizes: &[Size]) {
     let shards: Vec<String> =
         sizes.iter().map(|size| format!("{} shards", whole(size.shards as f64))).collect();
@@ -172,6 +172,6 @@ pub(super) fn print(empty: Memory, sizes: &[Size]) {
     );
     println!();
     for (size, name) in sizes.iter().zip(&shards) {
-        at_most(&format!("p99 of writes beside a snapshot over that without, {name}"), ratio(size), 2.0);
+        print_ratio(&format!("p99 of writes during a snapshot, ratio to that without, {name}"), ratio(size));
     }
 }

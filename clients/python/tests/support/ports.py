@@ -1,6 +1,6 @@
 """Ports for test clusters: pairs (p, p + 1000) below the ephemeral range, each held by a lock file.
 
-The same folder and ranges as tests/support/ports.rs, so that Rust's tests may run beside these.
+The same folder and ranges as verify/local/src/ports.rs, so that Rust's tests may run beside these.
 """
 
 from __future__ import annotations
