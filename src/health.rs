@@ -1,5 +1,5 @@
 //! Finds what is wrong with the cluster, and which command fixes it. The API, command line, dashboard and alerts all use these
-//! findings.
+//! findings. Also decides whether a drain can finish, and whether a data node is safe to stop.
 //!
 //! Pure. Invariants:
 //! - Each finding has a remedy, and no remedy discards data.
@@ -8,9 +8,11 @@
 pub(crate) mod certificates;
 pub(crate) mod control_nodes;
 pub(crate) mod data_nodes;
+pub(crate) mod drain_plan;
 pub(crate) mod drains;
 mod remedy;
-mod set_back;
+mod rolled_back;
+pub(crate) mod safe_to_stop;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;

@@ -62,7 +62,7 @@ const GUARDED: &[&str] = &[
 
 /// The arrows between the modules of src: each may name those listed, and itself. No circle: see the test below.
 const ARROWS: &[(&str, &[&str])] = &[
-    ("metadata", &[]),
+    ("metadata", &["text"]),
     ("liveness", &["metadata"]),
     ("load", &[]),
     ("leader_view", &["metadata", "liveness", "load"]),
@@ -79,6 +79,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("config", &["metadata"]),
     ("security", &["metadata", "config", "proposer"]),
     ("admin", &["config", "backup", "health", "text"]),
+    ("compat", &["leader_view", "state_machine"]),
     ("cli", &["config", "admin"]),
     (
         "api",

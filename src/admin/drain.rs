@@ -3,7 +3,7 @@
 use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
-use ruvector_cluster_protocol::wire::{DrainRequest, Intent, NodeStatus};
+use ruvector_cluster_protocol::wire::{DrainRequest, Intent};
 
 use super::connected::Connected;
 use super::failure::Failure;
@@ -12,6 +12,7 @@ use super::rebalance;
 use super::target::Target;
 use super::terminal::note;
 use super::waiting::{self, Wait};
+use crate::health::safe_to_stop::{self, DrainEnd};
 use crate::text::bytes;
 
 #[derive(clap::Args)]
@@ -19,7 +20,7 @@ pub(super) struct Drain {
     /// The data nodes
     #[arg(required = true, value_name = "ID")]
     ids: Vec<NodeId>,
-    /// Only show what would move where, for each node alone
+    /// Show the planned moves for each node separately, without starting them
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
@@ -29,7 +30,7 @@ pub(super) struct Drain {
 impl Drain {
     pub(super) async fn run(self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
         let request = DrainRequest { dry_run: self.dry_run };
-        for (begun, id) in self.ids.iter().enumerate() {
+        for (started, id) in self.ids.iter().enumerate() {
             let path = format!("/v1/nodes/{id}/drain");
             if self.dry_run {
                 let (json, plan) = cluster.ask(&path, &request).await?;
@@ -40,18 +41,18 @@ impl Drain {
                 continue;
             }
             let json = cluster.write(Method::POST, &path, &request).await.inspect_err(|_| {
-                if begun > 0 {
+                if started > 0 {
                     note(&format!(
-                        "These go on draining, until `nodes undrain`: {}",
-                        list(&self.ids[..begun])
+                        "These nodes keep draining until you run `nodes undrain`: {}",
+                        list(&self.ids[..started])
                     ));
                 }
             })?;
             if self.wait.wait {
-                note(&format!("{id} drains."));
+                note(&format!("{id} is draining."));
             } else {
                 let text = format!(
-                    "{id} drains. Don't stop it yet: with --wait this command returns when that is safe."
+                    "{id} is draining. Don't stop it yet: with --wait this command returns when that is safe."
                 );
                 target.output.print(&json, &View::done(id, &text))?;
             }
@@ -61,7 +62,8 @@ impl Drain {
 
     async fn wait_for_all(&self, target: &Target, cluster: &Connected) -> Result<(), Failure> {
         let mut left = self.ids.as_slice();
-        let unfinished = "the drain goes on. Repeat this command to follow it; `nodes undrain` ends it";
+        let unfinished =
+            "the drain continues. Repeat this command to follow it, or cancel it with `nodes undrain`";
         waiting::until(self.wait.timeout, unfinished, async |shown| {
             while let [id, rest @ ..] = left {
                 let (json, details) = cluster.get::<NodeDetails>(&format!("/v1/nodes/{id}")).await?;
@@ -70,18 +72,20 @@ impl Drain {
                     shown.show(&step, &figures);
                     return Ok(None);
                 }
-                if details.node.intent != Intent::Drained {
-                    return Err(Failure::failed(format!(
-                        "somebody has ended the drain of {id}: `events --kind drain` says who"
-                    )));
-                }
-                shown.clear();
-                let text = match details.node.status {
-                    NodeStatus::Down => {
+                let text = match safe_to_stop::drain_end(&details.node) {
+                    DrainEnd::Emptied => {
+                        format!("{id} is empty: it is safe to stop it. Then run `nodes remove {id}`.")
+                    }
+                    DrainEnd::Rebuilt => {
                         format!("The copies of {id} are rebuilt elsewhere. Run `nodes remove {id}`.")
                     }
-                    _ => format!("{id} is empty: it is safe to stop it. Then run `nodes remove {id}`."),
+                    DrainEnd::Cancelled => {
+                        let why =
+                            format!("the drain of {id} was cancelled: `events --kind drain` shows by whom");
+                        return Err(Failure::failed(why));
+                    }
                 };
+                shown.clear();
                 target.output.print(&json, &View::done(id, &text))?;
                 left = rest;
             }
@@ -102,7 +106,7 @@ pub(super) fn progress(NodeDetails { node, drain, .. }: &NodeDetails) -> Option<
         drain.copies_total.saturating_sub(drain.copies_left),
         drain.bytes_total.saturating_sub(drain.bytes_left),
     );
-    let end = if drain.stalled { ", stands still".to_owned() } else { time_left(drain.eta_ms) };
+    let end = if drain.stalled { ", stalled".to_owned() } else { time_left(drain.eta_ms) };
     Some((
         format!("Drain of {}: {moved} of {} copies moved", node.id, drain.copies_total),
         format!(", {} of {}{end}", bytes(copied), bytes(drain.bytes_total)),
@@ -112,5 +116,5 @@ pub(super) fn progress(NodeDetails { node, drain, .. }: &NodeDetails) -> Option<
 /// Returns one line for each shard that blocks the drain.
 pub(super) fn obstacles(details: &NodeDetails) -> Vec<String> {
     let blocked = details.drain.iter().flat_map(|drain| &drain.blocked);
-    blocked.map(|one| format!("Shard {} stands still: {}", one.shard, one.detail)).collect()
+    blocked.map(|one| format!("Shard {} is stalled: {}", one.shard, one.detail)).collect()
 }

@@ -1,15 +1,12 @@
 //! `nodes maintenance`. With `--wait`, it returns once stopping the node leaves each of its shards at most one copy short.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use http::Method;
 use ruvector_cluster_protocol::control::Call;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::NodeDetails;
-use ruvector_cluster_protocol::wire::{
-    ClusterView, Explanation, Intent, MaintenanceRequest, Node, NodeStatus, Shard,
-};
+use ruvector_cluster_protocol::wire::{ClusterView, Explanation, Intent, MaintenanceRequest, Node, Shard};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -19,6 +16,7 @@ use super::output::{View, list, maybe, time};
 use super::target::Target;
 use super::waiting::{self, Wait};
 use crate::config::parse_duration_ms;
+use crate::health::safe_to_stop::{self, Shortfall};
 
 /// Primaries that have not moved for this long are diagnosed. Each diagnosis costs a full plan.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
@@ -27,7 +25,7 @@ const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
 pub(super) struct Maintenance {
     /// The data node
     id: NodeId,
-    /// How long it will be away, such as 30m; or `end` when it is back
+    /// The expected length of the outage, such as 30m, or `end` to end maintenance
     #[arg(value_name = "DURATION", value_parser = span)]
     span: Span,
     #[command(flatten)]
@@ -72,29 +70,31 @@ impl Maintenance {
         let (_, ClusterView { replication_factor, .. }) = cluster.get("/v1/cluster").await?;
         let shards =
             async || cluster.list::<Shard>("shards", &Call::get("/v1/shards").query("node", id)).await;
-        let unfinished = "the maintenance goes on, and it is not safe yet to stop the node";
+        let unfinished = "maintenance continues, and it is not yet safe to stop the node";
         waiting::until(self.wait.timeout, unfinished, async |shown| {
             let (json, node) = cluster.get::<Node>(&format!("/v1/nodes/{id}")).await?;
             if node.intent != Intent::Maintenance {
-                return Err(Failure::failed(format!("the maintenance of {id} has ended meanwhile")));
+                return Err(Failure::failed(format!(
+                    "the maintenance of {id} ended while this command was waiting"
+                )));
             }
-            shown.show(&format!("{id} has {} primaries", node.primaries), "");
+            shown.show(&format!("Primaries left on {id}: {}", node.primaries), "");
             let is_new = node.primaries != unchanged.0;
             if !is_new && unchanged.1.elapsed() < EXPLAIN_AFTER {
                 return Ok(None);
             }
             unchanged = (node.primaries, Instant::now());
             let (_, shards) = shards().await?;
-            let obstacle = match shards.iter().find(|shard| shard.primary.as_ref() == Some(id)) {
+            let obstacle = match safe_to_stop::first_primary(id, &shards) {
                 Some(_) if is_new => return Ok(None),
-                Some(led) => Some(
-                    cluster.get::<Explanation>(&format!("/v1/shards/{}/explain", led.id)).await?.1.summary,
-                ),
-                None => short_of_copies(
-                    &shards,
-                    &cluster.list("nodes", &Call::get("/v1/nodes")).await?.1,
-                    replication_factor,
-                ),
+                Some(shard) => {
+                    Some(cluster.get::<Explanation>(&format!("/v1/shards/{shard}/explain")).await?.1.summary)
+                }
+                None => {
+                    let (_, nodes) = cluster.list::<Node>("nodes", &Call::get("/v1/nodes")).await?;
+                    let shortfall = safe_to_stop::first_shortfall(&shards, &nodes, replication_factor);
+                    shortfall.map(|shortfall| describe(shortfall, replication_factor))
+                }
             };
             shown.notice(obstacle.as_deref().unwrap_or_default());
             Ok(obstacle.is_none().then_some(json))
@@ -103,21 +103,9 @@ impl Maintenance {
     }
 }
 
-/// Describes the first shard that would lack more than one copy. Copies on suspect nodes or nodes in maintenance don't count.
-fn short_of_copies(shards: &[Shard], nodes: &[Node], wanted: u32) -> Option<String> {
-    let stays = |node: &&Node| node.status == NodeStatus::Alive && node.intent != Intent::Maintenance;
-    let staying: BTreeSet<&NodeId> = nodes.iter().filter(stays).map(|node| &node.id).collect();
-    shards.iter().find_map(|shard| {
-        let copies = shard.primary.iter().chain(&shard.replicas);
-        let (left, away): (Vec<&NodeId>, Vec<_>) =
-            copies.partition(|node| staying.contains(node) && shard.in_sync.contains(node));
-        (left.len() + 1 < wanted as usize).then(|| {
-            format!(
-                "Shard {} would be left with {} of {wanted} copies. Away, behind or in maintenance: {}",
-                shard.id,
-                left.len(),
-                list(away)
-            )
-        })
-    })
+fn describe(Shortfall { shard, remaining, unavailable }: Shortfall<'_>, replication_factor: u32) -> String {
+    format!(
+        "Shard {shard} would be left with {remaining} of {replication_factor} copies. Down, out of sync or in maintenance: {}",
+        list(unavailable)
+    )
 }

@@ -1,63 +1,48 @@
 //! Shared state of the HTTP handlers: the Raft node, the published state, the coordinator and the limits.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use http::HeaderValue;
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::gossip::Sighting;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
 use ruvector_cluster_protocol::wire::operator::BlockedShard;
 use ruvector_cluster_raft::{Leadership, Node, ReadError};
-use ruvector_cluster_security::{Identity, Proof};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::error::{ApiError, Code, founded};
-use super::limits::Limits;
-use super::nodes::NodesAhead;
-use super::observe::control_nodes::ControlNodes;
-use super::packed_map::Maps;
-use super::parameters::{Consistency, Params};
-use super::read_queue::Queue;
-use super::resume::arrivals::Arrivals;
-use super::strangers::Strangers;
+use crate::api::caller::Caller;
+use crate::api::error::{ApiError, Code, bootstrapped};
+use crate::api::extract::parameters::{Consistency, Params};
+use crate::api::handlers::map::cache::MapCache;
+use crate::api::handlers::nodes::NodesAhead;
+use crate::api::handlers::resume::arrivals::Arrivals;
+use crate::api::limits::Limits;
+use crate::api::middleware::control_nodes::ControlNodes;
+use crate::api::middleware::foreign_nodes::ForeignNodes;
+use crate::api::peers::Peers;
+use crate::api::peers::read_queue::Queue;
 use crate::coordinator::{self, Coordinator};
 use crate::leader_view::{LeaderView, Now};
 use crate::metadata::{
-    ACTOR_FROM, Answer, Command, Entry, KEEPS_HISTORY, KNOWS_SECURITY, Metadata, Operation, Outcome,
-    Rejection, RequestKey,
+    Answer, Command, Entry, KNOWS_SECURITY, Metadata, Operation, Outcome, Rejection, RequestKey,
 };
 use crate::metrics::Metrics;
 use crate::proposer;
 use crate::security::Security;
 use crate::state_machine::ChangeLog;
 
-tokio::task_local! {
-    /// The authenticated caller of the request that this task handles, if any.
-    pub(super) static CALLER: Option<Identity>;
-    /// The client address of that request, from before any forwarding.
-    pub(super) static ADDRESS: Option<IpAddr>;
-}
-
-pub(super) fn caller() -> Option<Identity> {
-    CALLER.try_get().ok().flatten()
-}
-
-pub(super) fn address() -> Option<IpAddr> {
-    ADDRESS.try_get().ok().flatten()
-}
-
 /// The cached diagnosis of stalled drains.
 #[derive(Default)]
-pub(super) struct Stalls {
+pub(crate) struct Stalls {
     /// Locked while a result is computed.
-    pub(super) fresh_until: Arc<Mutex<Option<Instant>>>,
-    pub(super) blocked: watch::Sender<BTreeMap<NodeId, Vec<BlockedShard>>>,
+    pub(crate) fresh_until: Arc<Mutex<Option<Instant>>>,
+    pub(crate) blocked: watch::Sender<BTreeMap<NodeId, Vec<BlockedShard>>>,
 }
 
 /// How long a request waits for the new leader of a restored cluster to load its security directory.
@@ -80,7 +65,7 @@ pub struct App {
     pub news: watch::Receiver<()>,
     /// Recent changes, retained for watches.
     pub changes: Arc<ChangeLog>,
-    /// Heartbeats, leases, soft state.
+    /// The coordinator, which tracks heartbeats, leases and other soft state.
     pub coordinator: Coordinator,
     /// Liveness according to gossip. `None` if gossip is disabled.
     pub gossip: Option<watch::Receiver<Arc<Sighting>>>,
@@ -94,19 +79,23 @@ pub struct App {
     pub limits: Limits,
     request_prefix: u64,
     request_count: AtomicU64,
-    pub(super) maps: Maps,
+    /// Subscribed once, since each write checks it.
+    removed: watch::Receiver<bool>,
+    /// The cached value of the `X-Cluster-Id` header.
+    pub(crate) cluster_id: OnceLock<HeaderValue>,
+    pub(crate) maps: MapCache,
     /// Reads that are queued for the next request to the leader.
-    pub(super) leader_reads: Queue,
+    pub(crate) leader_reads: Queue,
     /// Data nodes of other clusters that have contacted this node.
-    pub(super) strangers: Strangers,
+    pub(crate) foreign_nodes: ForeignNodes,
     /// Data nodes that return after a restore.
-    pub(super) arrivals: Arrivals,
-    pub(super) nodes_ahead: NodesAhead,
-    pub(super) control_nodes: ControlNodes,
+    pub(crate) arrivals: Arrivals,
+    pub(crate) nodes_ahead: NodesAhead,
+    pub(crate) control_nodes: ControlNodes,
     /// Unset if security is disabled.
-    pub(super) security: OnceLock<Arc<Security>>,
-    pub(super) setup: OnceLock<Setup>,
-    pub(super) stalls: Stalls,
+    pub(crate) security: OnceLock<Arc<Security>>,
+    pub(crate) setup: OnceLock<Setup>,
+    pub(crate) stalls: Stalls,
 }
 
 impl App {
@@ -127,6 +116,8 @@ impl App {
     ) -> Arc<Self> {
         let request_count = AtomicU64::new(0);
         Arc::new(Self {
+            removed: node.removed(),
+            cluster_id: OnceLock::new(),
             node,
             state,
             news: wakeups,
@@ -139,9 +130,9 @@ impl App {
             limits,
             request_prefix,
             request_count,
-            maps: Maps::default(),
+            maps: MapCache::default(),
             leader_reads: Queue::default(),
-            strangers: Strangers::default(),
+            foreign_nodes: ForeignNodes::default(),
             arrivals: Arrivals::default(),
             nodes_ahead: NodesAhead::default(),
             control_nodes: ControlNodes::default(),
@@ -162,10 +153,12 @@ impl App {
 
     /// # Errors
     /// 409 if security is disabled on this node.
-    pub(super) fn security(&self) -> Result<&Security, ApiError> {
+    pub(crate) fn security(&self) -> Result<&Security, ApiError> {
         self.security.get().map(Arc::as_ref).ok_or_else(|| {
-            let detail =
-                format!("control node {} has no security: restart it with --security-dir", self.node.name());
+            let detail = format!(
+                "control node {} runs without security: restart it with --security-dir",
+                self.node.name()
+            );
             ApiError::new(Code::Conflict, detail)
         })
     }
@@ -174,7 +167,7 @@ impl App {
     ///
     /// # Errors
     /// Those of that method and of [`App::security`]. 409 or 503 until the leader has loaded its security directory.
-    pub(super) async fn read_secure(&self) -> Result<(Arc<Metadata>, &Security), ApiError> {
+    pub(crate) async fn read_secure(&self) -> Result<(Arc<Metadata>, &Security), ApiError> {
         let (security, state) = (self.security()?, self.read_linearizable().await?);
         let state = match state.awaits_security() {
             true => self.wait_until(SECURED_WITHIN, |state| !state.awaits_security()).await,
@@ -183,25 +176,20 @@ impl App {
         if state.awaits_security() {
             return Err(ApiError::new(
                 Code::Unready,
-                "the leader of the restored cluster has not taken in its --security-dir yet",
+                "the leader of the restored cluster has not loaded its --security-dir yet; retry shortly",
             ));
         }
         if state.security().trust().is_none() {
-            let detail = "the cluster has no tokens yet: all control nodes have to run this build, and be restarted with --security-dir";
-            let is_about_to = self.leads() && state.command_version() >= KNOWS_SECURITY;
-            return Err(ApiError::new(if is_about_to { Code::Unready } else { Code::Conflict }, detail));
+            let detail = "security is not set up yet: upgrade all control nodes to this version and restart them with --security-dir";
+            let is_transient = self.leads() && state.command_version() >= KNOWS_SECURITY;
+            return Err(ApiError::new(if is_transient { Code::Unready } else { Code::Conflict }, detail));
         }
         Ok((state, security))
     }
 
-    /// Starts building a request that this control node sends under its own identity.
-    pub(super) fn own_request(&self) -> http::request::Builder {
-        let request = http::Request::builder();
-        if self.security.get().is_some() {
-            request.extension(Proof::of_control(self.node.name()))
-        } else {
-            request
-        }
+    /// Returns the client for calls to other control nodes.
+    pub(crate) fn peers(&self) -> Peers<'_> {
+        Peers::new(self)
     }
 
     /// Returns a new request id.
@@ -219,12 +207,12 @@ impl App {
     ///
     /// # Errors
     /// 503 without a leader or before the cluster is bootstrapped, 400 for a bad parameter.
-    pub(super) async fn read(&self, params: &Params) -> Result<Arc<Metadata>, ApiError> {
+    pub(crate) async fn read(&self, params: &Params) -> Result<Arc<Metadata>, ApiError> {
         match params.consistency()? {
             Consistency::Linearizable => self.read_linearizable().await,
             Consistency::Stale => {
                 let state = self.published();
-                founded(&state)?;
+                bootstrapped(&state)?;
                 Ok(state)
             }
         }
@@ -239,7 +227,7 @@ impl App {
             self.node.read_index().await?;
         }
         let state = self.published();
-        founded(&state)?;
+        bootstrapped(&state)?;
         Ok(state)
     }
 
@@ -248,7 +236,7 @@ impl App {
     ///
     /// # Errors
     /// 421 if this node no longer leads, 503 without a quorum or before the cluster is bootstrapped.
-    pub(super) async fn read_leading(&self, leadership: Leadership) -> Result<Arc<Metadata>, ApiError> {
+    pub(crate) async fn read_leading(&self, leadership: Leadership) -> Result<Arc<Metadata>, ApiError> {
         if !mutants::is_on(mutants::Mutant::StaleReadAsLinearizable) {
             self.node.confirm(leadership).await.map_err(|error| match error {
                 ReadError::NoLeader => ApiError::not_leading_any_more(),
@@ -256,7 +244,7 @@ impl App {
             })?;
         }
         let state = self.published();
-        founded(&state)?;
+        bootstrapped(&state)?;
         Ok(state)
     }
 
@@ -265,11 +253,11 @@ impl App {
         self.node.leads()
     }
 
-    pub(super) fn is_removed(&self) -> bool {
-        *self.node.removed().borrow()
+    pub(crate) fn is_removed(&self) -> bool {
+        *self.removed.borrow()
     }
 
-    pub(super) fn now(&self) -> Now {
+    pub(crate) fn now(&self) -> Now {
         Now { boot_ms: self.clock.boot_ms(), wall_ms: self.clock.wall_ms() }
     }
 
@@ -284,7 +272,7 @@ impl App {
     }
 
     /// Borrows the leader view without cloning it, for a response about one row. Returns `None` on a follower.
-    pub(super) fn look<T>(&self, look: impl FnOnce(&LeaderView) -> T) -> Option<T> {
+    pub(crate) fn with_leader_view<T>(&self, look: impl FnOnce(&LeaderView) -> T) -> Option<T> {
         if self.leads() { self.coordinator.look(look) } else { None }
     }
 
@@ -292,7 +280,7 @@ impl App {
     ///
     /// # Errors
     /// 429 if too many plans are in flight.
-    pub(super) async fn plan<T: Send + 'static>(
+    pub(crate) async fn plan<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ApiError> {
@@ -302,7 +290,7 @@ impl App {
             let _permit = permit;
             work()
         };
-        let failed = |e| ApiError::new(Code::Internal, format!("no plan was made: {e}"));
+        let failed = |e| ApiError::new(Code::Internal, format!("planning failed: {e}"));
         coordinator::aside(work).await.map_err(failed)
     }
 
@@ -311,7 +299,7 @@ impl App {
     ///
     /// # Errors
     /// The recorded rejection, or 422 if the key was used for a different request.
-    pub(super) fn earlier(
+    pub(crate) fn recorded_outcome(
         state: &Metadata,
         key: Option<&RequestKey>,
     ) -> Result<Option<(Revision, Answer)>, ApiError> {
@@ -325,18 +313,19 @@ impl App {
     ///
     /// # Errors
     /// `rejection`, or the error that prevented committing it.
-    pub(super) async fn refuse(
+    pub(crate) async fn reject(
         &self,
+        caller: &Caller,
         key: Option<RequestKey>,
         rejection: Rejection,
     ) -> Result<(Revision, Answer), ApiError> {
         match key {
-            Some(_) => self.propose(key, Command::Refuse { rejection }).await,
+            Some(_) => self.propose_for(caller, key, Command::Refuse { rejection }).await,
             None => Err(rejection.into()),
         }
     }
 
-    /// Proposes a command on behalf of a client and returns its outcome.
+    /// Proposes a command from within this process and returns its outcome. Its events have the actor `client`.
     ///
     /// # Errors
     /// The command's rejection, or the error of the proposal.
@@ -345,11 +334,10 @@ impl App {
         key: Option<RequestKey>,
         command: Command,
     ) -> Result<(Revision, Answer), ApiError> {
-        self.propose_as("client".to_owned(), key, None, command).await
+        self.propose_for(&Caller::client(None), key, command).await
     }
 
-    /// Like [`App::propose`], but records `actor` unless the caller is authenticated. With a `fence`, proposes only while this
-    /// node leads in that term.
+    /// Like [`App::propose`], but records `actor`. With a `fence`, proposes only while this node leads in that term.
     ///
     /// # Errors
     /// The same as for `propose`.
@@ -360,31 +348,39 @@ impl App {
         fence: Option<Leadership>,
         command: Command,
     ) -> Result<(Revision, Answer), ApiError> {
-        self.propose_operation(actor, key, fence, command.into()).await
+        self.propose_fenced(&Caller::named(actor), key, fence, command).await
     }
 
-    /// Like [`App::propose_as`], for a command of any version.
-    pub(crate) async fn propose_operation(
+    /// Proposes a command on behalf of a request's caller. Handlers use this, so that events name the caller.
+    pub(crate) fn propose_for(
         &self,
-        actor: String,
+        caller: &Caller,
+        key: Option<RequestKey>,
+        operation: impl Into<Operation>,
+    ) -> impl Future<Output = Result<(Revision, Answer), ApiError>> {
+        self.propose_fenced(caller, key, None, operation)
+    }
+
+    /// Like [`App::propose_for`]. With a `fence`, proposes only while this node leads in that term.
+    // Not `async`, so that the future holds only the entry and not also the arguments.
+    pub(crate) fn propose_fenced(
+        &self,
+        caller: &Caller,
         key: Option<RequestKey>,
         fence: Option<Leadership>,
-        operation: Operation,
-    ) -> Result<(Revision, Answer), ApiError> {
-        let has_key = key.is_some();
-        let mut actor = caller().map_or(actor, |caller| caller.to_string());
-        // An older build would display the address as part of the actor's name.
-        if let Some(address) = address().filter(|_| self.state.borrow().command_version() >= KEEPS_HISTORY) {
-            actor = format!("{actor}{ACTOR_FROM}{address}");
+        operation: impl Into<Operation>,
+    ) -> impl Future<Output = Result<(Revision, Answer), ApiError>> {
+        let (has_key, command_version) = (key.is_some(), self.state.borrow().command_version());
+        let entry = Entry::new(caller.actor(command_version), key, operation.into());
+        async move {
+            let started = Instant::now();
+            let proposed = proposer::propose_entry(&self.node, fence, &entry).await;
+            self.limits.adaptive.observe_proposal(proposed.as_ref().err(), started.elapsed(), Instant::now());
+            let outcome: Outcome = proposed?;
+            self.metrics.work.commit_seconds.observe(started.elapsed().as_secs_f64());
+            let answer = outcome.result.map_err(|rejection| ApiError::refused(rejection, has_key))?;
+            Ok((outcome.revision, answer))
         }
-        let entry = Entry::new(actor, key, operation);
-        let begun = Instant::now();
-        let proposed = proposer::propose_entry(&self.node, fence, &entry).await;
-        self.limits.pace.note_end(proposed.as_ref().err(), begun.elapsed(), Instant::now());
-        let outcome: Outcome = proposed?;
-        self.metrics.work.commit_seconds.observe(begun.elapsed().as_secs_f64());
-        let answer = outcome.result.map_err(|rejection| ApiError::refused(rejection, has_key))?;
-        Ok((outcome.revision, answer))
     }
 
     /// Waits until `done` holds for the published state, `wait` elapses or this node stops. Returns the latest state.

@@ -1,7 +1,7 @@
 //! Errors as RFC 9457 problem details. This is the only module that maps errors to HTTP statuses.
 //!
-//! A handler returns an [`ApiError`], which travels as an extension of an empty response. The outermost layer
-//! ([`super::observe`]) renders it with the request id, so inner layers don't need that id.
+//! A handler returns an [`ApiError`], which travels as an extension of an empty response. The middleware renders it with
+//! the request id, so handlers don't need that id.
 
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -13,9 +13,10 @@ use ruvector_cluster_security::Denied;
 
 use crate::coordinator::HeartbeatError;
 use crate::metadata::{Founded, Metadata, Rejection, RejectionCode};
+use crate::text::reword_stored;
 
 /// The `Content-Type` of a problem.
-pub(super) const PROBLEM_JSON: &str = "application/problem+json";
+pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
 
 /// The machine-readable error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,15 +74,15 @@ impl Code {
             }
             Self::Rejected(code) => rejection_row(code),
             Self::Conflict => (StatusCode::CONFLICT, "conflict", "Conflict", false),
-            Self::InProgress => (StatusCode::CONFLICT, "conflict", "Another change is under way", true),
+            Self::InProgress => (StatusCode::CONFLICT, "conflict", "Another change is in progress", true),
             Self::QuorumLost => (StatusCode::CONFLICT, "quorum_lost", "Quorum would be lost", false),
-            Self::Compacted => (StatusCode::GONE, "compacted", "No longer kept", false),
+            Self::Compacted => (StatusCode::GONE, "compacted", "History compacted", false),
             Self::PreconditionFailed => rejection_row(RejectionCode::PreconditionFailed),
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "too_large", "Body too large", false),
             Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "too_slow", "Body too slow", true),
             Self::Invalid => rejection_row(RejectionCode::Invalid),
             Self::NotLeader => (StatusCode::MISDIRECTED_REQUEST, "not_leader", "Not the leader", true),
-            Self::Overloaded => (StatusCode::TOO_MANY_REQUESTS, "overloaded", "Too much at once", true),
+            Self::Overloaded => (StatusCode::TOO_MANY_REQUESTS, "overloaded", "Overloaded", true),
             Self::NoLeader => (StatusCode::SERVICE_UNAVAILABLE, "no_leader", "No leader", true),
             Self::DiskFull => (StatusCode::SERVICE_UNAVAILABLE, "disk_full", "Disk full", true),
             Self::Unready => (StatusCode::SERVICE_UNAVAILABLE, "unready", "Not ready", true),
@@ -93,21 +94,23 @@ impl Code {
 
 fn rejection_row(code: RejectionCode) -> Row {
     let (status, title, retryable) = match code {
-        RejectionCode::Founding => (StatusCode::SERVICE_UNAVAILABLE, "Not founded", true),
+        RejectionCode::Founding => (StatusCode::SERVICE_UNAVAILABLE, "Not bootstrapped", true),
         RejectionCode::NotFound => (StatusCode::NOT_FOUND, "Not found", false),
         RejectionCode::PreconditionFailed => (StatusCode::PRECONDITION_FAILED, "Precondition failed", false),
-        RejectionCode::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "Not possible", false),
+        RejectionCode::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "Invalid request", false),
         RejectionCode::KeyReused => {
             (StatusCode::UNPROCESSABLE_ENTITY, "Idempotency-Key used for another request", false)
         }
-        RejectionCode::NodeAlive => (StatusCode::CONFLICT, "The old store's lease may still run", true),
+        RejectionCode::NodeAlive => {
+            (StatusCode::CONFLICT, "The previous store's lease may still be valid", true)
+        }
         RejectionCode::LastCopy => (StatusCode::CONFLICT, "The last in-sync copy would be lost", false),
         RejectionCode::HoldsShards => (StatusCode::CONFLICT, "The node holds shards", false),
         RejectionCode::AlreadyMigrating => (StatusCode::CONFLICT, "Already migrating", true),
-        RejectionCode::StaleEpoch => (StatusCode::CONFLICT, "Another epoch", false),
-        RejectionCode::StalePhase => (StatusCode::CONFLICT, "Another phase", false),
-        RejectionCode::StaleIncarnation => (StatusCode::CONFLICT, "Another incarnation", false),
-        RejectionCode::StaleVersion => (StatusCode::CONFLICT, "Another version of the in-sync set", false),
+        RejectionCode::StaleEpoch => (StatusCode::CONFLICT, "Stale epoch", false),
+        RejectionCode::StalePhase => (StatusCode::CONFLICT, "Stale phase", false),
+        RejectionCode::StaleIncarnation => (StatusCode::CONFLICT, "Stale incarnation", false),
+        RejectionCode::StaleVersion => (StatusCode::CONFLICT, "Stale in-sync set version", false),
         RejectionCode::TooLate => (StatusCode::CONFLICT, "Too late to cancel", false),
         RejectionCode::Conflict => (StatusCode::CONFLICT, "Conflict", false),
         RejectionCode::Suspended => (StatusCode::CONFLICT, "Restored and not resumed", false),
@@ -146,6 +149,11 @@ impl ApiError {
         Self::new(Code::NotFound, format!("there is no {what}"))
     }
 
+    /// Creates the 404 error for an unknown path. The command line matches on its message.
+    pub(crate) fn unknown_path() -> Self {
+        Self::new(Code::NotFound, "there is no such path")
+    }
+
     /// Creates a 422 error.
     pub fn invalid(detail: impl Into<String>) -> Self {
         Self::new(Code::Invalid, detail)
@@ -153,21 +161,21 @@ impl ApiError {
 
     /// Converts a rejection by the state machine. `has_key` says whether the request had an Idempotency-Key.
     pub fn refused(rejection: Rejection, has_key: bool) -> Self {
-        let passes = matches!(rejection.code, RejectionCode::Founding | RejectionCode::NodesMissing);
-        Self { is_remembered: has_key && !passes, ..rejection.into() }
+        let is_transient = matches!(rejection.code, RejectionCode::Founding | RejectionCode::NodesMissing);
+        Self { is_remembered: has_key && !is_transient, ..rejection.into() }
     }
 
     /// Creates a 500 error for a command that returned the wrong kind of outcome.
     pub fn unexpected(command: &str) -> Self {
-        Self::new(Code::Internal, format!("{command} was answered by something else"))
+        Self::new(
+            Code::Internal,
+            format!("the state machine returned an unexpected outcome for {command}; this is a bug"),
+        )
     }
 
     /// Creates a 503 error for a cluster without a leader.
     pub fn no_leader() -> Self {
-        Self::new(
-            Code::NoLeader,
-            "no control node leads with a quorum behind it at the moment; nothing was done",
-        )
+        Self::new(Code::NoLeader, "the cluster has no leader with a quorum at the moment; nothing was done")
     }
 
     /// Creates a 503 error for a node that is shutting down.
@@ -183,6 +191,11 @@ impl ApiError {
     /// Creates a 503 error for a node that was removed from its cluster.
     pub fn removed() -> Self {
         Self::new(Code::Unready, ruvector_cluster_raft::REMOVED)
+    }
+
+    /// Creates a 504 error for a forwarded request that got no response.
+    pub fn outcome_unknown() -> Self {
+        Self::new(Code::OutcomeUnknown, UNKNOWN)
     }
 
     /// Returns the HTTP status.
@@ -223,64 +236,98 @@ fn problem_of((status, code, title, retryable): Row, detail: &str, request_id: &
 ///
 /// # Errors
 /// 503 before the cluster is bootstrapped.
-pub(super) fn founded(state: &Metadata) -> Result<&Founded, ApiError> {
+pub(crate) fn bootstrapped(state: &Metadata) -> Result<&Founded, ApiError> {
     state.founded().ok_or_else(|| {
         ApiError::new(
             Code::Rejected(RejectionCode::Founding),
-            "the cluster has not been founded yet: not enough of its control nodes have met",
+            "the cluster is not bootstrapped yet: too few of its control nodes have found each other",
         )
     })
 }
 
 /// An error whose code is not in [`Code`]. That enum is public and exhaustive, so it can't gain variants.
-#[derive(Debug)]
-pub(super) struct LaterError {
+#[derive(Clone, Debug)]
+pub(crate) struct ExtendedError {
     row: Row,
     detail: String,
 }
 
-/// All codes of [`LaterError`].
+/// All codes of [`ExtendedError`].
 #[cfg(test)]
-const LATER: [Row; 5] = [FORBIDDEN, FOREIGN_PAGE, NOT_YET, OTHER_CLUSTER, UNAUTHENTICATED];
+const EXTENDED: [Row; 5] = [FORBIDDEN, CROSS_ORIGIN, NOT_YET, OTHER_CLUSTER, UNAUTHENTICATED];
 const UNAUTHENTICATED: Row = (StatusCode::UNAUTHORIZED, "unauthenticated", "Not authenticated", false);
-const FORBIDDEN: Row = (StatusCode::FORBIDDEN, "forbidden", "Too few rights", false);
-const OTHER_CLUSTER: Row = (StatusCode::MISDIRECTED_REQUEST, "other_cluster", "Another cluster", false);
+const FORBIDDEN: Row = (StatusCode::FORBIDDEN, "forbidden", "Permission denied", false);
+const OTHER_CLUSTER: Row = (StatusCode::MISDIRECTED_REQUEST, "other_cluster", "Wrong cluster", false);
 const NOT_YET: Row = (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Not possible yet", true);
-const FOREIGN_PAGE: Row = (StatusCode::FORBIDDEN, "foreign_page", "A web page of another origin", false);
+const CROSS_ORIGIN: Row = (StatusCode::FORBIDDEN, "foreign_page", "Cross-origin request denied", false);
 
-impl LaterError {
+impl ExtendedError {
     /// Creates a 401 or 403 error.
-    pub(super) fn denied(denied: &Denied) -> Self {
+    pub(crate) fn denied(denied: &Denied) -> Self {
         let row = if denied.status() == StatusCode::FORBIDDEN { FORBIDDEN } else { UNAUTHENTICATED };
         Self { row, detail: denied.to_string() }
     }
 
     /// Appends a sentence to the message.
-    pub(super) fn and(self, sentence: &str) -> Self {
+    pub(crate) fn and(self, sentence: &str) -> Self {
         Self { detail: format!("{}. {sentence}", self.detail), ..self }
     }
 
     /// Creates a 403 error for a web page of another origin.
-    pub(super) fn foreign_page(detail: &str) -> Self {
-        Self { row: FOREIGN_PAGE, detail: detail.to_owned() }
+    pub(crate) fn cross_origin(detail: &str) -> Self {
+        Self { row: CROSS_ORIGIN, detail: detail.to_owned() }
     }
 
     /// Creates a 421 error for a request that is addressed to another cluster.
-    pub(super) fn other_cluster(detail: String) -> Self {
+    pub(crate) fn other_cluster(detail: String) -> Self {
         Self { row: OTHER_CLUSTER, detail }
     }
 
     /// Creates a retryable 422 error for a transient cause.
-    pub(super) fn not_yet(detail: String) -> Self {
+    pub(crate) fn not_yet(detail: String) -> Self {
         Self { row: NOT_YET, detail }
     }
 
-    /// Builds the complete response.
-    pub(super) fn response(&self, request_id: &str) -> Response {
-        let problem = problem_of(self.row, &self.detail, request_id);
-        let body = serde_json::to_vec(&problem).unwrap_or_default();
+    /// Builds the response body.
+    pub(crate) fn problem(&self, request_id: &str) -> Problem {
+        problem_of(self.row, &self.detail, request_id)
+    }
+}
+
+impl IntoResponse for ExtendedError {
+    fn into_response(self) -> Response {
         let challenge = (self.row == UNAUTHENTICATED).then_some([(header::WWW_AUTHENTICATE, CHALLENGE)]);
-        (self.row.0, challenge, [(header::CONTENT_TYPE, PROBLEM_JSON)], body).into_response()
+        let mut response = (self.row.0, challenge, ()).into_response();
+        response.extensions_mut().insert(self);
+        response
+    }
+}
+
+/// Either kind of error.
+#[derive(Debug)]
+pub(crate) enum AnyError {
+    Api(ApiError),
+    Extended(ExtendedError),
+}
+
+impl From<ApiError> for AnyError {
+    fn from(error: ApiError) -> Self {
+        Self::Api(error)
+    }
+}
+
+impl From<ExtendedError> for AnyError {
+    fn from(error: ExtendedError) -> Self {
+        Self::Extended(error)
+    }
+}
+
+impl IntoResponse for AnyError {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Api(error) => error.into_response(),
+            Self::Extended(error) => error.into_response(),
+        }
     }
 }
 
@@ -311,7 +358,7 @@ impl IntoResponse for ApiError {
 
 impl From<Rejection> for ApiError {
     fn from(rejection: Rejection) -> Self {
-        Self::new(Code::Rejected(rejection.code), rejection.detail)
+        Self::new(Code::Rejected(rejection.code), reword_stored(&rejection.detail))
     }
 }
 
@@ -320,7 +367,7 @@ impl From<ReadError> for ApiError {
         match error {
             ReadError::NoLeader | ReadError::Timeout => Self::new(
                 Code::NoLeader,
-                format!("{error}; `?consistency=stale` reads what this control node has"),
+                format!("{error}; `?consistency=stale` reads this control node's local state"),
             ),
             ReadError::Overloaded => {
                 Self::new(Code::Overloaded, "too many linearizable reads are waiting; nothing was done")
@@ -331,20 +378,19 @@ impl From<ReadError> for ApiError {
     }
 }
 
-const UNKNOWN: &str =
-    "it is not known whether this took effect, and it still may; repeat it with the same Idempotency-Key";
+const UNKNOWN: &str = "the outcome is unknown: the request may have taken effect, or still may; retry it with the same Idempotency-Key";
 
 impl From<ProposeError> for ApiError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader { leader } => Self {
                 leader_url: leader.map(|l| l.client_url),
-                ..Self::new(Code::NotLeader, "this control node does not lead; nothing was done")
+                ..Self::new(Code::NotLeader, "this control node is not the leader; nothing was done")
             },
             ProposeError::Unknown => Self::new(Code::OutcomeUnknown, UNKNOWN),
             ProposeError::DiskFull => Self::new(
                 Code::DiskFull,
-                "the leader's disk is full; nothing was done. Reads go on; free space there",
+                "the leader's disk is full; nothing was done. Reads still work. Free disk space on the leader",
             ),
             ProposeError::Overloaded => {
                 Self::new(Code::Overloaded, "too many writes are in flight; nothing was done")
@@ -352,13 +398,6 @@ impl From<ProposeError> for ApiError {
             ProposeError::TooLarge { .. } => Self::new(Code::TooLarge, error.to_string()),
             ProposeError::Stopped => Self::stopping(),
         }
-    }
-}
-
-impl ApiError {
-    /// Creates a 504 error for a forwarded request that got no response.
-    pub fn outcome_unknown() -> Self {
-        Self::new(Code::OutcomeUnknown, UNKNOWN)
     }
 }
 
@@ -448,13 +487,13 @@ mod tests {
                 if retryable { "yes" } else { "no" }.to_owned(),
             )
         };
-        let later = LATER.map(sent);
+        let extended = EXTENDED.map(sent);
         let sent: BTreeSet<_> = all().into_iter().map(|code| sent(code.row())).collect();
         let rows =
             include_str!("../../docs/reference/errors.md").lines().filter(|line| line.starts_with("| "));
         let rows = rows.map(|row| row.split('|').map(|cell| cell.trim().to_owned()).collect::<Vec<_>>());
         let listed = rows.skip(1).map(|row| (row[1].clone(), row[2].clone(), row[3].clone()));
-        let listed: BTreeSet<_> = listed.filter(|row| !later.contains(row)).collect();
+        let listed: BTreeSet<_> = listed.filter(|row| !extended.contains(row)).collect();
         assert_eq!(listed, sent);
     }
 }

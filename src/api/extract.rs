@@ -1,99 +1,156 @@
-//! Extracts and validates request bodies and the headers of writes.
+//! Extracts a handler's arguments from a request, and validates JSON bodies and the headers of writes.
+//!
+//! Unlike axum's extractors, these borrow the request. The middleware can therefore retry or forward a request after its handler
+//! has lost leadership, without having copied it.
 //!
 //! Each error names the offending field or header. This module doesn't read the replicated state.
 
-use std::sync::Arc;
-use std::time::Duration;
+pub(crate) mod parameters;
 
-use axum::body::Body;
-use axum::extract::FromRequest;
-use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, HeaderName, Request, header};
-use http_body_util::BodyExt;
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use percent_encoding::percent_decode_str;
+use ruvector_cluster_protocol::hashing;
 use ruvector_cluster_protocol::ids::Revision;
-use ruvector_cluster_protocol::{BodyError, decode_json_body, hashing};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::app::App;
-use super::error::{ApiError, Code};
-use super::limits::{BODY_LIMIT_BYTES, LARGE_BODY_LIMIT_BYTES, Room};
+use crate::api::app::App;
+use crate::api::caller::Caller;
+use crate::api::error::{ApiError, Code};
+use crate::api::peers::codec::Forwarded;
+use crate::api::peers::read_queue::RowView;
+use crate::api::routes::entry::Route;
 use crate::metadata::{RejectionCode, RequestKey};
 
-/// The timeout for receiving a body: about the largest body at 0.5 MiB/s.
-pub(super) const BODY_WITHIN: Duration = Duration::from_secs(30);
-
 /// The maximum length of an Idempotency-Key.
-pub(super) const KEY_LIMIT_BYTES: usize = 256;
+pub(crate) const KEY_LIMIT_BYTES: usize = 256;
 
 /// `Idempotency-Key`.
-pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// Reads a whole body and decodes it to plain UTF-8. `limit` applies both before and after decoding. The bytes are charged to
-/// `room`, which the caller must hold as long as the body.
-///
-/// # Errors
-/// 413 over the limit, 429 if the memory budget is exhausted, 408 on timeout, 400 if the body is truncated or can't be decoded.
-pub(super) async fn read_body(
-    headers: &HeaderMap,
-    body: Body,
-    limit: usize,
-    room: &mut Room,
-) -> Result<Bytes, ApiError> {
-    let announced = headers.get(header::CONTENT_LENGTH).and_then(|v| v.to_str().ok()?.parse::<usize>().ok());
-    if announced.is_some_and(|len| len > limit) {
-        return Err(too_large(limit));
+/// A request that matches a route. The middleware completes it step by step.
+pub(crate) struct Incoming<'a> {
+    pub(crate) app: &'a Arc<App>,
+    pub(crate) route: &'static Route,
+    pub(crate) parts: &'a Parts,
+    pub(crate) id: &'a HeaderValue,
+    pub(crate) caller: Caller,
+    /// The decoded body. Empty until it has been read.
+    pub(crate) body: Bytes,
+    /// The soft fields of the requested row, if this follower has fetched them from the leader.
+    pub(crate) row_view: Option<RowView>,
+}
+
+impl Incoming<'_> {
+    /// Returns whether another control node sent the request.
+    pub(crate) fn is_forwarded(&self) -> bool {
+        self.parts.extensions.get::<Forwarded>().is_some()
     }
-    let too_slow = |_| {
-        let within_s = BODY_WITHIN.as_secs();
-        ApiError::new(Code::TooSlow, format!("the body did not arrive within {within_s} s; nothing was done"))
-    };
-    let received =
-        tokio::time::timeout(BODY_WITHIN, receive(body, limit, room)).await.map_err(too_slow)??;
-    decode_json_body(headers, received, limit, |bytes| room.grow(bytes).is_ok()).map_err(|error| {
-        let code = match error {
-            BodyError::TooLarge(_) => Code::TooLarge,
-            BodyError::Overloaded => Code::Overloaded,
-            _ => Code::Malformed,
-        };
-        ApiError::new(code, format!("{error}; nothing was done"))
-    })
+
+    /// Returns the path segment that the route calls `{id}`, if it has one.
+    ///
+    /// # Errors
+    /// 400 if the segment is not UTF-8.
+    pub(crate) fn path_id(&self) -> Result<Option<String>, ApiError> {
+        let mut segments = self.route.path.split('/').zip(self.parts.uri.path().split('/'));
+        let id = segments.find(|(pattern, _)| *pattern == "{id}");
+        let id = id.map(|(_, id)| percent_decode_str(id).decode_utf8().map(Cow::into_owned));
+        id.transpose().map_err(|_| ApiError::malformed("the path is not UTF-8"))
+    }
+
+    /// Calls the route's handler.
+    ///
+    /// # Errors
+    /// 400 or 412 if an argument of the handler is invalid.
+    pub(crate) fn start_handler(&self) -> Result<HandlerFuture, ApiError> {
+        (self.route.handler)(self)
+    }
 }
 
-fn too_large(limit: usize) -> ApiError {
-    ApiError::new(Code::TooLarge, format!("a body has at most {limit} bytes here"))
+/// A running handler.
+pub(crate) type HandlerFuture = BoxFuture<'static, Response>;
+
+/// An async function whose arguments all implement [`Extract`].
+pub(crate) trait Handler<Arguments> {
+    /// Extracts the arguments from left to right, and calls the function.
+    fn start(self, request: &Incoming<'_>) -> Result<HandlerFuture, ApiError>;
 }
 
-async fn receive(mut body: Body, limit: usize, room: &mut Room) -> Result<Bytes, ApiError> {
-    let mut kept = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| ApiError::malformed("the body broke off"))?;
-        let Ok(data) = frame.into_data() else { continue };
-        if kept.len() + data.len() > limit {
-            return Err(too_large(limit));
+macro_rules! impl_handler {
+    ($($argument:ident),*) => {
+        impl<F, Fut, $($argument: Extract),*> Handler<($($argument,)*)> for F
+        where
+            F: FnOnce($($argument),*) -> Fut,
+            Fut: Future<Output: IntoResponse> + Send + 'static,
+        {
+            fn start(self, _request: &Incoming<'_>) -> Result<HandlerFuture, ApiError> {
+                Ok(Box::pin(self($($argument::extract(_request)?),*).map(IntoResponse::into_response)))
+            }
         }
-        room.grow(data.len())?;
-        kept.extend_from_slice(&data);
+    };
+}
+
+impl_handler!();
+impl_handler!(A);
+impl_handler!(A, B);
+impl_handler!(A, B, C);
+impl_handler!(A, B, C, D);
+
+/// An argument of a handler.
+pub(crate) trait Extract: Sized {
+    /// Builds the argument from the request.
+    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError>;
+}
+
+impl Extract for State<Arc<App>> {
+    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+        Ok(Self(Arc::clone(request.app)))
     }
-    Ok(kept.freeze())
 }
 
-/// Parses a JSON body. An empty body counts as `{}`.
-///
-/// # Errors
-/// 400 naming the field.
-pub(super) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
-    parse_naming(bytes, &mut Vec::new())
+impl Extract for Option<Path<String>> {
+    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+        Ok(request.path_id()?.map(Path))
+    }
 }
 
-/// Parses a JSON body and collects the ignored fields in `ignored`. Most body types reject unknown fields instead.
-fn parse_naming<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -> Result<T, ApiError> {
-    parse_exactly(bytes, ignored).or_else(|refusal| {
+impl Extract for Path<String> {
+    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+        let missing = || ApiError::new(Code::Internal, "the route has no path parameter; this is a bug");
+        request.path_id()?.map(Self).ok_or_else(missing)
+    }
+}
+
+impl Extract for HeaderMap {
+    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+        Ok(request.parts.headers.clone())
+    }
+}
+
+impl Extract for Option<RowView> {
+    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+        Ok(request.row_view)
+    }
+}
+
+/// Parses a JSON body and collects the ignored fields in `ignored`. Most body types reject unknown fields instead. An
+/// empty body counts as `{}`.
+fn parse_json<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -> Result<T, ApiError> {
+    parse_exactly(bytes, ignored).or_else(|error| {
         // JSON Schema and many clients treat 60000.0 as an integer, but serde doesn't.
-        let may_fit =
-            refusal.detail.contains("invalid type: floating point") && bytes.len() <= MAX_REREAD_BYTES;
-        let Some(mut json) = may_fit.then(|| serde_json::from_slice(bytes).ok()).flatten() else {
-            return Err(refusal);
+        let may_be_whole =
+            error.detail.contains("invalid type: floating point") && bytes.len() <= MAX_REREAD_BYTES;
+        let Some(mut json) = may_be_whole.then(|| serde_json::from_slice(bytes).ok()).flatten() else {
+            return Err(error);
         };
         make_integers(&mut json);
         ignored.clear();
@@ -134,10 +191,10 @@ fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -
         |cause: serde_json::Error| {
             let path = track.path().to_string();
             if cause.is_syntax() || cause.is_eof() {
-                let place = if path == "." { String::new() } else { format!(", in field `{path}`") };
-                ApiError::malformed(format!("the body is not JSON{place}: {cause}"))
+                let location = if path == "." { String::new() } else { format!(", in field `{path}`") };
+                ApiError::malformed(format!("the body is not JSON{location}: {cause}"))
             } else if path == "." {
-                ApiError::malformed(format!("the body does not fit: {cause}"))
+                ApiError::malformed(format!("invalid request body: {cause}"))
             } else {
                 ApiError::malformed(format!("field `{path}`: {cause}"))
             }
@@ -148,36 +205,33 @@ fn parse_exactly<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -
 }
 
 /// The JSON body of a read-only request.
-pub(super) struct JsonBody<T>(pub T);
+pub(crate) struct JsonBody<T>(pub T);
 
-impl<T: DeserializeOwned> FromRequest<Arc<App>> for JsonBody<T> {
-    type Rejection = ApiError;
-
-    async fn from_request(request: Request<Body>, app: &Arc<App>) -> Result<Self, ApiError> {
-        let (parts, body) = request.into_parts();
-        let mut room = app.limits.body();
-        let bytes = read_body(&parts.headers, body, BODY_LIMIT_BYTES, &mut room).await?;
-        Ok(Self(parse_json(&bytes)?))
+impl<T: DeserializeOwned> Extract for JsonBody<T> {
+    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+        parse_json(&request.body, &mut Vec::new()).map(Self)
     }
 }
 
 /// The empty body of a write that takes no input.
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct NoBody {}
+pub(crate) struct NoBody {}
 
-/// A write request: its body, idempotency key and preconditions.
-pub(super) struct Write<T> {
+/// A write request: its caller, body, idempotency key and preconditions.
+pub(crate) struct Write<T> {
+    /// The sender, whom the events of this write name as their actor.
+    pub(crate) caller: Caller,
     /// Its Idempotency-Key with the request's fingerprint.
-    pub(super) key: Option<RequestKey>,
+    pub(crate) key: Option<RequestKey>,
     /// `If-Match` with an ETag.
-    pub(super) if_match: Option<Revision>,
+    pub(crate) if_match: Option<Revision>,
     /// `If-Match: *`, or `If-None-Match: *`.
-    pub(super) only: Option<Only>,
+    pub(crate) existence: Option<Existence>,
     /// The parsed body.
-    pub(super) body: T,
+    pub(crate) body: T,
     /// Body fields that this build doesn't know: misspelled, or from a newer client.
-    pub(super) ignored: Vec<String>,
+    pub(crate) ignored: Vec<String>,
 }
 
 /// The maximum number of ignored fields that are reported.
@@ -185,29 +239,33 @@ const MAX_IGNORED: usize = 16;
 
 /// A precondition on the row's existence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Only {
+pub(crate) enum Existence {
     /// The row must exist.
-    Known,
+    Required,
     /// The row must not exist.
-    New,
+    Forbidden,
 }
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Write<T> {
-    type Rejection = ApiError;
-
-    async fn from_request(request: Request<Body>, _: &S) -> Result<Self, ApiError> {
-        let (parts, body) = request.into_parts();
-        // The forwarding layer has already read the body under the route's limit, and holds its memory budget.
-        let broken = |e: axum::Error| ApiError::new(Code::Internal, e.to_string());
-        let bytes = axum::body::to_bytes(body, LARGE_BODY_LIMIT_BYTES).await.map_err(broken)?;
+impl<T: DeserializeOwned> Write<T> {
+    /// Parses the headers and the decoded body of a write.
+    ///
+    /// # Errors
+    /// 400 naming the field or header, or 412 for a weak ETag.
+    pub(crate) fn parse(parts: &Parts, caller: &Caller, body: &[u8]) -> Result<Self, ApiError> {
         let key = idempotency_key(&parts.headers)?.map(|key| RequestKey {
             key,
-            fingerprint: fingerprint(parts.method.as_str(), parts.uri.path(), &bytes),
+            fingerprint: fingerprint(parts.method.as_str(), parts.uri.path(), body),
         });
-        let (if_match, only) = conditions(&parts.headers)?;
+        let (if_match, existence) = conditions(&parts.headers)?;
         let mut ignored = Vec::new();
-        let body = parse_naming(&bytes, &mut ignored)?;
-        Ok(Self { key, if_match, only, body, ignored })
+        let body = parse_json(body, &mut ignored)?;
+        Ok(Self { caller: caller.clone(), key, if_match, existence, body, ignored })
+    }
+}
+
+impl<T: DeserializeOwned> Extract for Write<T> {
+    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+        Self::parse(request.parts, &request.caller, &request.body)
     }
 }
 
@@ -224,7 +282,7 @@ fn single<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Result<Option<&'h st
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
     match single(headers, &IDEMPOTENCY_KEY)? {
         Some(key) if key.is_empty() || key.len() > KEY_LIMIT_BYTES => Err(ApiError::malformed(format!(
-            "header `Idempotency-Key` has 1 to {KEY_LIMIT_BYTES} bytes, not {}",
+            "header `Idempotency-Key` must have 1 to {KEY_LIMIT_BYTES} bytes, not {}",
             key.len()
         ))),
         key => Ok(key.map(str::to_owned)),
@@ -232,23 +290,23 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
 }
 
 /// Parses `If-Match` and `If-None-Match` (RFC 9110, section 13.1).
-fn conditions(headers: &HeaderMap) -> Result<(Option<Revision>, Option<Only>), ApiError> {
-    let asked = |name| Ok::<_, ApiError>(single(headers, name)?.map(str::trim));
+fn conditions(headers: &HeaderMap) -> Result<(Option<Revision>, Option<Existence>), ApiError> {
+    let value_of = |name| Ok::<_, ApiError>(single(headers, name)?.map(str::trim));
     let malformed = |detail: String| Err(ApiError::malformed(detail));
-    let only = match asked(&header::IF_NONE_MATCH)? {
+    let existence = match value_of(&header::IF_NONE_MATCH)? {
         None => None,
-        Some("*") => Some(Only::New),
-        Some(tag) => return malformed(format!("header `If-None-Match` of a change is *, not {tag}")),
+        Some("*") => Some(Existence::Forbidden),
+        Some(tag) => return malformed(format!("header `If-None-Match` must be * on a write, not {tag}")),
     };
-    match asked(&header::IF_MATCH)? {
-        None => Ok((None, only)),
-        Some(_) if only.is_some() => {
-            malformed("`If-Match` and `If-None-Match` exclude each other".to_owned())
+    match value_of(&header::IF_MATCH)? {
+        None => Ok((None, existence)),
+        Some(_) if existence.is_some() => {
+            malformed("`If-Match` and `If-None-Match` cannot be combined".to_owned())
         }
-        Some("*") => Ok((None, Some(Only::Known))),
+        Some("*") => Ok((None, Some(Existence::Required))),
         Some(tag) if tag.strip_prefix("W/").is_some_and(|strong| parse_etag(strong).is_some()) => {
             let detail = format!(
-                "header `If-Match` has the weak ETag {tag}, and only a strong one matches: {}",
+                "header `If-Match` has the weak ETag {tag}, but only a strong one can match: send {}",
                 &tag[2..]
             );
             Err(ApiError::new(Code::Rejected(RejectionCode::PreconditionFailed), detail))
@@ -256,14 +314,14 @@ fn conditions(headers: &HeaderMap) -> Result<(Option<Revision>, Option<Only>), A
         Some(tag) => match parse_etag(tag) {
             Some(revision) => Ok((Some(revision), None)),
             None => malformed(format!(
-                "header `If-Match` is one ETag as this API gives them, such as \"17\", or *, not {tag}"
+                "header `If-Match` must be * or one ETag from this API, such as \"17\", not {tag}"
             )),
         },
     }
 }
 
 /// Parses an ETag such as `"17"` as a revision.
-pub(super) fn parse_etag(tag: &str) -> Option<Revision> {
+pub(crate) fn parse_etag(tag: &str) -> Option<Revision> {
     tag.strip_prefix('"')?.strip_suffix('"')?.parse().ok().map(Revision)
 }
 
@@ -271,57 +329,4 @@ fn fingerprint(method: &str, path: &str, body: &[u8]) -> String {
     // The lossy conversion can't cause a false match: a body that is not UTF-8 is rejected as invalid JSON.
     let text = format!("{method}\n{path}\n{}", String::from_utf8_lossy(body));
     format!("{:016x}", hashing::hash_of_key(&text))
-}
-
-#[cfg(test)]
-mod tests {
-    use futures::stream::{self, StreamExt};
-    use http::StatusCode;
-
-    use super::*;
-    use crate::api::Limits;
-
-    /// Builds a body of `count` chunks of 1 MiB. Unless `ends` is set, it then stalls forever.
-    fn pieces(count: usize, ends: bool) -> Body {
-        let pieces = stream::iter(std::iter::repeat_n(Bytes::from(vec![0; 1 << 20]), count));
-        let pieces = pieces.map(Ok::<_, std::io::Error>);
-        if ends { Body::from_stream(pieces) } else { Body::from_stream(pieces.chain(stream::pending())) }
-    }
-
-    async fn read(body: Body, room: &mut Room) -> Result<Bytes, StatusCode> {
-        let read = read_body(&HeaderMap::new(), body, LARGE_BODY_LIMIT_BYTES, room).await;
-        read.map_err(|error| error.status())
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn stalled_body_times_out() {
-        let limits = Limits::new(100);
-        let begun = tokio::time::Instant::now();
-        let refused = read(pieces(1, false), &mut limits.node_body()).await.unwrap_err();
-        assert_eq!(refused, StatusCode::REQUEST_TIMEOUT);
-        assert!(begun.elapsed() >= BODY_WITHIN && begun.elapsed() < BODY_WITHIN * 2);
-    }
-
-    #[tokio::test]
-    async fn large_bodies_share_a_budget_and_small_ones_are_exempt() {
-        let limits = Limits::new(100);
-        let mut held = Vec::new();
-        for _ in 0..8 {
-            let mut room = limits.body();
-            read(pieces(16, true), &mut room).await.unwrap();
-            held.push(room);
-        }
-        // 8 x 16 MiB, minus each body's free allowance, leaves less than 1 MiB.
-        assert_eq!(
-            read(pieces(1, true), &mut limits.body()).await.unwrap_err(),
-            StatusCode::TOO_MANY_REQUESTS
-        );
-        assert!(read(Body::from(vec![0; 60_000]), &mut limits.body()).await.is_ok());
-        assert!(
-            read(pieces(16, true), &mut limits.node_body()).await.is_ok(),
-            "clients take heartbeats' room"
-        );
-        held.pop();
-        assert!(read(pieces(1, true), &mut limits.body()).await.is_ok());
-    }
 }

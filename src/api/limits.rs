@@ -1,17 +1,19 @@
 //! Concurrency limits. Requests over a limit get 429 instead of queueing.
 
+mod adaptive;
+
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::error::{ApiError, Code};
-use super::pace::{self, Pace};
+use self::adaptive::AdaptiveLimit;
+use crate::api::error::{ApiError, Code};
 
 /// The body size limit of most requests.
-pub(super) const BODY_LIMIT_BYTES: usize = 1 << 20;
+pub(crate) const BODY_LIMIT_BYTES: usize = 1 << 20;
 
 /// The body size limit of heartbeats and reports.
-pub(super) const LARGE_BODY_LIMIT_BYTES: usize = 16 << 20;
+pub(crate) const LARGE_BODY_LIMIT_BYTES: usize = 16 << 20;
 
 /// The kind of permit that a request to the leader needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +30,7 @@ pub enum Place {
 
 impl Place {
     /// Returns the body size limit for this kind of request.
-    pub(super) fn body_limit(self) -> usize {
+    pub(crate) fn body_limit(self) -> usize {
         match self {
             Self::Write | Self::Registration | Self::LeaderRead => BODY_LIMIT_BYTES,
             Self::NodeWrite => LARGE_BODY_LIMIT_BYTES,
@@ -36,7 +38,7 @@ impl Place {
     }
 
     /// Starts an empty reservation in the memory budget for this kind of request.
-    pub(super) fn room(self, limits: &Limits) -> Room {
+    pub(crate) fn reservation(self, limits: &Limits) -> Reservation {
         match self {
             Self::Write | Self::LeaderRead => limits.body(),
             Self::NodeWrite | Self::Registration => limits.node_body(),
@@ -47,7 +49,7 @@ impl Place {
     ///
     /// # Errors
     /// 429 when all are taken.
-    pub(super) fn take(self, limits: &Limits, leads: bool) -> Result<Permit, ApiError> {
+    pub(crate) fn acquire(self, limits: &Limits, leads: bool) -> Result<Permit, ApiError> {
         match self {
             Self::Write => limits.write(leads),
             Self::NodeWrite | Self::Registration => limits.node_write(),
@@ -57,13 +59,13 @@ impl Place {
 }
 
 /// A permit for one in-flight request.
-pub(super) type Permit = OwnedSemaphorePermit;
+pub(crate) type Permit = OwnedSemaphorePermit;
 
 /// The concurrency limits of a control node. Requests over a limit get 429 instead of queueing.
 pub struct Limits {
     /// Each write holds a proposal or a forwarded call, and a part of [`BODIES_BYTES`].
     writes: Arc<Semaphore>,
-    pub(super) pace: Pace,
+    pub(crate) adaptive: AdaptiveLimit,
     node_writes: Arc<Semaphore>,
     reads: Arc<Semaphore>,
     streams: Arc<Semaphore>,
@@ -102,8 +104,8 @@ impl Limits {
         let semaphore = |n| Arc::new(Semaphore::new(n));
         let streams = MAX_STREAMS.min(connections.saturating_mul(STREAMS_PERCENT) / 100);
         Self {
-            writes: semaphore(pace::MOST),
-            pace: Pace::default(),
+            writes: semaphore(adaptive::MAX),
+            adaptive: AdaptiveLimit::default(),
             node_writes: semaphore(MAX_NODE_WRITES),
             reads: semaphore(MAX_SOFT_READS),
             streams: semaphore(streams),
@@ -114,23 +116,21 @@ impl Limits {
             node_bodies: semaphore(NODE_BODIES_BYTES),
         }
     }
-}
 
-impl Limits {
     /// Acquires a permit for a write. The adaptive limit applies only on the leader. A follower's value dates from an earlier
     /// term, and the current leader throttles forwarded writes itself.
     ///
     /// # Errors
     /// 429 when all are taken.
     pub fn write(&self, leads: bool) -> Result<Permit, ApiError> {
-        let place = take(&self.writes, "writes")?;
-        let under_way = pace::MOST - self.writes.available_permits();
-        if leads && under_way > self.pace.places() { Err(too_many("writes")) } else { Ok(place) }
+        let permit = acquire(&self.writes, "writes")?;
+        let in_flight = adaptive::MAX - self.writes.available_permits();
+        if leads && in_flight > self.adaptive.limit() { Err(too_many("writes")) } else { Ok(permit) }
     }
 
     /// Acquires a permit for a request that waits for this node to catch up, in case its unknown token or key is new.
-    pub(super) fn unknown_caller(&self) -> Result<Permit, ApiError> {
-        take(&self.unknown_callers, "requests with unknown tokens")
+    pub(crate) fn unknown_caller(&self) -> Result<Permit, ApiError> {
+        acquire(&self.unknown_callers, "requests with unknown tokens")
     }
 
     /// Acquires a permit for a heartbeat, reports or a registration.
@@ -138,7 +138,7 @@ impl Limits {
     /// # Errors
     /// 429 when all are taken.
     pub fn node_write(&self) -> Result<Permit, ApiError> {
-        take(&self.node_writes, "heartbeats, reports and registrations")
+        acquire(&self.node_writes, "heartbeats, reports and registrations")
     }
 
     /// Acquires a permit for a read that may be forwarded.
@@ -146,7 +146,7 @@ impl Limits {
     /// # Errors
     /// 429 when all are taken.
     pub fn read(&self) -> Result<Permit, ApiError> {
-        take(&self.reads, "reads")
+        acquire(&self.reads, "reads")
     }
 
     /// Acquires a permit for a watch or a long poll.
@@ -154,7 +154,7 @@ impl Limits {
     /// # Errors
     /// 429 when all are taken.
     pub fn stream(&self) -> Result<Permit, ApiError> {
-        take(&self.streams, "watches and long polls")
+        acquire(&self.streams, "watches and long polls")
     }
 
     /// Acquires a permit for a plan.
@@ -162,7 +162,7 @@ impl Limits {
     /// # Errors
     /// 429 when all are taken.
     pub fn plan(&self) -> Result<Permit, ApiError> {
-        take(&self.plans, "plans")
+        acquire(&self.plans, "plans")
     }
 
     /// Acquires a permit for a backup.
@@ -170,49 +170,48 @@ impl Limits {
     /// # Errors
     /// 429 when all are taken.
     pub fn backup(&self) -> Result<Permit, ApiError> {
-        take(&self.backups, "backups")
+        acquire(&self.backups, "backups")
     }
-}
 
-impl Limits {
     /// Starts an empty reservation for the body of a client request.
-    pub(super) fn body(&self) -> Room {
-        Room::new(&self.bodies)
+    pub(crate) fn body(&self) -> Reservation {
+        Reservation::new(&self.bodies)
     }
 
     /// Starts an empty reservation for the body of a heartbeat, reports or a registration.
-    pub(super) fn node_body(&self) -> Room {
-        Room::new(&self.node_bodies)
+    pub(crate) fn node_body(&self) -> Reservation {
+        Reservation::new(&self.node_bodies)
     }
 }
 
 /// One body's reservation in a memory budget. Dropping it releases the bytes.
-pub(super) struct Room {
-    all: Arc<Semaphore>,
+pub(crate) struct Reservation {
+    budget: Arc<Semaphore>,
     held: Option<Permit>,
     len: usize,
 }
 
-impl Room {
-    fn new(all: &Arc<Semaphore>) -> Self {
-        Self { all: all.clone(), held: None, len: 0 }
+impl Reservation {
+    fn new(budget: &Arc<Semaphore>) -> Self {
+        Self { budget: budget.clone(), held: None, len: 0 }
     }
 
     /// Reserves `bytes` more.
     ///
     /// # Errors
     /// 429 if the budget is exhausted.
-    pub(super) fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
+    pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
         let counted = self.len.saturating_sub(FREE_BODY_BYTES);
         self.len = self.len.saturating_add(bytes);
         let more = self.len.saturating_sub(FREE_BODY_BYTES) - counted;
         if more == 0 {
             return Ok(());
         }
-        let refuse =
-            |_| ApiError::new(Code::Overloaded, "too many long bodies are in flight; nothing was done");
+        let refuse = |_| {
+            ApiError::new(Code::Overloaded, "too many large request bodies are in flight; nothing was done")
+        };
         let more = u32::try_from(more).unwrap_or(u32::MAX);
-        let permit = self.all.clone().try_acquire_many_owned(more).map_err(refuse)?;
+        let permit = self.budget.clone().try_acquire_many_owned(more).map_err(refuse)?;
         match &mut self.held {
             Some(held) => held.merge(permit),
             None => self.held = Some(permit),
@@ -221,8 +220,8 @@ impl Room {
     }
 }
 
-fn take(places: &Arc<Semaphore>, what: &str) -> Result<Permit, ApiError> {
-    places.clone().try_acquire_owned().map_err(|_| too_many(what))
+fn acquire(permits: &Arc<Semaphore>, what: &str) -> Result<Permit, ApiError> {
+    permits.clone().try_acquire_owned().map_err(|_| too_many(what))
 }
 
 fn too_many(what: &str) -> ApiError {
@@ -241,24 +240,24 @@ mod tests {
     /// A former leader with a slow disk must not keep rejecting writes that it only forwards.
     #[test]
     fn follower_ignores_its_adaptive_write_limit() {
-        let (limits, begun) = (Limits::new(100), Instant::now());
+        let (limits, started) = (Limits::new(100), Instant::now());
         for second in 0..20 {
-            let at = begun + Duration::from_secs(second);
-            limits.pace.note_end(Some(&ProposeError::Unknown), Duration::ZERO, at);
+            let at = started + Duration::from_secs(second);
+            limits.adaptive.observe_proposal(Some(&ProposeError::Unknown), Duration::ZERO, at);
         }
-        let places = |leads| (0..).map_while(|_| limits.write(leads).ok()).collect::<Vec<Permit>>().len();
-        assert_eq!(places(false), pace::MOST);
-        assert!(places(true) < 100);
+        let permits = |leads| (0..).map_while(|_| limits.write(leads).ok()).collect::<Vec<Permit>>().len();
+        assert_eq!(permits(false), adaptive::MAX);
+        assert!(permits(true) < 100);
     }
 
     /// Otherwise a flood of writes could delay a registration until the node's old lease has expired.
     #[test]
     fn registration_succeeds_while_write_permits_are_exhausted() {
         let (limits, mut writes) = (Limits::new(100), Vec::new());
-        while let Ok(place) = Place::Write.take(&limits, true) {
-            writes.push(place);
+        while let Ok(permit) = Place::Write.acquire(&limits, true) {
+            writes.push(permit);
         }
-        assert!(Place::Registration.take(&limits, true).is_ok());
+        assert!(Place::Registration.acquire(&limits, true).is_ok());
         assert_eq!(Place::Registration.body_limit(), BODY_LIMIT_BYTES);
     }
 }

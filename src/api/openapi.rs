@@ -1,5 +1,7 @@
 //! Generates the OpenAPI document from the route table and the wire types.
 
+pub(crate) mod shapes;
+
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Problem, ShardStatus, Time};
 use ruvector_cluster_security::Need;
@@ -8,16 +10,16 @@ use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Value, json};
 
-use super::answer::MAX_LIMIT;
-use super::error::PROBLEM_JSON;
-use super::route::{AnsweredBy, Query, Route};
-use super::shapes::Answers;
+use crate::api::error::PROBLEM_JSON;
+use crate::api::openapi::shapes::Responses;
+use crate::api::response::MAX_LIMIT;
+use crate::api::routes::entry::{AnsweredBy, Query, Route};
 
-const ABOUT: &str = "The API of a control node. Any control node answers any request. Answers may gain fields. Fields that are \
+const ABOUT: &str = "The API of a control node. Any control node accepts any request. Responses may gain fields. Fields that are \
                      described as soft come from the leader's memory, and may be null. docs/reference/api.md has the conventions.";
 
 /// Describes the routes that have a summary.
-pub(super) fn document(routes: &[Route]) -> Value {
+pub(crate) fn document(routes: &[Route]) -> Value {
     let settings = SchemaSettings::draft2020_12()
         .with(|settings| settings.definitions_path = "/components/schemas".into());
     let mut generator = settings.with_transform(RecursiveTransform(for_generators)).into_generator();
@@ -31,7 +33,7 @@ pub(super) fn document(routes: &[Route]) -> Value {
         "paths": paths,
         "components": {
             "schemas": generator.take_definitions(true),
-            "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": "In a secure cluster" } },
+            "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": "Required if the cluster enforces security" } },
         },
     })
 }
@@ -59,17 +61,16 @@ fn for_generators(schema: &mut Schema) {
 }
 
 fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
-    let mut answers = Answers::new(route.path, generator);
-    (route.describe_answer)(&mut answers);
-    let mut responses = answers.responses;
-    let mut refusals = json!({ PROBLEM_JSON: { "schema": generator.subschema_for::<Problem>() } });
+    let mut described = Responses::new(route.path, generator);
+    (route.describe_response)(&mut described);
+    let mut responses = described.responses;
+    let mut errors = json!({ PROBLEM_JSON: { "schema": generator.subschema_for::<Problem>() } });
     if matches!(route.path, "/livez" | "/readyz") {
         // A secure cluster sends plain text to unauthenticated callers.
         let plain = json!({ "schema": { "type": "string" } });
-        (responses["200"]["content"]["text/plain"], refusals["text/plain"]) = (plain.clone(), plain);
+        (responses["200"]["content"]["text/plain"], errors["text/plain"]) = (plain.clone(), plain);
     }
-    responses["default"] =
-        json!({ "description": "A problem of RFC 9457 (docs/reference/errors.md)", "content": refusals });
+    responses["default"] = json!({ "description": "An error, as RFC 9457 problem details (docs/reference/errors.md)", "content": errors });
     let mut operation = json!({
         "operationId": route.name.replace("::", "_"),
         "summary": route.summary.trim(),
@@ -78,7 +79,7 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
         "security": if route.need == Need::Anyone { json!([]) } else { json!([{ "token": [] }, {}]) },
         "x-needs": format!("{:?}", route.need),
     });
-    if (route.body)() != "()" {
+    if route.has_body() {
         let schema = (route.describe_body)(generator);
         let name = schema.get("$ref").and_then(|path| path.as_str()?.rsplit('/').next()).unwrap_or_default();
         // An empty body counts as `{}`.
@@ -113,12 +114,12 @@ fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
         all.push(json!({ "name": name, "in": "header", "description": description, "schema": schema }));
     };
     if route.method != "GET" && route.answered_by != AnsweredBy::Any {
-        header("Idempotency-Key", "^[!-~][ -~]{0,255}$", "A repeat under the same key takes effect once");
+        header("Idempotency-Key", "^[!-~][ -~]{0,255}$", "Requests with the same key take effect only once");
     }
     match route.name {
         "map::get" => header("If-None-Match", "^.*$", "The ETag of the map that the client has"),
         "nodes::patch" | "nodes::delete" | "rebalance::set_policy" | "migrations::cancel" => {
-            header("If-Match", r#"^("[0-9]{1,18}"|\*)$"#, "The ETag that the row must still have");
+            header("If-Match", r#"^("[0-9]{1,18}"|\*)$"#, "The ETag that the resource must still have");
         }
         _ => {}
     }
@@ -137,30 +138,38 @@ fn query(route: &Route, name: &str, generator: &mut SchemaGenerator) -> Option<(
         _ => "^[A-Za-z0-9._-]{1,64}$",
     }});
     Some(match name {
-        "active" => (switch, "Only those that have not ended"),
-        "after" => (generator.subschema_for::<Time>().into(), "Only those from this time on"),
-        "before" => (generator.subschema_for::<Time>().into(), "Only those before this time"),
-        "consistency" => (one_of(["linearizable", "stale"]), "`stale` needs no quorum"),
-        "cursor" => (cursor, "The `next_cursor` of the page before"),
+        "active" => (switch, "Only migrations that have not ended"),
+        "after" => (generator.subschema_for::<Time>().into(), "Only events at or after this time"),
+        "before" => (generator.subschema_for::<Time>().into(), "Only events before this time"),
+        "consistency" => (
+            one_of(["linearizable", "stale"]),
+            "`stale` reads this control node's local state and needs no quorum",
+        ),
+        "cursor" => (cursor, "The `next_cursor` of the previous page"),
         "delta" => (switch, "Only the changes after `since`"),
         "from" | "since" => {
             (generator.subschema_for::<Revision>().into(), "Only what came after this revision")
         }
         "key" => (text, "The key of a vector"),
-        "kind" => (text, "Words with commas: the kind contains one of them. `-word` excludes"),
-        "limit" => (json!({ "type": "integer", "minimum": 1, "maximum": MAX_LIMIT }), "Most items of a page"),
-        "node" => (generator.subschema_for::<NodeId>().into(), "Only those of this data node"),
-        "order" => (one_of(["oldest", "newest"]), "Which come first"),
-        "rack" => (text, "Only those in this rack"),
-        "shard" => (generator.subschema_for::<ShardId>().into(), "Only those of this shard"),
+        "kind" => {
+            (text, "Comma-separated words, of which the event kind must contain one. `-word` excludes kinds")
+        }
+        "limit" => (
+            json!({ "type": "integer", "minimum": 1, "maximum": MAX_LIMIT }),
+            "The maximum number of items per page",
+        ),
+        "node" => (generator.subschema_for::<NodeId>().into(), "Only items that involve this data node"),
+        "order" => (one_of(["oldest", "newest"]), "The sort order"),
+        "rack" => (text, "Only items in this rack"),
+        "shard" => (generator.subschema_for::<ShardId>().into(), "Only items that involve this shard"),
         "state_hash" => (switch, "Adds a hash of the replicated state"),
-        "status" => (generator.subschema_for::<ShardStatus>().into(), "Only those with this status"),
+        "status" => (generator.subschema_for::<ShardStatus>().into(), "Only shards with this status"),
         "wait_for" => (one_of(["healthy", "degraded"]), "The status that ends the wait"),
         "wait_ms" => (
             json!({ "type": "integer", "format": "int64", "minimum": 0 }),
-            "Holds the answer, for 45 s at most",
+            "How long to wait for a change, capped at 45 s",
         ),
-        "zone" => (text, "Only those in this zone"),
+        "zone" => (text, "Only items in this zone"),
         _ => return None,
     })
 }

@@ -4,16 +4,13 @@
 //! The router, authorization, query validation and `/openapi.json` are derived from it. tests/api/routes.rs checks it against the
 //! running server and docs/reference/api.md. To add an endpoint, add an entry here, a handler, and its wire types.
 
-use std::any::type_name;
-use std::sync::{Arc, LazyLock};
+pub(crate) mod entry;
 
-use axum::body::Body;
-use axum::extract::State;
-use axum::middleware::{Next, from_fn, from_fn_with_state};
-use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, patch, post, put};
-use axum::{Json, Router};
-use http::Request;
+use std::any::type_name;
+use std::sync::LazyLock;
+
+use axum::Json;
+use axum::routing::MethodFilter;
 use ruvector_cluster_protocol::wire::operator::{
     ClusterStatus, DebugReport, EventDetails, HealthReport, NodeDetails,
 };
@@ -32,22 +29,19 @@ use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
 use serde_json::Value;
 
-use super::app::App;
-use super::error::{ApiError, Code};
-use super::forward::Forwarded;
-use super::guard::guard;
-use super::limits::Place::{LeaderRead, NodeWrite, Registration, Write};
-use super::parameters::Params;
-use super::route::AnsweredBy::{Any, Leader, Peers};
-use super::route::Query::{self, Ignored, Only};
-use super::route::Route;
-use super::shapes::{Empty, Events, File, Metrics, Or, Page, Shape, With};
-use super::to_leader::to_leader;
-use super::{
-    assignments, backup, certificates, cluster, dashboard, events, explain, health, hotspots, leader_reads,
-    map, members, migrations, nodes, openapi, probes, rebalance, reports, resume, roll_call, scrape,
-    security, shards, status, tokens, troubles, watch,
+use self::entry::AnsweredBy::{Any, Leader, Peers};
+use self::entry::Query::{self, Ignored, Only};
+use self::entry::Route;
+use crate::api::extract::Handler;
+use crate::api::handlers::health::{leader_report, self_report};
+use crate::api::handlers::{
+    assignments, backup, certificates, cluster, dashboard, events, explain, health, hotspots, map, members,
+    migrations, nodes, probes, rebalance, reports, resume, row_views, scrape, security, shards, status,
+    tokens, watch,
 };
+use crate::api::limits::Place::{LeaderRead, NodeWrite, Registration, Write};
+use crate::api::openapi;
+use crate::api::openapi::shapes::{Empty, Events, File, Metrics, Or, Page, Shape, With};
 
 macro_rules! routes {
     ($($(#[doc = $summary:literal])? $method:ident $path:literal, $need:ident, $answered_by:expr, $query:expr, $body:ty => $answer:ty, $handler:expr;)+) => {
@@ -62,15 +56,11 @@ macro_rules! routes {
             summary: concat!($($summary)?),
             name: stringify!($handler),
             describe_body: SchemaGenerator::subschema_for::<$body>,
-            describe_answer: <$answer as Shape>::describe,
-            handler: || routes!(@$method $handler),
+            describe_response: <$answer as Shape>::describe,
+            method_filter: MethodFilter::$method,
+            handler: |request| Handler::start($handler, request),
         }),+]
     };
-    (@GET $handler:expr) => { get($handler) };
-    (@PUT $handler:expr) => { put($handler) };
-    (@POST $handler:expr) => { post($handler) };
-    (@PATCH $handler:expr) => { patch($handler) };
-    (@DELETE $handler:expr) => { delete($handler) };
 }
 
 const NOTHING: Query = Only(&[]);
@@ -80,99 +70,99 @@ const LIST: Query = Only(&["limit", "cursor", "consistency"]);
 /// All endpoints.
 pub const ROUTES: &[Route] = routes! {
     // The map and its shards.
-    /// The whole shard map, to be cached
+    /// Returns the whole shard map, for clients to cache
     GET    "/v1/map",                       Routing,  Any,                  READ,    () => Or<ShardMap, With<304, Empty>>, map::get;
-    /// Changes of the map: a stream, or with `Accept: application/json` and `from` a long poll
+    /// Streams changes to the map; with `Accept: application/json` and `from`, long-polls instead
     GET    "/v1/watch",                     Routing,  Any,                  Only(&["from", "wait_ms", "consistency"]), () => Events<WatchResponse>, watch::watch;
-    /// The shard and nodes of a key
+    /// Returns the shard and nodes for a key
     GET    "/v1/route",                     Routing,  Any,                  Only(&["key", "consistency"]), () => KeyRoute, shards::route;
-    /// The shards and nodes of up to 10,000 keys
+    /// Returns the shards and nodes for up to 10,000 keys
     POST   "/v1/route",                     Routing,  Any,                  READ,    RouteRequest => RouteResponse, shards::route_many;
     /// Lists shards
     GET    "/v1/shards",                    Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "node", "rack", "zone", "status", "consistency"]), () => Page<ShardDetails>, shards::list;
-    /// One shard
+    /// Returns a shard
     GET    "/v1/shards/{id}",               Reader,   Leader(LeaderRead),   READ,    () => ShardDetails, shards::get;
-    /// Why each copy of a shard is where it is
+    /// Explains the placement of a shard's copies
     GET    "/v1/shards/{id}/explain",       Reader,   Leader(LeaderRead),   READ,    () => Explanation, explain::explain;
-    /// Makes an out-of-sync copy primary, and gives writes up
+    /// Promotes an out-of-sync copy, losing the writes that it lacks
     POST   "/v1/shards/{id}/force-primary", Admin,    Leader(Write),        NOTHING, ForcePrimaryRequest => ShardDetails, shards::force_primary;
 
     // Data nodes, for operators.
     /// Lists data nodes
     GET    "/v1/nodes",                     Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "rack", "zone", "consistency"]), () => Page<NodeDetails>, nodes::list;
-    /// One data node
+    /// Returns a data node
     GET    "/v1/nodes/{id}",                Reader,   Leader(LeaderRead),   READ,    () => NodeDetails, nodes::get;
-    /// Changes a data node's capacity, place or labels
+    /// Changes a data node's capacity, zone, rack or labels
     PATCH  "/v1/nodes/{id}",                Operator, Leader(Write),        NOTHING, PatchNodeRequest => NodeDetails, nodes::patch;
-    /// Removes a data node that holds nothing: `{revision}`
+    /// Removes a data node that has no copies; returns `{revision}`
     DELETE "/v1/nodes/{id}",                Operator, Leader(Write),        NOTHING, () => Value, nodes::delete;
-    /// Moves everything off a data node; a dry run returns the plan
+    /// Moves all copies off a data node; a dry run returns the plan
     POST   "/v1/nodes/{id}/drain",          Operator, Leader(Write),        NOTHING, DrainRequest => Or<NodeDetails, Plan>, nodes::drain;
-    /// Lets a data node take copies again
+    /// Ends a drain, so that the data node can receive copies again
     DELETE "/v1/nodes/{id}/drain",          Operator, Leader(Write),        NOTHING, () => NodeDetails, nodes::end_drain;
-    /// Announces that a data node will be away
+    /// Puts a data node into maintenance for a planned outage
     POST   "/v1/nodes/{id}/maintenance",    Operator, Leader(Write),        NOTHING, MaintenanceRequest => NodeDetails, nodes::maintain;
-    /// Ends a maintenance
+    /// Ends a data node's maintenance
     DELETE "/v1/nodes/{id}/maintenance",    Operator, Leader(Write),        NOTHING, () => NodeDetails, nodes::end_maintenance;
 
     // Called by data nodes.
     /// Registers a data node
     PUT    "/v1/nodes/{id}",                OwnNode,  Leader(Registration), NOTHING, RegisterRequest => nodes::Registered, nodes::register;
     /// Renews a data node's lease
-    POST   "/v1/nodes/{id}/heartbeat",      OwnNode,  Leader(NodeWrite),    NOTHING, FullHeartbeat => nodes::Renewed, nodes::heartbeat;
-    /// Tells a restored cluster what a data node remembers
+    POST   "/v1/nodes/{id}/heartbeat",      OwnNode,  Leader(NodeWrite),    NOTHING, FullHeartbeat => nodes::LeaseRenewal, nodes::heartbeat;
+    /// Reports a data node's persisted history to a restored cluster
     POST   "/v1/nodes/{id}/history",        OwnNode,  Leader(Registration), NOTHING, NodeHistory => CurrentGeneration, resume::recovery::history;
-    /// What a data node is to hold
+    /// Returns or streams the shard copies assigned to a data node
     GET    "/v1/nodes/{id}/assignments",    OwnNode,  Any,                  Only(&["since", "wait_ms", "delta", "consistency"]), () => Events<AssignmentsResponse>, assignments::assignments;
-    /// Reports the progress of copies
+    /// Reports migration progress and the state of a data node's copies
     POST   "/v1/nodes/{id}/reports",        OwnNode,  Leader(NodeWrite),    NOTHING, reports::ReportsRequest => reports::ReportsResponse, reports::report;
 
     // Migrations and the planner.
     /// Lists migrations
     GET    "/v1/migrations",                Reader,   Leader(LeaderRead),   Only(&["limit", "cursor", "active", "shard", "consistency"]), () => Page<MigrationDetails>, migrations::list;
-    /// Moves a copy
+    /// Starts a migration that moves one copy
     POST   "/v1/migrations",                Operator, Leader(Write),        NOTHING, MigrateRequest => With<202, MigrationDetails>, migrations::start;
-    /// One migration
+    /// Returns a migration
     GET    "/v1/migrations/{id}",           Reader,   Leader(LeaderRead),   Only(&["wait_ms", "consistency"]), () => MigrationDetails, migrations::get;
     /// Cancels a migration
     DELETE "/v1/migrations/{id}",           Operator, Leader(Write),        NOTHING, () => With<202, MigrationDetails>, migrations::cancel;
-    /// Plans the moves that even the cluster out, and starts them unless it is a dry run
+    /// Plans the moves that balance the cluster, and starts them unless it is a dry run
     POST   "/v1/rebalance",                 Operator, Leader(Write),        NOTHING, RebalanceRequest => Or<Plan, With<202, Plan>>, rebalance::rebalance;
-    /// The policy
+    /// Returns the rebalancing policy
     GET    "/v1/rebalance/policy",          Reader,   Any,                  READ,    () => RebalancePolicy, rebalance::policy;
-    /// Replaces the policy
+    /// Replaces the rebalancing policy
     PUT    "/v1/rebalance/policy",          Operator, Leader(Write),        NOTHING, RebalancePolicy => RebalancePolicy, rebalance::set_policy;
-    /// Stops automatic migrations: `{paused, revision}`
+    /// Pauses automatic migrations; returns `{paused, revision}`
     POST   "/v1/rebalance/pause",           Operator, Leader(Write),        NOTHING, () => Value, rebalance::pause;
-    /// Continues automatic migrations: `{paused, revision}`
+    /// Resumes automatic migrations; returns `{paused, revision}`
     POST   "/v1/rebalance/resume",          Operator, Leader(Write),        NOTHING, () => Value, rebalance::resume;
-    /// Shards and nodes with more load than their share
+    /// Lists shards and nodes with a disproportionate load
     GET    "/v1/hotspots",                  Reader,   Leader(LeaderRead),   NOTHING, () => Hotspots, hotspots::hotspots;
 
     // The control cluster.
-    /// What is wrong, with remedies
+    /// Returns the cluster's health, with a remedy for each problem
     GET    "/v1/health",                    Routing,  Any,                  Only(&["wait_for", "wait_ms", "consistency"]), () => HealthReport, health::health;
-    /// Health, control nodes and what moves; also without a leader
+    /// Returns health, control nodes and migration progress; works without a leader
     GET    "/v1/status",                    Reader,   Any,                  NOTHING, () => ClusterStatus, status::status;
-    /// The settings and the log's end of the asked control node
+    /// Returns this control node's settings and latest log lines
     GET    "/v1/debug",                     Admin,    Any,                  NOTHING, () => DebugReport, status::debug;
-    /// The leader, the members and the fixed settings
+    /// Returns the leader, the members and the bootstrap settings
     GET    "/v1/cluster",                   Routing,  Any,                  Only(&["consistency", "state_hash"]), () => ClusterView, cluster::cluster;
-    /// Lets a restored cluster serve
-    POST   "/v1/cluster/resume",            Admin,    Leader(Write),        NOTHING, resume::Options => resume::WithTokens, resume::resume;
+    /// Resumes service after a restore
+    POST   "/v1/cluster/resume",            Admin,    Leader(Write),        NOTHING, resume::ResumeOptions => resume::Resumed, resume::resume;
     /// Lets a restored cluster accept the data nodes of an earlier restore
     POST   "/v1/cluster/adopt",             Admin,    Leader(Write),        NOTHING, resume::recovery::AdoptRequest => CurrentGeneration, resume::recovery::adopt;
-    /// What has happened, and who did it
+    /// Lists events and their actors
     GET    "/v1/events",                    Reader,   Any,                  Only(&["since", "kind", "node", "shard", "after", "before", "order", "limit", "cursor", "consistency"]), () => Page<EventDetails>, events::list;
-    /// A backup
+    /// Downloads a backup of the replicated state
     GET    "/v1/snapshot",                  Admin,    Any,                  READ,    () => File, backup::snapshot;
     /// Lists control nodes
     GET    "/v1/members",                   Reader,   Leader(LeaderRead),   LIST,    () => Page<Member>, members::list;
     /// Adds a running control node
     POST   "/v1/members",                   Admin,    Leader(Write),        NOTHING, AddMemberRequest => Member, members::add;
-    /// Removes a control node: `{members}`
+    /// Removes a control node; returns `{members}`
     DELETE "/v1/members/{id}",              Admin,    Leader(Write),        NOTHING, () => Value, members::remove;
-    /// Hands leadership over: `{leader}`
+    /// Transfers leadership; returns `{leader}`
     POST   "/v1/leader/transfer",           Operator, Leader(Write),        NOTHING, TransferRequest => Value, members::transfer;
 
     // Security.
@@ -180,34 +170,34 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/tokens",                    Admin,    Any,                  Only(&["limit", "cursor"]), () => Page<TokenInfo>, tokens::list;
     /// Adds a token by its hash
     POST   "/v1/tokens",                    Admin,    Leader(Write),        NOTHING, CreateTokenRequest => With<201, TokenInfo>, tokens::create;
-    /// Revokes a token: `{revision}`
+    /// Revokes a token; returns `{revision}`
     DELETE "/v1/tokens/{id}",               Admin,    Leader(Write),        NOTHING, () => Value, tokens::revoke;
-    /// The certificates and refusals of all nodes
+    /// Returns each node's certificates and recently denied requests
     GET    "/v1/security",                  Admin,    Leader(LeaderRead),   NOTHING, () => SecurityStatus, security::status;
-    /// Refuses callers without rights from now on: `{enforced, revision}`
+    /// Starts or stops denying unauthorized requests; returns `{enforced, revision}`
     POST   "/v1/security/enforce",          Admin,    Leader(Write),        NOTHING, EnforceRequest => Value, security::enforce;
-    /// Signs a data node's key
+    /// Issues a certificate for a data node's key
     POST   "/v1/nodes/{id}/certificate",    Joiner,   Leader(Registration), NOTHING, CertificateRequest => Issued, certificates::sign;
-    /// The tokens and keys that a data node accepts
+    /// Returns the tokens and keys that a data node should accept
     POST   "/v1/nodes/{id}/roster",         OwnNode,  Leader(Registration), NOTHING, SecurityReport => RosterResponse, certificates::roster;
-    /// Clears a data node's recorded key: `{revision}`
+    /// Clears a data node's recorded key; returns `{revision}`
     POST   "/v1/nodes/{id}/rekey",          Admin,    Leader(Write),        NOTHING, () => Value, certificates::rekey;
 
     // Called by other control nodes.
     POST   "/v1/security/report",           Control,  Peers,                Ignored, () => SecurityReport, security::report;
-    POST   "/v1/self",                      Control,  Peers,                Ignored, () => Value, roll_call::answer;
+    POST   "/v1/self",                      Control,  Peers,                Ignored, () => Value, self_report::get;
     GET    "/v1/hello",                     Reader,   Any,                  NOTHING, () => Value, cluster::hello;
-    GET    "/v1/troubles",                  Reader,   Leader(LeaderRead),   READ,    () => Value, troubles::list;
-    POST   "/v1/told",                      Control,  Peers,                Ignored, Value => Value, leader_reads::answer_rows;
+    GET    "/v1/troubles",                  Reader,   Leader(LeaderRead),   READ,    () => Value, leader_report::get;
+    POST   "/v1/told",                      Control,  Peers,                Ignored, Value => Value, row_views::get;
 
     // Probes.
-    /// Whether this process works: `{status}`
+    /// Liveness probe; returns `{status}`
     GET    "/livez",                        Anyone,   Any,                  Ignored, () => Value, probes::livez;
-    /// Whether a quorum confirms a read here: `{status, leader, lag_entries}`
+    /// Readiness probe, which needs a linearizable read to succeed; returns `{status, leader, lag_entries}`
     GET    "/readyz",                       Anyone,   Any,                  Ignored, () => Value, probes::readyz;
-    /// Metrics for Prometheus
+    /// Returns metrics for Prometheus
     GET    "/metrics",                      Reader,   Any,                  Ignored, () => Metrics, scrape::metrics;
-    /// This build: `{name, version, wire_version, command_version}`
+    /// Returns `{name, version, wire_version, command_version}` of this build
     GET    "/version",                      Reader,   Any,                  Ignored, () => Value, probes::version;
 
     // For browsers and client generators.
@@ -221,42 +211,4 @@ pub const ROUTES: &[Route] = routes! {
 async fn document() -> Json<&'static Value> {
     static DOCUMENT: LazyLock<Value> = LazyLock::new(|| openapi::document(ROUTES));
     Json(&DOCUMENT)
-}
-
-/// Builds the router from the route table.
-pub(super) fn router(app: &Arc<App>) -> Router<Arc<App>> {
-    ROUTES.iter().fold(Router::new(), |router, route| {
-        let handler = (route.handler)();
-        let handler = match route.answered_by {
-            Any => handler,
-            Leader(place) => handler.route_layer(from_fn_with_state((app.clone(), place), to_leader)),
-            Peers => handler.route_layer(from_fn(refuse_clients)),
-        };
-        let handler = match route.query {
-            Ignored => handler,
-            Only(names) => handler.route_layer(from_fn_with_state(names, refuse_other_parameters)),
-        };
-        router.route(route.path, handler.route_layer(from_fn_with_state((app.clone(), route), guard)))
-    })
-}
-
-async fn refuse_other_parameters(
-    State(names): State<&'static [&'static str]>,
-    request: Request<Body>,
-    next: Next,
-) -> Response {
-    if request.uri().query().is_some() {
-        let checked = Params::of(request.uri()).and_then(|params| params.only(names));
-        if let Err(refused) = checked {
-            return refused.into_response();
-        }
-    }
-    next.run(request).await
-}
-
-async fn refuse_clients(request: Request<Body>, next: Next) -> Response {
-    if request.extensions().get::<Forwarded>().is_none() {
-        return ApiError::new(Code::NotFound, "there is no such path").into_response();
-    }
-    next.run(request).await
 }

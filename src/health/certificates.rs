@@ -55,10 +55,10 @@ pub(crate) fn compare<'a>(
         let others = some(own.iter().map(|((a, b), _)| if *a == id { b } else { a }));
         let skew = skews.get(id).map(|skew| format!("{skew}; ")).unwrap_or_default();
         let detail = format!(
-            "{skew}new connections between control node {id} and {others} are refused, and an election needs them: {why}"
+            "{skew}new connections between control node {id} and {others} are refused, which can block an election: {why}"
         );
         findings.push(Finding::new(Degraded, "certificate_refused", detail).about([id]).remedy(
-            "Set the clock that is wrong; the node then renews its certificate by itself. If all clocks are right, copy one \
+            "Correct the wrong clock; the node then renews its certificate automatically. If all clocks are right, copy one \
              security directory to all control nodes. Then",
             "health --wait healthy",
         ));
@@ -97,7 +97,7 @@ fn skew(node: &str, clock_ms: u64, reference: &str, reference_ms: u64) -> Option
 
 fn clock_differs(node: &NodeId, skew: String) -> Finding {
     Finding::new(Healthy, "clock_differs", skew).about([node]).remedy(
-        "Set the clock that is wrong: beyond a day, new certificates are refused. Then check",
+        "Correct the wrong clock: with a skew of more than a day, new certificates are rejected. Then check",
         "security status",
     )
 }
@@ -113,10 +113,10 @@ pub(crate) fn data_node_clock(
         return Some(clock_differs(node, skew));
     }
     let detail = format!(
-        "{skew}; it refuses the leader's certificate, and stops serving when it needs a new connection"
+        "{skew}; it rejects the leader's certificate, and will stop serving when it needs a new connection"
     );
     let finding = Finding::new(Degraded, "certificate_refused", detail).about([node]);
-    Some(finding.remedy("Set the clock that is wrong. Then", "health --wait healthy"))
+    Some(finding.remedy("Correct the wrong clock. Then", "health --wait healthy"))
 }
 
 /// Detects that `security rotate` was run in more than one copy of the directory.
@@ -127,7 +127,7 @@ fn different_cas(reports: &BTreeMap<&NodeId, &TlsReport>) -> Option<Finding> {
     let nodes = newest.map(|(id, _)| *id);
     (keys.len() > 1).then(|| {
         let detail = format!(
-            "control nodes {} have {} different CAs with the number {generation}: more than one copy of the directory was rotated",
+            "control nodes {} have {} different CAs of generation {generation}: more than one copy of the directory was rotated",
             some(nodes.clone()),
             keys.len()
         );

@@ -12,7 +12,7 @@ use crate::text::some;
 const GONE_MS: u64 = 1_500;
 
 /// Returns the control nodes with which the leader has lost contact.
-pub(crate) fn unheard<'a>(leader: Option<&NodeId>, members: &'a [Member]) -> Vec<&'a Member> {
+pub(crate) fn out_of_contact<'a>(leader: Option<&NodeId>, members: &'a [Member]) -> Vec<&'a Member> {
     let is_gone = |member: &&Member| {
         leader != Some(&member.id) && member.last_contact_ms.is_some_and(|ms| ms > GONE_MS)
     };
@@ -35,8 +35,8 @@ pub(crate) fn redundancy(members: &[Member], failures_tolerated: u64, most_voter
     if failures_tolerated == 0 && most_voters >= 3 {
         let (cause, advice) = match voters {
             3.. => (
-                format!("too few of the {voters} voters can be counted on"),
-                "Repair or replace the control nodes that the other reasons name",
+                format!("too few of the {voters} voters are healthy"),
+                "Repair or replace the control nodes named in the other findings",
             ),
             _ => (format!("the number of voters has fallen from {most_voters} to {voters}"), add),
         };
@@ -52,14 +52,14 @@ pub(crate) fn redundancy(members: &[Member], failures_tolerated: u64, most_voter
             voters - 1
         );
         let advice = format!(
-            "{add}, if --max-voters allows it, or take one out with `members remove`. These are the members"
+            "{add}, if --max-voters allows it, or remove one with `members remove`. To list the members"
         );
         notices.push(Finding::new(Healthy, "even_voters", detail).remedy(&advice, "members list"));
     }
     notices
 }
 
-fn named(members: &[&Member]) -> String {
+fn describe(members: &[&Member]) -> String {
     some(members.iter().map(|Member { id, role, client_url, .. }| {
         let learner = if *role == MemberRole::Learner { " (a learner)" } else { "" };
         format!("{id}{learner} at {}", client_url.trim_start_matches("http://"))
@@ -68,37 +68,39 @@ fn named(members: &[&Member]) -> String {
 
 pub(super) fn gone(gone: &[&Member]) -> Option<Finding> {
     let Member { id, role, .. } = gone.first()?;
-    let detail = format!("control nodes that do not answer: {}", named(gone));
+    let detail = format!("control nodes that do not respond: {}", describe(gone));
     let finding = Finding::new(Degraded, "control_nodes_gone", detail).about([id]);
     let then = match role {
-        MemberRole::Voter => "; a new one with an empty directory and the usual --seeds then takes its vote",
+        MemberRole::Voter => {
+            "; a new one with an empty directory and the usual --seeds then replaces it as a voter"
+        }
         MemberRole::Learner => "",
     };
-    let advice = format!("Start them again. If {id} or its disk is gone for good, remove it{then}");
+    let advice = format!("Start them again. If {id} or its disk is permanently lost, remove it{then}");
     Some(finding.remedy_for_nodes(&advice, "members remove").about(gone[1..].iter().map(|member| &member.id)))
 }
 
 /// Returns the finding for a cluster without a leader. `silent` are the members that this control node can't reach.
-pub(crate) fn no_leader(why: &str, silent: &[&Member]) -> Finding {
-    let detail = match silent {
+pub(crate) fn no_leader(why: &str, unresponsive: &[&Member]) -> Finding {
+    let detail = match unresponsive {
         [] => why.to_owned(),
-        _ => format!("{why}; control nodes that do not answer: {}", named(silent)),
+        _ => format!("{why}; control nodes that do not respond: {}", describe(unresponsive)),
     };
-    Finding::new(Unavailable, "no_leader", detail).about(silent.iter().map(|member| &member.id)).remedy(
-        "Start the missing control nodes with their directories: nothing is lost. If a majority of the disks is gone, save \
-         what a survivor has, for `snapshot restore`",
+    Finding::new(Unavailable, "no_leader", detail).about(unresponsive.iter().map(|member| &member.id)).remedy(
+        "Start the missing control nodes with their data directories; no data is lost. If a majority of the disks is \
+         lost, save a surviving node's state for `snapshot restore`",
         "snapshot save survivor.snapshot --stale",
     )
 }
 
-pub(crate) fn founding(code: &str, detail: String) -> Finding {
+pub(crate) fn bootstrapping(code: &str, detail: String) -> Finding {
     Finding::new(Unavailable, code, detail)
-        .remedy("Start all control nodes that --seeds names. Then", "health --wait healthy")
+        .remedy("Start all control nodes listed in --seeds. Then", "health --wait healthy")
 }
 
 pub(crate) fn removed(detail: String) -> Finding {
     Finding::new(Unavailable, "removed", detail).remedy(
-        "Stop this control node, and take it out of --url and the access file. The others know the members",
+        "Stop this control node, and remove it from --url and the access file. To list the remaining members",
         "members list",
     )
 }
@@ -107,7 +109,7 @@ pub(crate) fn disk_full(node: &NodeId) -> Finding {
     Finding::new(Degraded, "control_disk_full", format!("the disk of control node {node} is full"))
         .about([node])
         .remedy(
-            "Make room there, and delete nothing in its data directory. It goes on by itself",
+            "Free disk space on it, but delete nothing in its data directory. It recovers automatically",
             "health --wait healthy",
         )
 }

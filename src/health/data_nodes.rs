@@ -14,22 +14,23 @@ use crate::metadata::{Metadata, NodeRow};
 use crate::placement::Room;
 use crate::text::{percent, share, some};
 
-pub(crate) fn troubles(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
+/// Returns the findings about faults and full disks of data nodes.
+pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
     let mut all = Vec::from_iter(unserved(state, leader_view));
-    all.extend(super::set_back::copies_set_back(state, leader_view));
-    all.extend(away(state, leader_view));
-    let takers = takers(state, leader_view);
-    let full = over_watermark(state, leader_view, takers);
-    let blocker = Blocker::of(state, takers, full.as_slice());
-    let ailing = failing(state, leader_view).into_iter().chain(unreachable(state, leader_view));
-    all.extend(ailing.map(|finding| finding.drain("Repair them", blocker)));
+    all.extend(super::rolled_back::rolled_back_copies(state, leader_view));
+    all.extend(not_restarted(state, leader_view));
+    let targets = eligible_targets(state, leader_view);
+    let full = over_watermark(state, leader_view, targets);
+    let blocker = Blocker::of(state, targets, full.as_slice());
+    let faulty = failing(state, leader_view).into_iter().chain(unreachable(state, leader_view));
+    all.extend(faulty.map(|finding| finding.drain("Repair them", blocker)));
     all.extend(broken_links(leader_view));
     all.extend(full);
     all
 }
 
 /// Returns how many nodes can take new copies.
-pub(crate) fn takers(state: &Metadata, leader_view: &LeaderView) -> usize {
+pub(crate) fn eligible_targets(state: &Metadata, leader_view: &LeaderView) -> usize {
     let (room, troubles) = (Room::of(state, leader_view, state.policy()), leader_view.liveness.troubles());
     let open =
         state.nodes().filter(|row| !row.is_down() && row.intent == Intent::Schedulable && row.capacity.0 > 0);
@@ -55,14 +56,14 @@ pub(crate) fn behind(state: &Metadata, leader_view: &LeaderView, wall_ms: u64) -
     let nodes = down.filter_map(|row| {
         let last = leader_view.nodes.get(&row.id).filter(|last| last.incarnation == row.incarnation)?;
         let (installed, assigned) = (last.installed_revision, row.assigned_revision);
-        let is_heard = wall_ms.saturating_sub(last.last_heartbeat_wall_ms) <= recent_ms;
-        (is_heard && installed < assigned)
+        let is_recent = wall_ms.saturating_sub(last.last_heartbeat_wall_ms) <= recent_ms;
+        (is_recent && installed < assigned)
             .then(|| (&row.id, format!("{} (revision {installed} of {assigned})", row.id)))
     });
     let (nodes, texts): (Vec<&NodeId>, Vec<String>) = nodes.unzip();
     nodes.first().filter(|_| !state.is_suspended())?;
     let detail = format!(
-        "data nodes that send heartbeats, but get no lease since they have not installed their assignments: {}",
+        "data nodes that send heartbeats, but get no lease because they have not installed their assignments: {}",
         some(texts)
     );
     let advice = "See their logs. A node has to read its assignments, and send their `revision` as `installed_revision`. Then";
@@ -71,16 +72,16 @@ pub(crate) fn behind(state: &Metadata, leader_view: &LeaderView, wall_ms: u64) -
 
 /// Reports shards that no in-sync copy can serve, although some are on live nodes.
 fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
-    let has_heir = |shard| leader_view.fit_heirs(shard, |node| state.is_alive(node)).next().is_some();
+    let has_candidate = |shard| leader_view.fit_heirs(shard, |node| state.is_alive(node)).next().is_some();
     let stuck: Vec<ShardId> =
-        leader_view.badly_led(state).filter(|row| !has_heir(row)).map(|row| row.id).collect();
+        leader_view.badly_led(state).filter(|row| !has_candidate(row)).map(|row| row.id).collect();
     let explain = format!("shards explain {}", stuck.first()?);
     let detail = format!(
-        "{} shards are led by copies that can't serve, and no other copy in sync can take over: {}",
+        "shards whose primary can't serve and that have no in-sync copy to promote ({} in total): {}",
         stuck.len(),
         some(stuck)
     );
-    let advice = "Mend what the other reasons name. This shows the copies of the first shard";
+    let advice = "Fix the problems in the other findings. To see the copies of the first shard";
     Some(Finding::new(Unavailable, "shards_not_served", detail).remedy(advice, &explain))
 }
 
@@ -102,20 +103,20 @@ fn failing(state: &Metadata, leader_view: &LeaderView) -> Vec<Finding> {
         }
     }
     let finding = |(cause, nodes): (CopyFault, BTreeMap<&NodeId, String>)| {
-        let (what, mend) = match cause {
+        let (what, fix) = match cause {
             CopyFault::DiskFull => {
-                ("without room on their disks", "make room there, and their copies go on by themselves")
+                ("with full disks", "free disk space, and their copies recover automatically")
             }
             CopyFault::OpenFiles => (
-                "that may not open more files",
+                "that are out of file descriptors",
                 "raise their limit (`ulimit -n`, `LimitNOFILE=`) and restart them",
             ),
-            _ => ("that can't read or write copies", "their logs say more"),
+            _ => ("that can't read or write copies", "see their logs"),
         };
         Finding::new(
             Degraded,
             "copies_failing",
-            format!("data nodes {what}: {}; {mend}", some(nodes.values())),
+            format!("data nodes {what}: {}; {fix}", some(nodes.values())),
         )
         .about(nodes.into_keys())
     };
@@ -126,14 +127,15 @@ fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     let reach = leader_view.liveness.troubles().reach();
     let certain = reach.nodes().filter(|(_, unreached)| unreached.is_certain());
     let nodes = certain.filter_map(|(node, unreached)| {
-        let by = unreached.complaints.iter().map(|said| format!("{} {}", said.by, said.detail));
+        let by =
+            unreached.complaints.iter().map(|complaint| format!("{} {}", complaint.by, complaint.detail));
         Some((node, format!("{node} at {} (tried by {})", state.node(node)?.addr, some(by))))
     });
     let (nodes, texts): (Vec<&NodeId>, Vec<String>) = nodes.unzip();
     nodes.first()?;
     let detail = format!(
         "data nodes that others can't reach, though their heartbeats arrive: {}; check the address that each advertises, and \
-         firewalls on the way there",
+         any firewalls in between",
         some(texts)
     );
     Some(Finding::new(Degraded, "nodes_unreachable", detail).about(nodes))
@@ -142,31 +144,32 @@ fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
 fn broken_links(leader_view: &LeaderView) -> Option<Finding> {
     let mut disputed = leader_view.liveness.troubles().reach().disputed().peekable();
     disputed.peek()?;
-    let links = disputed.map(|said| format!("{} does not reach {} ({})", said.by, said.of, said.detail));
+    let links = disputed
+        .map(|complaint| format!("{} cannot reach {} ({})", complaint.by, complaint.of, complaint.detail));
     let detail = format!(
-        "links between data nodes that fail, while nothing says which end is at fault: {}",
+        "failing links between data nodes, where it is unclear which end is at fault: {}",
         some(links)
     );
-    let advice = "Check the network between them. These are their addresses";
+    let advice = "Check the network between them. To see their addresses";
     Some(Finding::new(Degraded, "links_broken", detail).remedy(advice, "nodes list -o wide"))
 }
 
-fn away(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+fn not_restarted(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     let mut nodes = stopped(state, leader_view);
     // A drained node is not expected to return.
     nodes.retain(|node| state.node(node).is_some_and(|row| row.intent != Intent::Drained));
     nodes.first()?;
     let detail = format!(
-        "data nodes that were stopped, and are not back: {}; start them again before you stop others",
+        "data nodes that were stopped and have not restarted: {}; start them again before you stop others",
         some(&nodes)
     );
-    let advice = "This returns when the next node may be stopped";
+    let advice = "To wait until it is safe to stop the next node";
     Some(
         Finding::new(Degraded, "nodes_stopped", detail).about(&nodes).remedy(advice, "health --wait healthy"),
     )
 }
 
-fn over_watermark(state: &Metadata, leader_view: &LeaderView, takers: usize) -> Option<Finding> {
+fn over_watermark(state: &Metadata, leader_view: &LeaderView, targets: usize) -> Option<Finding> {
     let room = Room::of(state, leader_view, state.policy());
     let alive = state.nodes().filter(|row| !row.is_down() && row.intent != Intent::Drained);
     let full: Vec<&NodeRow> = alive.filter(|row| room.below_watermark(row) == Some(0)).collect();
@@ -175,20 +178,20 @@ fn over_watermark(state: &Metadata, leader_view: &LeaderView, takers: usize) -> 
         .iter()
         .filter_map(|row| Some(format!("{} ({})", row.id, Room::fullest(row, leader_view, state.policy())?)));
     let detail = format!(
-        "data nodes that take no copies, since they are over the disk watermark of {}: {}",
+        "data nodes that receive no new copies, because they are over the disk watermark of {}: {}",
         share(state.policy().disk_watermark.0),
         some(nodes)
     );
     let finding = Finding::new(Healthy, "disk_watermark", detail).about(full.iter().map(|row| &row.id));
-    let has_rest = |row: &&NodeRow| {
+    let has_free_space = |row: &&NodeRow| {
         Room::fullest(row, leader_view, state.policy())
             .is_some_and(|limit| percent(limit.used, limit.total) < 99)
     };
-    Some(if takers >= state.replication_factor() || !full.iter().any(has_rest) {
-        finding.drain("Make room there", Blocker::of(state, takers, &[]))
+    Some(if targets >= state.replication_factor() || !full.iter().any(has_free_space) {
+        finding.drain("Free disk space on them", Blocker::of(state, targets, &[]))
     } else {
         let advice =
-            "Make room there, or add data nodes. If the free space suffices, let the disks fill further";
+            "Free disk space on them, or add data nodes. If the free space suffices, raise the watermark";
         finding.remedy(advice, RAISE_WATERMARK)
     })
 }

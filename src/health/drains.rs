@@ -18,9 +18,9 @@ use crate::text::{duration, some};
 /// A drain is diagnosed after this long without progress. Data nodes report progress every second.
 const QUIET_MS: u64 = 5_000;
 /// The maximum number of shards listed per node.
-const NAMED: usize = 3;
+const MAX_LISTED: usize = 3;
 /// The codes of `explain` which mean that a move is only waiting for its turn.
-const IN_LINE: [&str; 5] = ["no_free_slot", "giver_busy", "taker_busy", "throttled", "moves_first"];
+const QUEUED: [&str; 5] = ["no_free_slot", "giver_busy", "taker_busy", "throttled", "moves_first"];
 
 const PAUSED: &str = "automatic migrations are paused: `rebalance resume` lets them start";
 
@@ -88,9 +88,9 @@ impl Drain {
         progress.copies_total = self.copies_at_start.max(progress.copies_left + self.moved.len() as u64);
         progress.bytes_total = held.saturating_add(sum(self.moved.iter().map(|(shard, _)| size(*shard))));
         progress.bytes_left = held.saturating_sub(copied);
-        let lately = self.moved.iter().filter(|(_, at_ms)| *at_ms >= self.steady_since_ms);
-        let (left, done) = match copied.saturating_add(sum(lately.clone().map(|(shard, _)| size(*shard)))) {
-            0 => (progress.copies_left, lately.count() as u64),
+        let recent = self.moved.iter().filter(|(_, at_ms)| *at_ms >= self.steady_since_ms);
+        let (left, done) = match copied.saturating_add(sum(recent.clone().map(|(shard, _)| size(*shard)))) {
+            0 => (progress.copies_left, recent.count() as u64),
             done => (progress.bytes_left, done),
         };
         let eta_ms = scaled(left, now.wall_ms.saturating_sub(self.steady_since_ms), done);
@@ -115,12 +115,12 @@ impl Drain {
                 .get(&row.id)
                 .is_some_and(|progress| progress.idle_ms(now.boot_ms) >= QUIET_MS)
         };
-        now.wall_ms.saturating_sub(last_ms) >= QUIET_MS && under_way(state, node).all(is_idle)
+        now.wall_ms.saturating_sub(last_ms) >= QUIET_MS && in_flight(state, node).all(is_idle)
     }
 }
 
 /// Returns the started migrations of the node's shards.
-fn under_way<'a>(state: &'a Metadata, node: &'a NodeId) -> impl Iterator<Item = &'a MigrationRow> {
+fn in_flight<'a>(state: &'a Metadata, node: &'a NodeId) -> impl Iterator<Item = &'a MigrationRow> {
     state
         .active_migrations()
         .filter(|row| row.phase != Phase::Queued && state.role_of(row.shard, node).is_some())
@@ -135,10 +135,10 @@ pub(crate) fn blocked(
     now: Now,
     plans: usize,
 ) -> Vec<BlockedShard> {
-    let stuck = under_way(state, node).take(NAMED).map(|row| BlockedShard {
+    let stuck = in_flight(state, node).take(MAX_LISTED).map(|row| BlockedShard {
         shard: row.shard,
         detail: format!(
-            "migration {} makes no progress in the phase {}: {}",
+            "migration {} makes no progress in phase {}: {}",
             row.id,
             row.phase.name(),
             awaited::joined(&awaited::by_migration(state, row))
@@ -147,7 +147,7 @@ pub(crate) fn blocked(
     let undeleted = state.retiring_of(node).filter(|_| state.copies_of(node) == 0 && state.is_alive(node));
     let undeleted =
         undeleted.map(|row| BlockedShard { shard: row.shard, detail: awaited::deletion(state, row).detail });
-    let stuck: Vec<BlockedShard> = stuck.chain(undeleted).take(NAMED).collect();
+    let stuck: Vec<BlockedShard> = stuck.chain(undeleted).take(MAX_LISTED).collect();
     if !stuck.is_empty() {
         return stuck;
     }
@@ -158,7 +158,7 @@ pub(crate) fn blocked(
     let explained = state.shards_of(node).take(plans).filter_map(|shard| {
         let waits = explain(state, Some(leader_view), now, shard)?.waits.into_iter();
         let waits: Vec<String> =
-            waits.filter(|wait| !IN_LINE.contains(&wait.code.as_str())).map(|wait| wait.detail).collect();
+            waits.filter(|wait| !QUEUED.contains(&wait.code.as_str())).map(|wait| wait.detail).collect();
         (!waits.is_empty()).then(|| BlockedShard { shard, detail: waits.join("; ") })
     });
     explained.collect()
@@ -169,14 +169,14 @@ pub(crate) fn stalled(state: &Metadata, node: &NodeId, blocked: &[BlockedShard])
     // Resuming does not help a drain that waits for a report.
     let is_paused = state.paused() && detail == PAUSED;
     let detail = format!(
-        "the drain of {node} stands still with {} copies left; shard {shard}: {detail}",
+        "the drain of {node} is stalled (copies left: {}); shard {shard}: {detail}",
         state.copies_of(node)
     );
     let finding = Finding::new(HealthStatus::Healthy, "drain_stalled", detail).about([node]);
     Some(if is_paused {
-        finding.remedy("It goes on after", "rebalance resume")
+        finding.remedy("To let the drain continue", "rebalance resume")
     } else {
-        let advice = "Mend that, or give up with `nodes undrain`. This says what stands against each node";
+        let advice = "Fix that, or cancel the drain with `nodes undrain`. To see why each node is ineligible";
         finding.remedy(advice, &format!("shards explain {shard}"))
     })
 }
@@ -200,10 +200,12 @@ pub(crate) fn stalled_migrations(state: &Metadata, leader_view: &LeaderView, now
     let nodes: BTreeSet<&NodeId> =
         stalled.iter().flat_map(|(.., reports)| reports).map(|one| &one.node).collect();
     let finding = Finding::new(HealthStatus::Healthy, "migrations_stalled", detail).about(nodes);
-    Some(finding.remedy(
-        "See the logs of these nodes. This shows the first migration",
-        &format!("migrations show {id}"),
-    ))
+    Some(
+        finding.remedy(
+            "See the logs of these nodes. To see the first migration",
+            &format!("migrations show {id}"),
+        ),
+    )
 }
 
 /// Returns the bytes that all active migrations still have to copy, and the ETA at their current rate.

@@ -19,12 +19,12 @@ pub(crate) enum Blocker {
 }
 
 impl Blocker {
-    /// Returns the current blocker, if any. `takers` is the number of nodes that can take copies. `findings` must include the
+    /// Returns the current blocker, if any. `targets` is the number of nodes that can take copies. `findings` must include the
     /// watermark finding, if there is one.
-    pub(super) fn of(state: &Metadata, takers: usize, findings: &[Finding]) -> Option<Self> {
+    pub(super) fn of(state: &Metadata, targets: usize, findings: &[Finding]) -> Option<Self> {
         let raised =
             findings.iter().find(|one| one.code == "disk_watermark" && one.remedy.ends_with(RAISE_WATERMARK));
-        match state.replication_factor().saturating_sub(takers) {
+        match state.replication_factor().saturating_sub(targets) {
             _ if state.paused() => Some(Self::Pause),
             0 => None,
             missing if raised.is_some_and(|full| full.nodes.len() >= missing) => Some(Self::Watermark),
@@ -51,11 +51,11 @@ impl Remedy for Finding {
     fn drain(self, first: &str, blocker: Option<Blocker>) -> Self {
         match blocker {
             None => self.remedy_for_nodes(
-                &format!("{first}. If that can't be done, put their copies on other nodes"),
+                &format!("{first}. If that is not possible, move their copies to other nodes"),
                 "nodes drain --wait",
             ),
             Some(Blocker::Pause) => self.remedy(
-                &format!("{first}. If that can't be done, their copies have to move, and none does while rebalancing is paused"),
+                &format!("{first}. If that is not possible, their copies must move, which requires rebalancing to be resumed"),
                 "rebalance resume",
             ),
             Some(Blocker::Watermark) => self.remedy(
@@ -65,7 +65,7 @@ impl Remedy for Finding {
                 RAISE_WATERMARK,
             ),
             Some(Blocker::TooFewNodes) => self.remedy(
-                &format!("{first}, or add data nodes: too few others can take their copies. Then"),
+                &format!("{first}, or add data nodes: too few other nodes can receive their copies. Then"),
                 "health --wait healthy",
             ),
         }

@@ -18,43 +18,44 @@ use crate::text::{MAX_NAMED, quoted, some};
 pub(crate) const MISSING: &str = "data_nodes_missing";
 pub(crate) const BACK: &str = "data_nodes_back";
 
-/// Assesses health from the state, the control nodes' last contacts and local gossip. `troubles` and `takers` come from
+/// Assesses health from the state, the control nodes' last contacts and local gossip. `findings` and `targets` come from
 /// [`super::data_nodes`]. Causes are listed before the shards that they affect. `now_ms` is log time.
 pub(crate) fn assess(
     state: &Metadata,
     leader: Option<NodeId>,
     members: &[Member],
     heard_of: &HeardOf,
-    (troubles, takers): (Vec<Finding>, usize),
+    (findings, targets): (Vec<Finding>, usize),
     now_ms: u64,
 ) -> HealthReport {
     // A suspended cluster's verdicts date from its backup.
     let down: Vec<&NodeRow> = state.nodes().filter(|row| row.is_down() && !state.is_suspended()).collect();
-    let gone = control_nodes::unheard(leader.as_ref(), members);
+    let gone = control_nodes::out_of_contact(leader.as_ref(), members);
     let mut health = HealthReport::default();
     health.total_nodes = state.num_nodes() as u64;
     health.healthy_nodes = health.total_nodes.saturating_sub(down.len() as u64);
     if state.is_suspended() {
-        health.healthy_nodes = count_back(state, &troubles);
+        health.healthy_nodes = count_returned(state, &findings);
     }
     health.shards = state.shard_counts();
     health.failures_tolerated = control_nodes::failures_tolerated(members, &gone);
     health.leader = leader;
     health.extend(not_serving(state));
-    let blocker = Blocker::of(state, takers, &troubles);
+    let blocker = Blocker::of(state, targets, &findings);
     health.extend(nodes_down(state, &down, blocker));
-    health.extend(heard_by_others(&down, heard_of, blocker));
-    health.extend(troubles);
-    health.extend(shards(state, takers, blocker));
+    health.extend(alive_by_gossip(&down, heard_of, blocker));
+    health.extend(findings);
+    health.extend(shards(state, targets, blocker));
     health.extend(control_nodes::gone(&gone));
     health.extend(paused(state));
-    health.extend(state.changed_places(now_ms, MAX_NAMED).iter().map(|change| changed_place(state, change)));
+    health
+        .extend(state.changed_places(now_ms, MAX_NAMED).iter().map(|change| changed_location(state, change)));
     health
 }
 
 /// Returns how many data nodes of a suspended cluster have returned, according to the leader's findings. Returns 0 without those
 /// findings.
-fn count_back(state: &Metadata, findings: &[Finding]) -> u64 {
+fn count_returned(state: &Metadata, findings: &[Finding]) -> u64 {
     let progress = findings.iter().find(|finding| finding.code == MISSING || finding.code == BACK);
     let Some(progress) = progress else { return 0 };
     let missing = progress.nodes.iter().filter(|node| state.node(node).is_some()).count();
@@ -63,50 +64,52 @@ fn count_back(state: &Metadata, findings: &[Finding]) -> u64 {
 
 fn not_serving(state: &Metadata) -> Option<Finding> {
     if state.founded().is_none() {
-        return Some(control_nodes::founding(
+        return Some(control_nodes::bootstrapping(
             "not_founded",
-            "the cluster has not been founded yet".to_owned(),
+            "the cluster is not bootstrapped yet".to_owned(),
         ));
     }
     let detail = format!(
-        "restored from a backup of revision {}: nothing is served until the data nodes are back ({} are known), and you resume",
+        "restored from a backup of revision {}: nothing is served until the data nodes have returned ({} known) and you resume the cluster",
         state.restored().filter(|restored| restored.suspended)?.backup_revision,
         state.num_nodes()
     );
-    let advice = "See who is missing. When all are back, run this without --dry-run";
+    let advice = "Check which nodes are missing. When all have returned, run this without --dry-run";
     Some(Finding::new(Unavailable, "suspended", detail).remedy(advice, "cluster resume --dry-run"))
 }
 
-fn shards(state: &Metadata, takers: usize, blocker: Option<Blocker>) -> impl Iterator<Item = Finding> {
+fn shards(state: &Metadata, targets: usize, blocker: Option<Blocker>) -> impl Iterator<Item = Finding> {
     let (counts, wanted) = (state.shard_counts(), state.replication_factor());
     let of = |count: u64, status, code, what: &str| {
         let have = if count == 1 { "shard has" } else { "shards have" };
         (count > 0).then(|| Finding::new(status, code, format!("{count} {have} {what}")))
     };
     let unavailable =
-        of(counts.unavailable, Unavailable, "shards_unavailable", "no in-sync copy on an alive node");
+        of(counts.unavailable, Unavailable, "shards_unavailable", "no in-sync copy on a live node");
     let unavailable = unavailable.map(|finding| match state.is_suspended() {
         true => finding.remedy("They serve again once the cluster is resumed", "cluster resume --dry-run"),
         false => finding.remedy(
-            "Bring their in-sync nodes back with their disks. Only if those are gone for good, see `shards force-primary --help`. \
-             These are the shards and nodes",
+            "Bring their in-sync nodes back with their disks. Only if those are permanently lost, see \
+             `shards force-primary --help`. To list the shards and nodes",
             "shards list --status unavailable",
         ),
     });
     let too_few = format!(
-        "Each shard wants {wanted} copies, and {takers} data nodes can take one. Mend the others, or add some. Then"
+        "The replication factor is {wanted}, but the number of data nodes that can receive a copy is {targets}. Repair the others, \
+         or add data nodes. Then"
     );
-    let unassigned =
-        of(counts.unassigned, Unavailable, "shards_unassigned", "no opened primary yet").map(|finding| {
-            if let Some(founding) = founding(state, &finding) {
-                return founding;
+    let unassigned = of(counts.unassigned, Unavailable, "shards_unassigned", "no initialized primary yet")
+        .map(|finding| {
+            if let Some(initializing) = initializing(state, &finding) {
+                return initializing;
             }
             finding.remedy(
-                if takers < wanted { &too_few } else { "They open within seconds" },
+                if targets < wanted { &too_few } else { "They initialize within seconds" },
                 "health --wait healthy",
             )
         });
-    let what = format!("fewer in-sync copies on alive nodes than wanted{}", last_copies(state));
+    let what =
+        format!("fewer in-sync copies on live nodes than the replication factor{}", last_copies(state));
     let degraded = of(counts.degraded, Degraded, "shards_degraded", &what);
     let degraded = degraded.map(|finding| match blocker {
         Some(Blocker::TooFewNodes) => finding.remedy(&too_few, "health --wait healthy"),
@@ -120,7 +123,7 @@ fn shards(state: &Metadata, takers: usize, blocker: Option<Blocker>) -> impl Ite
         }
         None => {
             let first = state.shard_statuses().find(|(_, status)| *status == ShardStatus::Degraded);
-            let advice = "They serve. Copies catch up or are rebuilt by themselves; this says when";
+            let advice = "They are still serving. Copies catch up or are rebuilt automatically. To see when";
             finding.remedy(advice, &format!("shards explain {}", first.map_or(0, |(shard, _)| shard.0)))
         }
     });
@@ -128,7 +131,7 @@ fn shards(state: &Metadata, takers: usize, blocker: Option<Blocker>) -> impl Ite
 }
 
 /// Extends `unassigned` with the primaries that have yet to initialize their shards. Returns `None` if no shard is initializing.
-fn founding(state: &Metadata, unassigned: &Finding) -> Option<Finding> {
+fn initializing(state: &Metadata, unassigned: &Finding) -> Option<Finding> {
     let rows = state.shards().filter(|row| row.founding && !state.is_suspended());
     let first =
         rows.take(state.shard_counts().unassigned as usize).fold(BTreeMap::new(), |mut first, row| {
@@ -139,10 +142,11 @@ fn founding(state: &Metadata, unassigned: &Finding) -> Option<Finding> {
     let mut finding = unassigned.clone().about(first.keys().copied().flatten());
     finding.detail += &format!("; {}", awaited::in_sync_set(state, row)?.detail);
     if finding.nodes.len() > 1 {
-        finding.detail += &format!("; the primaries that owe this report are {}", some(&finding.nodes));
+        finding.detail +=
+            &format!("; still waiting for this report from the primaries on {}", some(&finding.nodes));
     }
     let advice =
-        "They usually open within seconds. If not, see the logs of these nodes. This shows the first shard";
+        "They usually initialize within seconds. If not, see the logs of these nodes. To see the first shard";
     Some(finding.remedy(advice, &format!("shards explain {}", row.id)))
 }
 
@@ -164,12 +168,12 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], blocker: Option<Blocker>) -> 
     let finding = Finding::new(status, "nodes_down", format!("data nodes down: {}", names.join(", ")));
     let finding = finding.about(down.iter().map(|row| &row.id));
     let start =
-        format!("Start or wake {}", some(down.iter().map(|row| format!("{} at {}", row.id, row.addr))));
+        format!("Start or resume {}", some(down.iter().map(|row| format!("{} at {}", row.id, row.addr))));
     Some(if are_drained {
         finding.remedy_for_nodes("They are drained. Unless they will come back", "nodes remove")
     } else if down.iter().all(|row| state.copies_of(&row.id) == 0) {
         finding.remedy_for_nodes(
-            &format!("{start}. They hold no copies; if they are gone for good"),
+            &format!("{start}. They hold no copies; if they are permanently lost"),
             "nodes remove",
         )
     } else if down.iter().any(|row| row.intent == Intent::Maintenance) || state.shard_counts().unavailable > 0
@@ -180,19 +184,21 @@ fn nodes_down(state: &Metadata, down: &[&NodeRow], blocker: Option<Blocker>) -> 
     })
 }
 
-fn heard_by_others(down: &[&NodeRow], heard_of: &HeardOf, blocker: Option<Blocker>) -> Option<Finding> {
-    let heard: Vec<&NodeId> = down
+fn alive_by_gossip(down: &[&NodeRow], heard_of: &HeardOf, blocker: Option<Blocker>) -> Option<Finding> {
+    let alive: Vec<&NodeId> = down
         .iter()
         .filter(|row| row.intent != Intent::Drained && heard_of.has(row))
         .map(|row| &row.id)
         .collect();
-    heard.first()?;
+    alive.first()?;
     let detail = format!(
-        "data nodes that this cluster's leader does not hear while others do: {}; their copies are not rebuilt meanwhile",
-        some(&heard)
+        "data nodes that gossip reports as alive, but whose heartbeats don't reach the leader: {}; their copies are not rebuilt \
+         meanwhile",
+        some(&alive)
     );
-    let advice = "After a crash this passes in seconds. Otherwise mend their link to the control nodes";
-    Some(Finding::new(Degraded, "heard_by_others", detail).about(heard).drain(advice, blocker))
+    let advice =
+        "After a crash this clears within seconds. Otherwise repair their connection to the control nodes";
+    Some(Finding::new(Degraded, "heard_by_others", detail).about(alive).drain(advice, blocker))
 }
 
 fn paused(state: &Metadata) -> Option<Finding> {
@@ -201,7 +207,7 @@ fn paused(state: &Metadata) -> Option<Finding> {
         let by = event
             .map(|row| format!(" at {} by {}", view::event_in(state, row).at.format("%FT%TZ"), row.actor));
         let detail = format!(
-            "rebalancing was paused{}: nothing is rebuilt, drained, levelled, or handed over for a maintenance",
+            "rebalancing was paused{}: no copies are rebuilt, drained or balanced, and no primaries are moved for maintenance",
             by.unwrap_or_default()
         );
         Finding::new(Healthy, "rebalancing_paused", detail)
@@ -209,16 +215,17 @@ fn paused(state: &Metadata) -> Option<Finding> {
     })
 }
 
-fn changed_place(state: &Metadata, change: &ChangedPlace<'_>) -> Finding {
+fn changed_location(state: &Metadata, change: &ChangedPlace<'_>) -> Finding {
     let finding = Finding::new(Healthy, "place_changed", change.detail()).about([change.node]);
     let back = |field| Some(format!(" --{field}={}", quoted(change.event.change(field)?.0)));
     let back: String = ["zone", "rack"].into_iter().filter_map(back).collect();
     if !change.is_unconfirmed {
         return match state.paused() {
             true => finding.remedy("No copy moves while rebalancing is paused", "rebalance resume"),
-            false => finding.remedy("The copies move by themselves", "migrations list --active"),
+            false => finding.remedy("The copies move automatically", "migrations list --active"),
         };
     }
-    let advice = "If that is meant, confirm the new place with `nodes set`. If it is a slip, correct the node's own options, and put it back";
+    let advice = "If that is intended, confirm the new location with `nodes set`. Otherwise correct the node's \
+                  options and restore its location";
     finding.remedy_for_nodes(advice, &format!("nodes set{back}"))
 }

@@ -7,7 +7,7 @@ use ruvector_cluster_protocol::wire::{
     Trouble as ReportedTrouble, UnreachableNode,
 };
 
-use super::data_nodes::{self, troubles};
+use super::data_nodes::{self, findings};
 use super::state::assess;
 use crate::leader_view::{HeardOf, LeaderView};
 use crate::metadata::{COMMAND_VERSION, Change, Command, Envelope, Metadata, Register, Settings, apply};
@@ -17,7 +17,7 @@ fn id(name: &str) -> NodeId {
 }
 
 /// Builds a cluster of three registered nodes, and a new leader's view of it.
-fn heard() -> (Metadata, LeaderView) {
+fn cluster() -> (Metadata, LeaderView) {
     let (mut state, mut index) = (Metadata::new(), 0);
     let mut run = |state: &mut Metadata, command: Command| {
         index += 1;
@@ -60,7 +60,7 @@ fn heard() -> (Metadata, LeaderView) {
 fn beat(
     state: &Metadata,
     leader_view: &mut LeaderView,
-    troubles: &[(&str, ReportedTrouble)],
+    findings: &[(&str, ReportedTrouble)],
     size_bytes: u64,
 ) {
     for now_ms in [1_000, 2_000, 3_000, 4_000] {
@@ -74,24 +74,24 @@ fn beat(
             };
             let now = crate::leader_view::Now { boot_ms: now_ms, wall_ms: now_ms };
             crate::coordinator::observe_heartbeat(state, leader_view, &row.id, &request, now).unwrap();
-            let told = troubles.iter().find(|(node, _)| *node == row.id.as_str());
-            let told = told.map(|(_, told)| told.clone()).unwrap_or_default();
-            leader_view.liveness.observe_trouble(&row.id, Incarnation(1), told, now_ms);
+            let reported = findings.iter().find(|(node, _)| *node == row.id.as_str());
+            let reported = reported.map(|(_, reported)| reported.clone()).unwrap_or_default();
+            leader_view.liveness.observe_trouble(&row.id, Incarnation(1), reported, now_ms);
         }
         leader_view.observe_state(state, now_ms);
     }
 }
 
-fn one(troubles: &[Finding], code: &str) -> String {
-    let found: Vec<&Finding> = troubles.iter().filter(|one| one.code == code).collect();
-    assert_eq!(found.len(), 1, "{code}: {troubles:?}");
+fn one(findings: &[Finding], code: &str) -> String {
+    let found: Vec<&Finding> = findings.iter().filter(|one| one.code == code).collect();
+    assert_eq!(found.len(), 1, "{code}: {findings:?}");
     assert_eq!(found[0].status, HealthStatus::Degraded);
     found[0].detail.clone()
 }
 
 #[test]
 fn each_fault_is_reported_with_node_cause_and_remedy() {
-    let (state, mut leader_view) = heard();
+    let (state, mut leader_view) = cluster();
     let mut full = ReportedTrouble::default();
     let copy = |shard| FailingCopy {
         shard: ShardId(shard),
@@ -103,23 +103,23 @@ fn each_fault_is_reported_with_node_cause_and_remedy() {
     let report = UnreachableNode { node: id("d2"), addr: "d2:1".to_owned(), detail: "no answer".to_owned() };
     cut.unreachable = vec![report];
     beat(&state, &mut leader_view, &[("d1", full), ("d3", cut)], 10);
-    let troubles = troubles(&state, &leader_view);
-    let failing = one(&troubles, "copies_failing");
-    for part in ["d1", "0, 1, 2", "and 4 more", "No space left on device", "make room"] {
+    let findings = findings(&state, &leader_view);
+    let failing = one(&findings, "copies_failing");
+    for part in ["d1", "0, 1, 2", "and 4 more", "No space left on device", "free disk space"] {
         assert!(failing.contains(part), "{part} is missing in {failing}");
     }
-    let unreachable = one(&troubles, "nodes_unreachable");
+    let unreachable = one(&findings, "nodes_unreachable");
     for part in ["d2 at d2:1", "d3 no answer", "check the address"] {
         assert!(unreachable.contains(part), "{part} is missing in {unreachable}");
     }
-    assert_eq!(troubles.len(), 2);
+    assert_eq!(findings.len(), 2);
 }
 
 #[test]
 fn a_node_over_its_disk_watermark_is_named() {
-    let (state, mut leader_view) = heard();
+    let (state, mut leader_view) = cluster();
     beat(&state, &mut leader_view, &[], 95);
-    let [Finding { code, status, detail, .. }] = &troubles(&state, &leader_view)[..] else {
+    let [Finding { code, status, detail, .. }] = &findings(&state, &leader_view)[..] else {
         panic!("not one")
     };
     assert_eq!((code.as_str(), *status), ("disk_watermark", HealthStatus::Healthy));
@@ -128,8 +128,8 @@ fn a_node_over_its_disk_watermark_is_named() {
 
 #[test]
 fn remedy_for_a_dead_node_first_unblocks_its_rebuild() {
-    let first_remedy = |paused: bool, takers: usize, size_bytes: u64| {
-        let (mut state, mut leader_view) = heard();
+    let first_remedy = |paused: bool, targets: usize, size_bytes: u64| {
+        let (mut state, mut leader_view) = cluster();
         beat(&state, &mut leader_view, &[], size_bytes);
         let (shard, primary, replicas) = (ShardId(0), id("d1"), vec![id("d2"), id("d3")]);
         let assign = Change::Assign { shard, if_epoch: Default::default(), primary, replicas };
@@ -141,7 +141,7 @@ fn remedy_for_a_dead_node_first_unblocks_its_rebuild() {
                 .unwrap();
         }
         let health =
-            assess(&state, None, &[], &HeardOf::default(), (troubles(&state, &leader_view), takers), 0);
+            assess(&state, None, &[], &HeardOf::default(), (findings(&state, &leader_view), targets), 0);
         health.reasons.into_iter().find(|reason| reason.code == "nodes_down").unwrap().remedy
     };
     assert_eq!(first_remedy(false, 3, 10), "ruvector-cluster nodes drain --wait d3");
@@ -152,7 +152,7 @@ fn remedy_for_a_dead_node_first_unblocks_its_rebuild() {
 
 #[test]
 fn a_down_node_that_sends_an_old_revision_is_named() {
-    let (mut state, mut leader_view) = heard();
+    let (mut state, mut leader_view) = cluster();
     beat(&state, &mut leader_view, &[], 10);
     for (index, primary) in [(10, "d1"), (11, "d2")] {
         let (shard, if_epoch) = (ShardId(0), state.shard(ShardId(0)).unwrap().epoch);
@@ -167,9 +167,9 @@ fn a_down_node_that_sends_an_old_revision_is_named() {
 
 #[test]
 fn healthy_nodes_have_no_findings() {
-    let (state, mut leader_view) = heard();
+    let (state, mut leader_view) = cluster();
     beat(&state, &mut leader_view, &[], 10);
-    assert_eq!(troubles(&state, &leader_view), []);
+    assert_eq!(findings(&state, &leader_view), []);
 }
 
 #[test]
@@ -188,19 +188,19 @@ fn findings_are_sorted_by_severity() {
 
 #[test]
 fn stopped_node_is_reported_until_it_registers_again() {
-    let (state, mut leader_view) = heard();
+    let (state, mut leader_view) = cluster();
     beat(&state, &mut leader_view, &[], 10);
     let mut stopped = ReportedTrouble::default();
     stopped.stopped = true;
     leader_view.liveness.observe_trouble(&id("d2"), Incarnation(1), stopped, 4_001);
-    let reason = one(&troubles(&state, &leader_view), "nodes_stopped");
+    let reason = one(&findings(&state, &leader_view), "nodes_stopped");
     assert!(reason.contains("d2; start them again"), "{reason}");
     // Gossip still reports it as alive for a while.
     let heard_of: HeardOf = [(id("d2"), "store-d2".to_owned())].into_iter().collect();
     let row = state.node(&id("d2")).unwrap();
     assert!(heard_of.has(row) && !heard_of.without(&data_nodes::stopped(&state, &leader_view)).has(row));
     leader_view.liveness.observe_registration(&id("d2"), Incarnation(2), 5_000);
-    assert_eq!(troubles(&state, &leader_view), []);
+    assert_eq!(findings(&state, &leader_view), []);
 }
 
 fn voter(name: &str, last_contact_ms: Option<u64>) -> Member {

@@ -1,0 +1,72 @@
+//! The sender of a write, which the event log records as the actor.
+
+use std::borrow::Cow;
+use std::fmt::Write;
+use std::net::IpAddr;
+
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_security::Identity;
+
+use crate::metadata::{ACTOR_FROM, KEEPS_HISTORY};
+
+/// The sender of a request.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    /// The authenticated identity, if any.
+    pub(crate) identity: Option<Identity>,
+    /// The client's address, from before any forwarding.
+    address: Option<IpAddr>,
+    /// The actor's name if there is no `identity`.
+    default_name: Cow<'static, str>,
+}
+
+impl Caller {
+    /// Creates an unauthenticated client.
+    pub(crate) fn client(address: Option<IpAddr>) -> Self {
+        Self { identity: None, address, default_name: Cow::Borrowed("client") }
+    }
+
+    /// Creates a caller within this process.
+    pub(crate) fn named(name: String) -> Self {
+        Self { identity: None, address: None, default_name: name.into() }
+    }
+
+    /// Names an unauthenticated caller after the data node that its request is about.
+    pub(crate) fn or_node(self, node: &NodeId) -> Self {
+        Self { default_name: format!("node:{node}").into(), ..self }
+    }
+
+    /// Returns the actor of a log entry, in a cluster at `command_version`.
+    pub(crate) fn actor(&self, command_version: u32) -> String {
+        // An older build would display the address as part of the actor's name.
+        let address = self.address.filter(|_| command_version >= KEEPS_HISTORY);
+        // Large enough for most actors, so that it doesn't grow.
+        let mut actor = String::with_capacity(48);
+        // Writing to a `String` can't fail.
+        match &self.identity {
+            Some(identity) => write!(actor, "{identity}").unwrap_or_default(),
+            None => actor.push_str(&self.default_name),
+        }
+        if let Some(address) = address {
+            write!(actor, "{ACTOR_FROM}{address}").unwrap_or_default();
+        }
+        actor
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn actor_prefers_the_identity_and_has_the_address_once_supported() {
+        let client = Caller::client(Some([10, 0, 0, 7].into()));
+        assert_eq!(client.actor(KEEPS_HISTORY - 1), "client");
+        assert_eq!(client.actor(KEEPS_HISTORY), format!("client{ACTOR_FROM}10.0.0.7"));
+        let mut node = Caller::client(None).or_node(&"d1".parse().unwrap());
+        assert_eq!(node.actor(KEEPS_HISTORY), "node:d1");
+        let identity = Identity::Control("n1".to_owned());
+        node.identity = Some(identity.clone());
+        assert_eq!(node.actor(KEEPS_HISTORY), identity.to_string());
+    }
+}

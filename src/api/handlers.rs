@@ -1,0 +1,30 @@
+//! The request handlers, one module per resource.
+//!
+//! A handler is an async function whose arguments implement [`Extract`](super::extract::Extract). When it runs, the middleware
+//! has already authorized the request, read its body and, if the route requires it, made sure that this node is the leader.
+
+pub(crate) mod assignments;
+pub(crate) mod backup;
+pub(crate) mod certificates;
+pub(crate) mod cluster;
+pub(crate) mod dashboard;
+pub(crate) mod events;
+pub(crate) mod explain;
+pub(crate) mod health;
+pub(crate) mod hotspots;
+pub(crate) mod map;
+pub(crate) mod members;
+pub(crate) mod migrations;
+pub(crate) mod nodes;
+pub(crate) mod probes;
+pub(crate) mod rebalance;
+pub(crate) mod reports;
+pub(crate) mod resume;
+pub(crate) mod row_views;
+mod rows;
+pub(crate) mod scrape;
+pub(crate) mod security;
+pub(crate) mod shards;
+pub(crate) mod status;
+pub(crate) mod tokens;
+pub(crate) mod watch;

@@ -1,0 +1,122 @@
+//! Serves a data node's shard assignments, by long poll or as a stream.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use axum::response::Response;
+use axum::response::sse::Event;
+use futures::Stream;
+use http::{HeaderMap, header};
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::AssignmentsResponse;
+use tokio::sync::watch;
+
+use crate::api::app::App;
+use crate::api::error::{ApiError, Code};
+use crate::api::extract::parameters::{Params, node_id};
+use crate::api::limits::Permit;
+use crate::api::response;
+use crate::metadata::{Metadata, view};
+
+/// `GET /v1/nodes/{id}/assignments`.
+pub(crate) async fn assignments(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+    params: Params,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let subscription = Subscription { node: node_id(&id)?, delta: params.switch("delta")? };
+    let since = Revision(params.integer("since")?.unwrap_or(0));
+    let wait = params.wait()?;
+    let permit = app.limits.stream()?;
+    let state = app.read(&params).await?;
+    subscription.build(&state, since)?;
+    if wants_stream(&headers) {
+        return Ok(stream(app, subscription, since, permit));
+    }
+    let state = app.wait_until(wait, |state| subscription.has_update(state, since)).await;
+    let body = subscription.build(&state, since)?;
+    response::ok(body.revision, &body)
+}
+
+fn wants_stream(headers: &HeaderMap) -> bool {
+    let accepts = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());
+    accepts.is_some_and(|accepts| accepts.contains("text/event-stream"))
+}
+
+struct Subscription {
+    node: NodeId,
+    delta: bool,
+}
+
+impl Subscription {
+    /// Returns whether a client at revision `since` gets a response immediately. A state older than `since` has no update.
+    fn has_update(&self, state: &Metadata, since: Revision) -> bool {
+        match state.node(&self.node) {
+            _ if since == Revision(0) => true,
+            Some(row) => row.assignments_revision > since,
+            None => state.revision() >= since,
+        }
+    }
+
+    fn build(&self, state: &Metadata, since: Revision) -> Result<AssignmentsResponse, ApiError> {
+        let unknown =
+            || ApiError::new(Code::NotFound, format!("there is no data node {}: register it", self.node));
+        let delta = self.delta && since > Revision(0) && since <= state.revision();
+        if !delta {
+            return view::assignments(state, &self.node).ok_or_else(unknown);
+        }
+        match view::assignments_since(state, &self.node, since) {
+            Ok(body) => body.ok_or_else(unknown),
+            Err(compacted) => {
+                Err(ApiError::new(Code::Compacted, format!("{compacted}: retry without `delta`")))
+            }
+        }
+    }
+}
+
+struct Updates {
+    app: Arc<App>,
+    subscription: Subscription,
+    wakeups: watch::Receiver<()>,
+    sent: Revision,
+    first: bool,
+    _permit: Permit,
+}
+
+fn stream(app: Arc<App>, subscription: Subscription, since: Revision, permit: Permit) -> Response {
+    let wakeups = app.news.clone();
+    let updates = Updates { app, subscription, wakeups, sent: since, first: true, _permit: permit };
+    response::stream(events(updates))
+}
+
+fn events(updates: Updates) -> impl Stream<Item = Result<Event, Infallible>> {
+    futures::stream::unfold(updates, |mut updates| async move {
+        let body = updates.next().await?;
+        let event = Event::default().event("assignments").id(body.revision.to_string());
+        let event = event.json_data(&body).ok()?;
+        Some((Ok(event), updates))
+    })
+}
+
+impl Updates {
+    /// Waits for the next update. Returns `None` if the data node was deleted, its changes were compacted, or this node stops.
+    async fn next(&mut self) -> Option<AssignmentsResponse> {
+        loop {
+            self.wakeups.mark_unchanged();
+            let state = self.app.published();
+            let behind = state.revision() < self.sent;
+            if !behind && (self.first || self.subscription.has_update(&state, self.sent)) {
+                let body = self.subscription.build(&state, self.sent).ok()?;
+                self.first = false;
+                self.sent = body.revision;
+                return Some(body);
+            }
+            tokio::select! {
+                changed = self.wakeups.changed() => changed.ok()?,
+                () = self.app.shutdown.cancelled() => return None,
+            }
+        }
+    }
+}

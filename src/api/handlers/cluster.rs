@@ -1,0 +1,74 @@
+//! Describes the control cluster: its members and its leader.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use http::StatusCode;
+use ruvector_cluster_protocol::hashing;
+use ruvector_cluster_protocol::wire::ClusterView;
+
+use crate::api::app::App;
+use crate::api::error::{ApiError, bootstrapped};
+use crate::api::extract::parameters::{Consistency, Params};
+use crate::api::handlers::members;
+use crate::api::response::{self, HandlerResult};
+use crate::metadata::Metadata;
+
+/// `GET /v1/cluster`.
+pub(crate) async fn cluster(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
+    let with_hash = params.switch("state_hash")?;
+    let state = app.read(&params).await?;
+    let founded = bootstrapped(&state)?;
+    let members = match params.consistency()? {
+        Consistency::Linearizable => members::from_leader(&app).await?,
+        Consistency::Stale => members::members(&app),
+    };
+    let state_hash = match with_hash {
+        // Hashing walks the whole state.
+        true => {
+            let hashed = state.clone();
+            Some(app.plan(move || state_hash(&hashed)).await?)
+        }
+        false => None,
+    };
+    let leadership = app.node.leadership().borrow().clone();
+    let view = ClusterView {
+        cluster_id: founded.cluster_id.clone(),
+        generation: founded.generation,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        leader: leadership.leader.as_ref().and_then(members::leader_info),
+        term: leadership.term,
+        revision: state.revision(),
+        members,
+        num_shards: founded.settings.num_shards,
+        replication_factor: founded.settings.replication_factor,
+        lease_ms: founded.settings.lease_ms,
+        suspended: state.is_suspended(),
+        state_hash,
+    };
+    response::ok(state.revision(), &view)
+}
+
+/// Returns the XXH64 of the replicated state in hexadecimal. All control nodes have the same hash at the same revision. Excludes
+/// what changes without a new revision (log time, idempotency records).
+fn state_hash(state: &Metadata) -> String {
+    let mut text = String::new();
+    for (key, value) in state.without_checkpoints().to_rows() {
+        if key == b"head" || key.starts_with(b"k/") {
+            continue;
+        }
+        for part in [key, value] {
+            text.push_str(&String::from_utf8_lossy(&part));
+            text.push('\n');
+        }
+        // Hashing after each row keeps the buffer small.
+        text = format!("{:016x}", hashing::hash_of_key(&text));
+    }
+    text
+}
+
+/// `GET /v1/hello`: identifies this control node to peers that are looking for a cluster to bootstrap or join.
+pub(crate) async fn hello(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
+    Ok(response::json_bytes(StatusCode::OK, app.published().revision(), app.node.hello()))
+}

@@ -1,0 +1,34 @@
+//! Explains a shard's placement.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+
+use crate::api::app::App;
+use crate::api::error::ApiError;
+use crate::api::extract::parameters::{Consistency, Params, shard_id};
+use crate::api::handlers::shards::no_shard;
+use crate::api::response::{self, HandlerResult};
+use crate::coordinator;
+
+/// `GET /v1/shards/{id}/explain`.
+///
+/// Only the leader has the data nodes' heartbeats. A linearizable response uses them. A stale response from a follower says that
+/// it lacks them.
+pub(crate) async fn explain(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+    params: Params,
+) -> HandlerResult {
+    let id = shard_id(&id)?;
+    let state = app.read(&params).await?;
+    let leader_view = app.leader_view();
+    if leader_view.is_none() && params.consistency()? == Consistency::Linearizable {
+        return Err(ApiError::no_leader());
+    }
+    let now = app.now();
+    let from = state.clone();
+    let explained = app.plan(move || coordinator::explain(&from, leader_view.as_deref(), now, id)).await?;
+    let explained = explained.ok_or_else(|| no_shard(&state, id))?;
+    response::ok(state.revision(), &explained)
+}

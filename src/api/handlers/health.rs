@@ -1,0 +1,181 @@
+//! Collects the inputs of [`crate::health`]: the state, the leader's report and each control node's self-report.
+
+pub(crate) mod leader_report;
+pub(crate) mod self_report;
+pub(crate) mod stalls;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport, Moving};
+use ruvector_cluster_protocol::wire::{HealthStatus, Member};
+use ruvector_cluster_raft::{Phase, REMOVED};
+use tokio::time::Instant;
+
+use crate::api::app::App;
+use crate::api::error::ApiError;
+use crate::api::extract::parameters::{Consistency, Params};
+use crate::api::handlers::members;
+use crate::api::handlers::security;
+use crate::api::peers::messages::{LeaderReport, SelfReport};
+use crate::api::response::{self, HandlerResult};
+use crate::health::certificates::{self, TlsReport};
+use crate::health::data_nodes;
+use crate::health::{control_nodes, state::assess};
+use crate::leader_view::LeaderView;
+use crate::metadata::Metadata;
+
+/// How long a health check waits for a leader. This covers many elections at the default timeout.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The polling interval of `wait_for`. Health seldom depends on the replicated state alone, so watching it is not enough.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// `GET /v1/health`. Returns 200 for every health status. Without a leader the status is `unavailable`.
+pub(crate) async fn health(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
+    let wanted = match params.given("wait_for") {
+        None => None,
+        Some("healthy") => Some(HealthStatus::Healthy),
+        Some("degraded") => Some(HealthStatus::Degraded),
+        Some(other) => {
+            return Err(ApiError::malformed(format!(
+                "query parameter `wait_for` must be `healthy` or `degraded`, not {other:?}"
+            )));
+        }
+    };
+    let (wait, consistency) = (params.wait()?, params.consistency()?);
+    let _permit = app.limits.stream()?;
+    let deadline = Instant::now() + wait;
+    loop {
+        let (revision, health) = match consistency {
+            Consistency::Stale => assess_locally(&app).await,
+            Consistency::Linearizable => {
+                let checked = check(&app).await;
+                (checked.state.revision(), checked.health)
+            }
+        };
+        let met = wanted.is_none_or(|wanted| health.status <= wanted);
+        if met || Instant::now() >= deadline || app.shutdown.is_cancelled() {
+            return response::ok(revision, &health);
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+}
+
+/// The result of one health check.
+pub(crate) struct HealthCheck {
+    pub(crate) state: Arc<Metadata>,
+    /// Names a leader only if a quorum has confirmed it.
+    pub(crate) health: HealthReport,
+    pub(crate) members: Vec<Member>,
+    /// One entry per member. `None` if the member didn't respond.
+    pub(crate) reports: Vec<Option<SelfReport>>,
+    pub(crate) moving: Moving,
+}
+
+/// Queries the leader, and then the control nodes that the leader is in contact with. Without a leader, queries all of them.
+pub(crate) async fn check(app: &Arc<App>) -> HealthCheck {
+    let query = async {
+        let confirmed = tokio::time::timeout(LEADER_TIMEOUT, app.node.read_index()).await;
+        confirmed.map_err(|_| ApiError::no_leader())??;
+        let (members, from_leader) =
+            tokio::try_join!(members::from_leader(app), leader_report::from_leader(app))?;
+        Ok((leader(app).ok_or_else(ApiError::no_leader)?, members, from_leader))
+    };
+    let (leader, members, from_leader): (Result<_, ApiError>, _, _) = match query.await {
+        Ok((leader, members, from_leader)) => (Ok(leader), members, from_leader),
+        Err(error) => {
+            let unconfirmed = |member| Member { matched: None, last_contact_ms: None, ..member };
+            (
+                Err(error),
+                members::members(app).into_iter().map(unconfirmed).collect(),
+                LeaderReport::default(),
+            )
+        }
+    };
+    let (state, moving) = (app.published(), from_leader.moving);
+    let out_of_contact = control_nodes::out_of_contact(leader.as_ref().ok(), &members);
+    let reports = self_report::collect(app, &members, &out_of_contact).await;
+    let unresponsive = members.iter().zip(&reports).filter(|(_, report)| report.is_none());
+    let unresponsive: Vec<&Member> = unresponsive.map(|(member, _)| member).collect();
+    let leader = leader.map_err(|error| {
+        leaderless(
+            app,
+            &format!(
+                "the control cluster is not responding: {}",
+                error.detail.trim_end_matches("; nothing was done")
+            ),
+            &unresponsive,
+        )
+    });
+    let tls = members.iter().zip(&reports);
+    let tls = tls.filter_map(|(member, report)| Some((&member.id, report.as_ref()?.tls.as_ref()?))).collect();
+    let mut health = combine(app, &state, leader, &members, from_leader, &tls);
+    health.extend(reports.iter().flatten().flat_map(|report| report.findings.clone()));
+    HealthCheck { state, health, members, reports, moving }
+}
+
+/// Assesses health from local state only, without contacting other nodes.
+pub(crate) async fn assess_locally(app: &Arc<App>) -> (Revision, HealthReport) {
+    let state = app.published();
+    let from_leader = leader_report::local(app, &state).await;
+    let leader = leader(app).filter(|_| !app.is_removed());
+    let leader = leader.ok_or_else(|| leaderless(app, "no leader is known", &[]));
+    let own = NodeId::new(app.node.name()).ok().zip(security::tls_report(app));
+    let tls = own.iter().map(|(id, report)| (id, report)).collect();
+    (state.revision(), combine(app, &state, leader, &members::members(app), from_leader, &tls))
+}
+
+fn combine(
+    app: &App,
+    state: &Metadata,
+    leader: Result<NodeId, Finding>,
+    members: &[Member],
+    from_leader: LeaderReport,
+    tls: &BTreeMap<&NodeId, &TlsReport>,
+) -> HealthReport {
+    let heard_of = app.coordinator.heard_of().without(&from_leader.stopped);
+    let targets = from_leader
+        .eligible_targets
+        .unwrap_or_else(|| data_nodes::eligible_targets(state, &LeaderView::default()));
+    let mut health = assess(
+        state,
+        leader.as_ref().ok().cloned(),
+        members,
+        &heard_of,
+        (from_leader.findings, targets),
+        app.clock.wall_ms(),
+    );
+    let (findings, mut lost) = certificates::compare(members, health.leader.as_ref(), tls);
+    health.extend(findings);
+    lost.extend(control_nodes::out_of_contact(health.leader.as_ref(), members));
+    health.failures_tolerated = control_nodes::failures_tolerated(members, &lost);
+    if leader.is_ok() {
+        let most_voters = state.members().map_or(0, |row| row.most_voters);
+        health.extend(control_nodes::redundancy(members, health.failures_tolerated, most_voters));
+    }
+    if let Err(leaderless) = leader {
+        (health.status, health.failures_tolerated) = (HealthStatus::Unavailable, 0);
+        health.reasons.insert(0, leaderless);
+    }
+    health.extend(self_report::local(app).findings);
+    health
+}
+
+/// Returns the finding for a control node that has no leader.
+pub(crate) fn leaderless(app: &App, why: &str, unresponsive: &[&Member]) -> Finding {
+    if app.is_removed() {
+        control_nodes::removed(REMOVED.to_owned())
+    } else if let Phase::Waiting { why } = &*app.node.phase().borrow() {
+        control_nodes::bootstrapping("no_leader", why.clone())
+    } else {
+        control_nodes::no_leader(why, unresponsive)
+    }
+}
+
+fn leader(app: &App) -> Option<NodeId> {
+    app.node.leadership().borrow().leader.as_ref().and_then(|leader| NodeId::new(&leader.name).ok())
+}

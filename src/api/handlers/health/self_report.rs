@@ -1,0 +1,49 @@
+//! Collects a self-report from each control node. This works without a leader.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use futures::future::join_all;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::Member;
+
+use crate::api::app::App;
+use crate::api::handlers::resume::recovery;
+use crate::api::handlers::security;
+use crate::api::peers::messages::SelfReport;
+use crate::api::response::{self, HandlerResult};
+use crate::health::control_nodes;
+
+/// `POST /v1/self`, from another control node.
+pub(crate) async fn get(State(app): State<Arc<App>>) -> HandlerResult {
+    response::ok(app.published().revision(), &local(&app))
+}
+
+/// Builds this control node's report.
+pub(crate) fn local(app: &App) -> SelfReport {
+    let full = NodeId::new(app.node.name()).ok().filter(|_| app.node.status().disk_full);
+    let findings = full.iter().map(control_nodes::disk_full).chain(recovery::refusals(app));
+    let report = app.security.get().map(|security| security.report(&app.published()));
+    SelfReport {
+        version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+        certificates: report.map(|report| report.certificates).unwrap_or_default(),
+        last_backup_ms: app.metrics.last_backup_ms(),
+        findings: findings.chain(security::own_findings(app)).collect(),
+        tls: security::tls_report(app),
+    }
+}
+
+/// Returns the members' reports in order, with `None` for an unresponsive member. Members in `gone` are not queried.
+pub(crate) async fn collect(app: &App, members: &[Member], skipped: &[&Member]) -> Vec<Option<SelfReport>> {
+    join_all(members.iter().map(|member| report_of(app, member, skipped))).await
+}
+
+async fn report_of(app: &App, member: &Member, skipped: &[&Member]) -> Option<SelfReport> {
+    if member.raft_id == app.node.raft_id() {
+        return Some(local(app));
+    }
+    if skipped.contains(&member) {
+        return None;
+    }
+    app.peers().self_report(member.raft_id).await
+}

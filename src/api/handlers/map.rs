@@ -1,0 +1,112 @@
+//! `GET /v1/map`.
+//!
+//! Each content encoding has its own ETag, since the bytes differ: the revision, or the revision with `-gzip`.
+
+pub(crate) mod cache;
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use ruvector_cluster_protocol::ids::Revision;
+
+use crate::api::app::App;
+use crate::api::error::ApiError;
+use crate::api::extract::parameters::Params;
+use crate::api::handlers::map::cache::Coding;
+use crate::api::response::{self, HandlerResult};
+
+/// `GET /v1/map`.
+pub(crate) async fn get(State(app): State<Arc<App>>, headers: HeaderMap, params: Params) -> HandlerResult {
+    let revision = app.read(&params).await?.revision();
+    let coding = accepted(&headers);
+    if is_not_modified(&headers, revision) {
+        let mut response = StatusCode::NOT_MODIFIED.into_response();
+        response.headers_mut().insert(response::CLUSTER_REVISION, revision.0.into());
+        return Ok(with_cache_headers(response, revision, coding));
+    }
+    let map = app.maps.at_least(revision, coding, &app.state).await?;
+    let body = map.bytes(coding).ok_or_else(|| ApiError::unexpected("a map"))?;
+    let mut response = response::json_bytes(StatusCode::OK, map.revision, body);
+    if coding == Coding::Gzip {
+        response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    Ok(with_cache_headers(response, map.revision, coding))
+}
+
+/// Sets the `ETag` and `Vary` headers.
+fn with_cache_headers(mut response: Response, revision: Revision, coding: Coding) -> Response {
+    response.headers_mut().insert(header::VARY, VARIES);
+    if let Ok(tag) = HeaderValue::from_str(&coding.tag(revision)) {
+        response.headers_mut().insert(header::ETAG, tag);
+    }
+    response
+}
+
+/// The value of the `Vary` header.
+const VARIES: HeaderValue = HeaderValue::from_static("accept-encoding");
+
+/// Returns whether `If-None-Match` matches the map at `revision`, in either encoding. Only the map is fully determined by its
+/// revision. Responses about other rows include soft fields, such as a node's last contact.
+fn is_not_modified(headers: &HeaderMap, revision: Revision) -> bool {
+    let tags = [Coding::Identity, Coding::Gzip].map(|coding| coding.tag(revision));
+    let names = |candidate: &str| {
+        let candidate = candidate.trim();
+        let tag = candidate.strip_prefix("W/").unwrap_or(candidate);
+        candidate == "*" || tags.iter().any(|known| known == tag)
+    };
+    let value = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
+    value.flat_map(|value| value.split(',')).any(names)
+}
+
+/// Returns the encoding that the client prefers. The default is identity.
+fn accepted(headers: &HeaderMap) -> Coding {
+    let (mut gzip, mut any, mut identity) = (None, None, None);
+    let values = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+    for element in values.flat_map(|value| value.split(',')) {
+        let mut parts = element.split(';').map(str::trim);
+        let name = parts.next().unwrap_or_default().to_ascii_lowercase();
+        let weight = parts.find_map(|part| part.strip_prefix("q=").or(part.strip_prefix("Q=")));
+        let weight: f32 = weight.map_or(1.0, |weight| weight.parse().unwrap_or(0.0));
+        match name.as_str() {
+            "gzip" | "x-gzip" => gzip = Some(weight),
+            "identity" => identity = Some(weight),
+            "*" => any = Some(weight),
+            _ => {}
+        }
+    }
+    let gzip = gzip.or(any).unwrap_or(0.0);
+    if gzip > 0.0 && gzip >= identity.unwrap_or(0.0) { Coding::Gzip } else { Coding::Identity }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gzip_is_used_unless_identity_is_preferred() {
+        let cases: [(&[&str], Coding); 13] = [
+            (&[], Coding::Identity),
+            (&[""], Coding::Identity),
+            (&["gzip"], Coding::Gzip),
+            (&["deflate, GZIP;q=1.0, br"], Coding::Gzip),
+            (&["deflate", "x-gzip"], Coding::Gzip),
+            (&["br, *;q=0.1"], Coding::Gzip),
+            (&["gzip;q=0"], Coding::Identity),
+            (&["gzip; q=0.000, *"], Coding::Identity),
+            (&["identity"], Coding::Identity),
+            (&["identity, *;q=0"], Coding::Identity),
+            (&["gzip;q=0.5, identity;q=0.8"], Coding::Identity),
+            (&["gzip;q=0.5, identity;q=0"], Coding::Gzip),
+            (&["gzip;q=many"], Coding::Identity),
+        ];
+        for (values, expected) in cases {
+            let mut headers = HeaderMap::new();
+            for value in values {
+                headers.append(header::ACCEPT_ENCODING, HeaderValue::from_static(value));
+            }
+            assert_eq!(accepted(&headers), expected, "{values:?}");
+        }
+    }
+}

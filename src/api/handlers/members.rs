@@ -1,0 +1,444 @@
+//! Endpoints for the control cluster's membership and leadership.
+//!
+//! A request with an Idempotency-Key takes effect once, like any other write. Membership is stored by Raft and not in the
+//! replicated state, so a separate command records the key: after a member is added or removed, and before a transfer begins.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use http::Uri;
+use ruvector_cluster_protocol::hashing;
+use ruvector_cluster_protocol::ids::{NodeId, Revision, check_host_port};
+use ruvector_cluster_protocol::wire::{AddMemberRequest, LeaderInfo, Member, MemberRole, TransferRequest};
+use ruvector_cluster_raft as raft;
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::api::app::App;
+use crate::api::caller::Caller;
+use crate::api::error::{ApiError, Code};
+use crate::api::extract::parameters::{Params, node_id};
+use crate::api::extract::{NoBody, Write};
+use crate::api::peers::HELLO_TIMEOUT;
+use crate::api::response::{self, HandlerResult, Page};
+use crate::metadata::members::MemberChange;
+use crate::metadata::{Command, Rejection, RejectionCode, RequestKey};
+use crate::proposer;
+use crate::security::handshakes;
+
+/// Returns the leader's name and URL.
+pub(crate) fn leader_info(leader: &raft::MemberInfo) -> Option<LeaderInfo> {
+    Some(LeaderInfo { id: NodeId::new(&leader.name).ok()?, url: leader.client_url.clone() })
+}
+
+/// Returns all control nodes, sorted by name. For a member that the leader has never had contact with, `last_contact_ms` counts
+/// from the start of the leadership. So a member that died earlier also shows as missing.
+pub(crate) fn members(app: &App) -> Vec<Member> {
+    let mut members: Vec<Member> = app.node.members().into_iter().filter_map(member).collect();
+    if let Some(led_for_ms) = app.coordinator.led_for_ms().filter(|_| app.leads()) {
+        let others = members.iter_mut().filter(|member| member.raft_id != app.node.raft_id());
+        others.for_each(|member| {
+            member.last_contact_ms.get_or_insert(led_for_ms);
+        });
+    }
+    members.sort_by(|a, b| (&a.id, a.raft_id).cmp(&(&b.id, b.raft_id)));
+    members
+}
+
+/// Returns all control nodes, including the fields that only the leader knows.
+///
+/// # Errors
+/// 503 if the leader doesn't respond.
+pub(crate) async fn from_leader(app: &App) -> Result<Vec<Member>, ApiError> {
+    Ok(app.peers().members().await?.unwrap_or_else(|| members(app)))
+}
+
+fn member(member: raft::Member) -> Option<Member> {
+    Some(Member {
+        id: NodeId::new(&member.info.name).ok()?,
+        raft_id: member.info.raft_id,
+        role: match member.role {
+            raft::MemberRole::Voter => MemberRole::Voter,
+            raft::MemberRole::Learner => MemberRole::Learner,
+        },
+        client_url: member.info.client_url,
+        peer_url: member.info.peer_url,
+        matched: member.matched,
+        last_contact_ms: member.last_contact_ms,
+    })
+}
+
+/// `GET /v1/members`.
+pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
+    let page = Page::of(&params)?;
+    let after: Option<NodeId> = page.after_parsed()?;
+    let state = app.read(&params).await?;
+    let members = members(&app).into_iter().filter(|m| after.as_ref().is_none_or(|after| m.id > *after));
+    page.list(state.revision(), "members", members, |member| member.id.to_string())
+}
+
+/// `POST /v1/leader/transfer`. Records the idempotency key first, since this node can't propose once the transfer has begun.
+pub(crate) async fn transfer(State(app): State<Arc<App>>, write: Write<TransferRequest>) -> HandlerResult {
+    if let Some(revision) = recorded_revision(&app, write.key.as_ref()).await? {
+        return leader_response(&app, revision);
+    }
+    let to = write.body.to.as_ref();
+    let successor =
+        record_if_rejected(&app, &write.caller, write.key.as_ref(), successor(&app, to).await).await?;
+    let revision = record_key(&app, &write.caller, write.key).await?;
+    if successor.is_some() {
+        record(&app, &write.caller, vec![MemberChange::Election]).await;
+        app.node.transfer(successor).await?;
+    }
+    let leader = app.node.leadership().borrow().leader.clone();
+    if let Some((to, leader)) = to.zip(leader).filter(|(to, leader)| leader.name != to.as_str()) {
+        let detail = format!("{} won the election instead of {to}; see the log of {to}", leader.name);
+        return Err(ApiError::new(Code::Conflict, detail));
+    }
+    leader_response(&app, revision)
+}
+
+/// Returns the Raft id of the transfer target, or `None` if it is this node. A voter whose new TLS handshakes fail is ineligible:
+/// it couldn't collect votes, even though its existing connection works.
+async fn successor(app: &App, to: Option<&NodeId>) -> Result<Option<u64>, ApiError> {
+    let chosen = app.node.successor(to.map(|name| raft_id(app, name)).transpose()?).await?;
+    let members: Vec<raft::MemberInfo> = app.node.members().into_iter().map(|member| member.info).collect();
+    let member = members.iter().find(|member| Some(member.raft_id) == chosen);
+    let (Some(security), Some(member)) = (app.security.get(), member) else { return Ok(chosen) };
+    let Some(why) = handshakes::check(security, member).await else { return Ok(chosen) };
+    for other in members.iter().filter(|other| to.is_none() && other.raft_id != member.raft_id) {
+        if let Ok(Some(raft_id)) = app.node.successor(Some(other.raft_id)).await
+            && handshakes::check(security, other).await.is_none()
+        {
+            return Ok(Some(raft_id));
+        }
+    }
+    let name = &member.name;
+    Err(ApiError::invalid(format!(
+        "leadership was not transferred: new TLS connections with {name} fail: {why}"
+    )))
+}
+
+/// Records the current members and the changes that the caller is about to make, so that the events name the caller. A failure
+/// doesn't stop the change: an operator must be able to repair a cluster that can't commit.
+async fn record(app: &App, caller: &Caller, requested: Vec<MemberChange>) {
+    let recording = async {
+        let _members = app.node.hold_members().await;
+        let (fence, command) = proposer::members_to_record(&app.node, &app.published(), requested)?;
+        app.propose_fenced(caller, None, Some(fence), command).await.err()
+    };
+    if let Ok(Some(error)) = tokio::time::timeout(RECORD_TIMEOUT, recording).await {
+        tracing::debug!(%error, "failed to record a membership change in the event log");
+    }
+}
+
+/// Returns the membership changes that this request would make.
+fn changes_by(app: &App, body: &AddMemberRequest, raft_id: u64) -> Vec<MemberChange> {
+    let role = members(app).into_iter().find(|member| member.raft_id == raft_id).map(|member| member.role);
+    let vote = match (role == Some(MemberRole::Voter), body.learner_only) {
+        (false, false) => Some(MemberChange::Promote(body.id.clone())),
+        (true, true) => Some(MemberChange::Demote(body.id.clone())),
+        (false, true) | (true, false) => None,
+    };
+    let added = role.is_none().then(|| MemberChange::Add(body.id.clone()));
+    added.into_iter().chain(vote).chain(body.replaces.clone().map(MemberChange::Remove)).collect()
+}
+
+fn leader_response(app: &App, revision: Revision) -> HandlerResult {
+    let leader = app.node.leadership().borrow().leader.as_ref().and_then(leader_info);
+    response::ok(revision, &json!({ "leader": leader }))
+}
+
+fn raft_id(app: &App, name: &NodeId) -> Result<u64, ApiError> {
+    let found = app.node.members().into_iter().find(|m| m.info.name == name.as_str());
+    found.map(|m| m.info.raft_id).ok_or_else(|| ApiError::not_found(format!("control node {name}")))
+}
+
+/// Returns the revision of the outcome that is recorded for `key`, if any.
+///
+/// # Errors
+/// The recorded rejection, 422 if the key was used for a different request, or 503 without a leader.
+async fn recorded_revision(app: &App, key: Option<&RequestKey>) -> Result<Option<Revision>, ApiError> {
+    if key.is_none() {
+        return Ok(None);
+    }
+    let state = app.read_linearizable().await?;
+    Ok(App::recorded_outcome(&state, key)?.map(|(revision, _)| revision))
+}
+
+/// Records the idempotency key, so that a retry finds the request completed. Membership is not in the replicated state, so a
+/// no-op command carries the key.
+async fn record_key(app: &App, caller: &Caller, key: Option<RequestKey>) -> Result<Revision, ApiError> {
+    let state = app.published();
+    // A suspended cluster rejects this command, so its operator has to retry manually.
+    if key.is_none() || state.is_suspended() {
+        return Ok(state.revision());
+    }
+    Ok(app.propose_for(caller, key, Command::Coordinate { changes: Vec::new() }).await?.0)
+}
+
+/// Like [`record_key`], after the change has been made. Any failure other than a rejection becomes `outcome_unknown`.
+async fn record_key_after_change(
+    app: &App,
+    caller: &Caller,
+    key: Option<RequestKey>,
+) -> Result<Revision, ApiError> {
+    record_key(app, caller, key).await.map_err(|error| match error.code {
+        Code::Rejected(_) => error,
+        _ => ApiError::outcome_unknown(),
+    })
+}
+
+/// Records a permanent error under `key`, so that a retry gets the same one. `quorum_lost` and retryable errors may be transient,
+/// and are not recorded.
+async fn record_if_rejected<T>(
+    app: &App,
+    caller: &Caller,
+    key: Option<&RequestKey>,
+    result: Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    let error = match result {
+        Ok(done) => return Ok(done),
+        Err(error) => error,
+    };
+    let code = match error.code {
+        Code::Invalid => RejectionCode::Invalid,
+        Code::NotFound => RejectionCode::NotFound,
+        Code::Conflict => RejectionCode::Conflict,
+        _ => return Err(error),
+    };
+    let rejection = Rejection { code, detail: error.detail };
+    app.reject(caller, key.cloned(), rejection).await.and(Err(ApiError::unexpected("a rejection")))
+}
+
+/// `POST /v1/members`: fetches the identity of the control node at `client_url` and adds it, initially as a learner.
+pub(crate) async fn add(State(app): State<Arc<App>>, write: Write<AddMemberRequest>) -> HandlerResult {
+    let revision = match recorded_revision(&app, write.key.as_ref()).await? {
+        Some(revision) => revision,
+        None => {
+            let added = admit(&app, &write.caller, &write.body).await;
+            record_if_rejected(&app, &write.caller, write.key.as_ref(), added).await?;
+            record_key_after_change(&app, &write.caller, write.key).await?
+        }
+    };
+    let body = &write.body;
+    match members(&app).into_iter().find(|m| m.id == body.id) {
+        Some(member) => response::ok(revision, &member),
+        // This is a retry, and the member has been removed since.
+        None => response::ok(
+            revision,
+            &json!({ "id": body.id, "client_url": body.client_url, "peer_url": body.peer_url }),
+        ),
+    }
+}
+
+async fn admit(app: &App, caller: &Caller, body: &AddMemberRequest) -> Result<(), ApiError> {
+    if has_replaced(app, body).await {
+        return Ok(());
+    }
+    let role = match (&body.replaces, body.learner_only) {
+        (Some(_), true) => {
+            return Err(ApiError::invalid(
+                "`replaces` and `learner_only` cannot be combined: a learner cannot replace a voter",
+            ));
+        }
+        (Some(name), false) => raft::Seat::InsteadOf(raft_id(app, name)?),
+        (None, true) => raft::Seat::Learner,
+        (None, false) => raft::Seat::Voter,
+    };
+    let hello = hello_from(app, &body.client_url).await?;
+    if hello.member.name != body.id.as_str() {
+        return Err(ApiError::invalid(format!(
+            "`id` is {}, but the control node at {} is named {}",
+            body.id, body.client_url, hello.member.name
+        )));
+    }
+    if role == raft::Seat::InsteadOf(hello.member.raft_id) {
+        return Err(ApiError::invalid(format!(
+            "`replaces` names {} itself: name the control node to be replaced, or omit the field",
+            body.id
+        )));
+    }
+    if hello.cluster_id.is_some() && hello.cluster_id != app.node.cluster_id() {
+        return Err(ApiError::invalid(format!(
+            "the control node {} belongs to another cluster: it needs an empty data directory",
+            body.id
+        )));
+    }
+    app.node.check_newcomer(&hello)?;
+    check_peer_url(app, &body.peer_url, hello.member.raft_id).await?;
+    if hello.cluster_id.is_none() && !matches!(role, raft::Seat::InsteadOf(_)) && !is_taken(app, body) {
+        wait_for_discovery(app, body).await?;
+    }
+    record(app, caller, changes_by(app, body, hello.member.raft_id)).await;
+    let info = raft::MemberInfo {
+        name: hello.member.name,
+        raft_id: hello.member.raft_id,
+        client_url: body.client_url.clone(),
+        peer_url: body.peer_url.clone(),
+    };
+    Ok(app.node.add_member(info, hello.command_version, role).await?)
+}
+
+/// Returns whether this request retries a completed replacement: the node is a voter that replaced a former member, and no other
+/// member has the name in `replaces`.
+async fn has_replaced(app: &App, body: &AddMemberRequest) -> bool {
+    let Some(old) = body.replaces.as_ref().filter(|_| !body.learner_only) else { return false };
+    let members = app.node.members();
+    let has_replaced = |new: &&raft::Member| {
+        let is_old = |other: &raft::Member| {
+            Some(other.info.raft_id) == new.replaces || (other.info.name == old.as_str() && other != *new)
+        };
+        (new.info.name == body.id.as_str() && new.info.client_url == body.client_url)
+            && (new.role == raft::MemberRole::Voter && new.replaces.is_some())
+            && !members.iter().any(is_old)
+    };
+    let Some(new) = members.iter().find(has_replaced) else { return false };
+    // A node that lost its disk returns with the same name and address, but a different Raft id.
+    hello_from(app, &body.client_url).await.is_ok_and(|hello| hello.member.raft_id == new.info.raft_id)
+}
+
+/// Returns whether a member already has this name or one of these URLs. Such a node can't join automatically, and `add_member`
+/// reports why.
+fn is_taken(app: &App, body: &AddMemberRequest) -> bool {
+    let AddMemberRequest { id, client_url, peer_url, .. } = body;
+    app.node.members().into_iter().any(|raft::Member { info, .. }| {
+        info.name == id.as_str() || info.client_url == *client_url || info.peer_url == *peer_url
+    })
+}
+
+/// Waits until the new node has discovered this cluster. Until then it accepts no log entries, and would be a member in name
+/// only.
+async fn wait_for_discovery(app: &App, body: &AddMemberRequest) -> Result<(), ApiError> {
+    let deadline = Instant::now() + DISCOVERY_TIMEOUT;
+    while hello_from(app, &body.client_url).await?.cluster_id.is_none() {
+        if Instant::now() > deadline {
+            return Err(ApiError::invalid(format!(
+                "the control node {} has not discovered this cluster: start it with --seeds set to a member of this cluster, \
+                 and it will join automatically",
+                body.id
+            )));
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+    Ok(())
+}
+
+/// Checks that the new node listens on `peer_url`. An unreachable member would count as a failed voter.
+async fn check_peer_url(app: &App, peer_url: &str, raft_id: u64) -> Result<(), ApiError> {
+    let invalid = |why: String| ApiError::invalid(format!("`peer_url` {peer_url}: {why}"));
+    let addr = address_of(peer_url).ok_or_else(|| invalid("expected http://host:port".to_owned()))?;
+    check_host_port(&addr).map_err(invalid)?;
+    let found = app.node.identify(peer_url, HELLO_TIMEOUT).await.map_err(|error| {
+        let why = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+        invalid(format!("no control node responds there: {error}{why}"))
+    })?;
+    if found.raft_id == raft_id {
+        return Ok(());
+    }
+    Err(invalid(format!("another control node, {}, listens there", found.name)))
+}
+
+/// How long a membership change waits for its record to commit. This is many times the usual commit latency.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a joining node may take to discover this cluster. It tries several times a second.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The polling interval while waiting for that discovery.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+
+async fn hello_from(app: &App, client_url: &str) -> Result<raft::Greeting, ApiError> {
+    let addr = address_of(client_url).ok_or_else(|| {
+        ApiError::invalid(format!("`client_url` must have the form http://host:port, not {client_url:?}"))
+    })?;
+    check_host_port(&addr).map_err(|why| ApiError::invalid(format!("`client_url`: {why}")))?;
+    let greeting = app.peers().hello(&addr).await;
+    greeting.map_err(|why| {
+        ApiError::invalid(format!("cannot identify the control node at `client_url` {client_url}: {why}"))
+    })
+}
+
+/// Returns the `host:port` of an `http` URL without a path.
+fn address_of(url: &str) -> Option<String> {
+    let uri: Uri = url.parse().ok()?;
+    let is_plain = uri.scheme_str() == Some("http") && uri.path() == "/" && uri.query().is_none();
+    let authority = uri.authority().filter(|authority| is_plain && !authority.as_str().contains('@'))?;
+    Some(format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(80)))
+}
+
+/// `DELETE /v1/members/{id}`.
+pub(crate) async fn remove(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+    write: Write<NoBody>,
+) -> HandlerResult {
+    // Members have no ETag. The quorum check is the only precondition of a removal.
+    if write.if_match.is_some() {
+        return Err(ApiError::malformed("members have no ETag: omit `If-Match`"));
+    }
+    let name = node_id(&id)?;
+    let revision = match recorded_revision(&app, write.key.as_ref()).await? {
+        Some(revision) => revision,
+        None => {
+            let removal = raft_id(&app, &name).is_ok().then(|| MemberChange::Remove(name.clone()));
+            // A leader transfers leadership before it is removed.
+            let election = (name.as_str() == app.node.name()).then_some(MemberChange::Election);
+            record(&app, &write.caller, removal.into_iter().chain(election).collect()).await;
+            let removed = remove_once(&app, &write.caller, &name, write.key.as_ref()).await;
+            // Record the removal now, because a retried command looks for its event.
+            record(&app, &write.caller, Vec::new()).await;
+            record_if_rejected(&app, &write.caller, write.key.as_ref(), removed).await?;
+            record_key_after_change(&app, &write.caller, write.key).await?
+        }
+    };
+    response::ok(revision, &json!({ "members": members(&app) }))
+}
+
+/// Removes a member. With an idempotency key, first commits the member's Raft id. A retry after a leader failure then counts as
+/// done if the name is gone or belongs to a different node.
+async fn remove_once(
+    app: &App,
+    caller: &Caller,
+    name: &NodeId,
+    key: Option<&RequestKey>,
+) -> Result<(), ApiError> {
+    let found = raft_id(app, name);
+    let Some(key) = key.filter(|_| !app.published().is_suspended()) else {
+        return Ok(app.node.remove_member(found?).await?);
+    };
+    let marker = |raft_id: u64| RequestKey {
+        // The key is not ASCII, so it can't collide with a client's.
+        key: format!(
+            "\u{2192}removal {:016x}",
+            hashing::hash_of_key(&format!("{}\n{}", key.fingerprint, key.key))
+        ),
+        fingerprint: raft_id.to_string(),
+    };
+    let Ok(raft_id) = found else {
+        let is_marked = app.published().earlier_outcome(&marker(0)).is_some();
+        return if is_marked { Ok(()) } else { found.map(drop) };
+    };
+    match app.propose_for(caller, Some(marker(raft_id)), Command::Coordinate { changes: Vec::new() }).await {
+        Ok(_) => Ok(app.node.remove_member(raft_id).await?),
+        Err(error) if error.code == Code::Rejected(RejectionCode::KeyReused) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_of_accepts_only_plain_http_urls() {
+        let address = |url| address_of(url).unwrap_or_default();
+        assert_eq!(address("http://127.0.0.1:7001"), "127.0.0.1:7001");
+        assert_eq!(address("HTTP://n4.example:7001/"), "n4.example:7001");
+        assert_eq!(address("http://[::1]:7001"), "[::1]:7001");
+        assert_eq!(address("http://n4.example"), "n4.example:80");
+        for wrong in ["", "n4:7001", "https://n4:7001", "http://n4:7001/api", "http://u:p@n4:7001"] {
+            assert_eq!(address_of(wrong), None, "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Heartbeats of data nodes.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use http::request::Parts;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{FullHeartbeat, Heartbeat, HeartbeatRequest, HeartbeatResponse};
+use serde::Serialize;
+
+use crate::api::app::App;
+use crate::api::caller::Caller;
+use crate::api::error::ApiError;
+use crate::api::extract::parameters::node_id;
+use crate::api::extract::{Extract, Incoming, Write};
+use crate::api::handlers::certificates::with_version;
+use crate::api::response::{self, HandlerResult};
+
+/// The response to a heartbeat.
+#[derive(Serialize, schemars::JsonSchema)]
+#[schemars(rename = "HeartbeatResponse")]
+pub(crate) struct LeaseRenewal {
+    #[serde(flatten)]
+    response: HeartbeatResponse,
+    /// Unknown fields of the request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ignored: Vec<String>,
+}
+
+/// A heartbeat body in which `NaN` and `Infinity` are read as `null`. They are not valid JSON, but Python emits them for a rate
+/// over a zero interval.
+pub(crate) struct HeartbeatWrite(Write<FullHeartbeat>);
+
+impl HeartbeatWrite {
+    fn parse(parts: &Parts, caller: &Caller, body: &[u8]) -> Result<Self, ApiError> {
+        if body.contains(&b'N') || body.contains(&b'I') {
+            return Write::parse(parts, caller, &null_for_non_finite(body)).map(Self);
+        }
+        Write::parse(parts, caller, body).map(Self)
+    }
+}
+
+impl Extract for HeartbeatWrite {
+    fn extract(request: &Incoming<'_>) -> Result<Self, ApiError> {
+        Self::parse(request.parts, &request.caller, &request.body)
+    }
+}
+
+/// Replaces `NaN`, `Infinity` and `-Infinity` outside of strings.
+fn null_for_non_finite(mut json: &[u8]) -> Vec<u8> {
+    let (mut replaced, mut is_in_string) = (Vec::with_capacity(json.len()), false);
+    while let Some(&first) = json.first() {
+        let word = ["NaN", "Infinity", "-Infinity"]
+            .into_iter()
+            .find(|word| !is_in_string && json.starts_with(word.as_bytes()));
+        let length = word.map_or(if first == b'\\' { json.len().min(2) } else { 1 }, str::len);
+        let (token, rest) = json.split_at(length);
+        replaced.extend_from_slice(if word.is_some() { b"null" } else { token });
+        is_in_string ^= first == b'"';
+        json = rest;
+    }
+    replaced
+}
+
+/// `POST /v1/nodes/{id}/heartbeat`.
+pub(crate) async fn heartbeat(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+    HeartbeatWrite(write): HeartbeatWrite,
+) -> HandlerResult {
+    let node = node_id(&id)?;
+    let disk_total_bytes = write.body.disk_total_bytes.filter(|bytes| *bytes > 0);
+    let (lists_copies, stored_incarnation) = (write.body.lists_copies(), write.body.stored_incarnation);
+    let (mut request, trouble) = Heartbeat::from(write.body).split();
+    if request.installed_revision > app.published().revision() {
+        Box::pin(check_revision(&app, &node, &mut request)).await?;
+    }
+    let stops = trouble.stopped;
+    if stops {
+        // Record the stop first, so that the final heartbeat doesn't revive a node that is committed as down.
+        app.coordinator.observe_trouble(&node, request.incarnation, trouble.clone());
+    }
+    let mut response = app.coordinator.heartbeat(&node, &request).await?;
+    app.coordinator.observe_trouble(&node, request.incarnation, trouble);
+    app.coordinator.observe_inventory(&node, request.incarnation, lists_copies, disk_total_bytes);
+    if let Some(incarnation) = stored_incarnation.filter(|stored| *stored == request.incarnation) {
+        app.coordinator.observe_stored_incarnation(&node, incarnation);
+    }
+    if stops {
+        // A zero lease acknowledges the stop: the cluster no longer waits for this node's lease.
+        response.lease_ms = 0;
+    }
+    // serde_ignored writes `?` for the inside of an `Option`.
+    let renewal =
+        LeaseRenewal { response, ignored: write.ignored.iter().map(|path| path.replace(".?", "")).collect() };
+    response::ok(response.revision, &renewal).map(|response| with_version(&app, response))
+}
+
+/// Rejects an `installed_revision` that the cluster has not reached. Otherwise the node would count as up to date forever, and
+/// get leases for shards of which it is no longer the primary.
+///
+/// The read is linearizable, because the node may have its assignments from a control node that is ahead of this one.
+async fn check_revision(app: &App, node: &NodeId, request: &mut HeartbeatRequest) -> Result<(), ApiError> {
+    let state = app.read_linearizable().await?;
+    let (installed, current) = (request.installed_revision, state.revision());
+    let is_registered = state.node(node).is_some_and(|row| row.incarnation == request.incarnation);
+    if installed <= current || !is_registered || state.is_suspended() {
+        // The revision may be from before a restore. Such a node has to get the 404 or 409 that makes it register, and the suspended
+        // cluster needs its list of copies. Neither grants a lease.
+        request.installed_revision = installed.min(current);
+        return Ok(());
+    }
+    app.nodes_ahead.observe(node, installed);
+    Err(ApiError::invalid(format!(
+        "field `installed_revision`: {installed} is in the future, the cluster is at revision {current}; no lease was extended. \
+         Send the `revision` of the assignments that you have installed, or 0 until you have read them after registering"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn non_finite_numbers_become_null_outside_strings() {
+        let body = r#"{"incarnation": 1, "installed_revision": 2, "disk_total_bytes": Infinity,
+            "trouble": {"failing": [{"shard": 0, "cause": "store", "detail": "\"NaN\" is bad\\"}]},
+            "shards": [{"id": 0, "epoch": 1, "position": 2, "reads_per_s": NaN, "writes_per_s": -Infinity}]}"#;
+        let (parts, ()) = http::Request::new(()).into_parts();
+        let HeartbeatWrite(write) =
+            HeartbeatWrite::parse(&parts, &Caller::client(None), body.as_bytes()).unwrap();
+        assert_eq!(write.body.disk_total_bytes, None);
+        let beat = Heartbeat::from(write.body);
+        assert_eq!((beat.shards[0].reads_per_s.0, beat.shards[0].writes_per_s.0), (0, 0));
+        assert_eq!(beat.trouble.failing[0].detail, r#""NaN" is bad\"#);
+    }
+}

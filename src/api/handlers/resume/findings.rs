@@ -1,0 +1,94 @@
+//! Health findings of a restored cluster: missing nodes, rejected nodes, and the next step.
+
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;
+use ruvector_cluster_protocol::wire::operator::Finding;
+
+use crate::health::Remedy;
+use crate::health::state::{BACK, MISSING};
+use crate::leader_view::LeaderView;
+use crate::metadata::Metadata;
+use crate::text::{quoted, some};
+
+/// The codes of [`refused`] and [`other_restore`]. The resume waits for the nodes of both findings.
+pub(crate) const REFUSALS: [&str; 2] = ["data_nodes_refused", "other_restore"];
+
+/// Reports the nodes that are back with an empty disk, or with one that is older than the backup.
+pub(crate) fn wrong_disks(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+    let complete = leader_view.nodes.iter().filter(|(_, last)| state.is_suspended() && last.complete);
+    let wrong = complete.filter(|(node, last)| state.has_wrong_disk(node, &last.held));
+    let nodes: Vec<&NodeId> = wrong.map(|(node, _)| node).collect();
+    nodes.first()?;
+    let detail = format!(
+        "data nodes have returned with an empty disk, or one that is older than the backup: {}",
+        some(&nodes)
+    );
+    let advice = "Restart them with their current disks, which may have the latest writes. Then";
+    Some(
+        Finding::new(Unavailable, "wrong_disks", detail)
+            .about(nodes)
+            .remedy(advice, "cluster resume --dry-run"),
+    )
+}
+
+/// Returns the leader's finding for a suspended cluster.
+pub(crate) fn progress(state: &Metadata, missing: &[NodeId]) -> Finding {
+    if missing.is_empty() {
+        let detail = "all known data nodes have reported their copies".to_owned();
+        return Finding::new(Unavailable, BACK, detail).remedy("Resume service", "cluster resume");
+    }
+    let mut detail =
+        format!("data nodes that have not reported their copies since the restore: {}", some(missing));
+    let joined: Vec<&NodeId> = missing.iter().filter(|node| state.node(node).is_none()).collect();
+    if !joined.is_empty() {
+        detail += &format!("; joined after the backup: {}", some(joined));
+    }
+    let advice = "Start them, with the address of a control node in --coordinators. They may have the latest writes. Then";
+    Finding::new(Unavailable, MISSING, detail).about(missing).remedy(advice, "cluster resume --dry-run")
+}
+
+/// Reports data nodes that have a certificate of the cluster's CA, but whose keys are not in the backup.
+pub(crate) fn refused(state: &Metadata, nodes: &[NodeId]) -> Option<Finding> {
+    nodes.first()?;
+    let detail = format!("data nodes whose keys were signed after the backup are rejected: {}", some(nodes));
+    let finding = Finding::new(Unavailable, REFUSALS[0], detail).about(nodes);
+    Some(match nodes.iter().find(|node| state.security().key_of(node).is_some()) {
+        Some(node) => finding.remedy(
+            &format!("The backup has an older key of {node}. Clear it"),
+            &format!("nodes rekey{} {node}", if node.as_str().starts_with('-') { " --" } else { "" }),
+        ),
+        None => finding.remedy(
+            "Replace the file that their --access names with the output of this command. They read it without a restart",
+            &format!("tokens create rejoin-{} --role join --expires 24h", state.revision()),
+        ),
+    })
+}
+
+/// Reports data nodes that belong to another, apparently later, restore of this cluster.
+pub(crate) fn other_restore(cluster_id: &str, nodes: &[NodeId]) -> Finding {
+    let detail = format!(
+        "data nodes belong to another restore of this cluster ({cluster_id}), whose timestamp is later: {}",
+        some(nodes)
+    );
+    let advice = "If that restore is in use, stop this one. If its control nodes are permanently lost, adopt its data nodes";
+    Finding::new(Unavailable, REFUSALS[1], detail)
+        .about(nodes)
+        .remedy(advice, &format!("cluster adopt {}", quoted(cluster_id)))
+}
+
+/// Reports primaries that have written under a higher epoch than their shard's. They ignore their assignment.
+pub(crate) fn stale_epochs(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+    state.restored().filter(|restored| !restored.suspended)?;
+    let stuck = state.shards().filter(|row| {
+        let held = row.primary.as_ref().and_then(|primary| leader_view.held(primary, row.id));
+        held.is_some_and(|held| held.epoch > row.epoch)
+    });
+    let shards: Vec<_> = stuck.map(|row| row.id).collect();
+    shards.first()?;
+    let detail = format!(
+        "shards are not serving, because their primaries have epochs from another restore: {}",
+        some(&shards)
+    );
+    let advice = "Save a backup and restore it. The restored cluster then starts with higher epochs";
+    Some(Finding::new(Unavailable, "epochs_behind", detail).remedy(advice, "snapshot restore --help"))
+}

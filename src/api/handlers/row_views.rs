@@ -1,0 +1,41 @@
+//! The leader's side of [`batched_reads`](crate::api::peers::batched_reads).
+
+use std::sync::Arc;
+
+use axum::extract::State;
+
+use super::rows;
+use crate::api::app::App;
+use crate::api::error::ApiError;
+use crate::api::extract::JsonBody;
+use crate::api::peers::messages::{RowViewsRequest, RowViewsResponse};
+use crate::api::peers::read_queue::{Row, RowView};
+use crate::api::response::{self, HandlerResult};
+use crate::leader_view::LeaderView;
+use crate::metadata::Metadata;
+
+/// `POST /v1/told`, called by other control nodes.
+pub(crate) async fn get(
+    State(app): State<Arc<App>>,
+    JsonBody(request): JsonBody<RowViewsRequest>,
+) -> HandlerResult {
+    let leadership = app.node.leadership().borrow().mine.ok_or_else(ApiError::not_leading_any_more)?;
+    let state = app.read_leading(leadership).await?;
+    let boot_ms = app.clock.boot_ms();
+    let collect = |leader_view: &LeaderView| {
+        request.rows.iter().map(|row| view(&state, row, leader_view, boot_ms)).collect()
+    };
+    let views = app.coordinator.look_under(leadership, collect).ok_or_else(ApiError::not_leading_any_more)?;
+    response::ok(state.revision(), &RowViewsResponse { revision: state.revision(), views })
+}
+
+fn view(state: &Metadata, row: &Row, leader_view: &LeaderView, boot_ms: u64) -> RowView {
+    match row {
+        Row::Shard(id) => {
+            RowView::Shard(state.shard(*id).map(|row| rows::of_shard(row, leader_view)).unwrap_or_default())
+        }
+        Row::Node(id) => RowView::Node(
+            state.node(id).map(|row| rows::of_node(row, leader_view, boot_ms)).unwrap_or_default(),
+        ),
+    }
+}

@@ -1,0 +1,98 @@
+//! Builds API objects from replicated rows and the leader's soft fields.
+
+use ruvector_cluster_protocol::wire::operator::{NodeDetails, Usage};
+use ruvector_cluster_protocol::wire::{HeldShard, MigrationDetails, ShardDetails};
+
+use crate::api::app::App;
+use crate::api::extract::parameters::Params;
+use crate::api::peers::read_queue::NodeView;
+use crate::leader_view::LeaderView;
+use crate::metadata::view::{self, MigrationSoft, NodeSoft, ShardSoft, awaited};
+use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
+
+/// Returns a data node with its current soft fields, which are null on a follower.
+pub(crate) fn node_now(app: &App, state: &Metadata, row: &NodeRow) -> NodeDetails {
+    let boot_ms = app.clock.boot_ms();
+    node(
+        state,
+        row,
+        app.with_leader_view(|leader_view| of_node(row, leader_view, boot_ms)).unwrap_or_default(),
+    )
+}
+
+/// Returns a shard with its current soft fields, which are null on a follower.
+pub(crate) fn shard_now(app: &App, state: &Metadata, row: &ShardRow) -> ShardDetails {
+    shard(state, row, app.with_leader_view(|leader_view| of_shard(row, leader_view)).unwrap_or_default())
+}
+
+/// Returns a migration with its current soft fields, which are null on a follower.
+pub(crate) fn migration_now(app: &App, row: &MigrationRow) -> MigrationDetails {
+    let state = app.published();
+    app.with_leader_view(|leader_view| migration(&state, row, Some(leader_view)))
+        .unwrap_or_else(|| migration(&state, row, None))
+}
+
+/// Returns a data node with the given soft fields, but without drain progress.
+pub(crate) fn node(state: &Metadata, row: &NodeRow, soft_fields: NodeView) -> NodeDetails {
+    let mut node = NodeDetails::from(view::node(state, row, soft_fields.soft));
+    node.usage = soft_fields.usage;
+    node.maintenance_until = row.maintenance_until_ms.map(|until_ms| view::time(state.day_ms(until_ms)));
+    node
+}
+
+/// Returns whether a data node matches the query's `zone` and `rack`.
+pub(crate) fn is_in_location(row: &NodeRow, params: &Params) -> bool {
+    let fits =
+        |name, own: &Option<String>| params.given(name).is_none_or(|wanted| own.as_deref() == Some(wanted));
+    fits("zone", &row.zone) && fits("rack", &row.rack)
+}
+
+/// Extracts a data node's soft fields from the leader view.
+pub(crate) fn of_node(row: &NodeRow, leader_view: &LeaderView, boot_ms: u64) -> NodeView {
+    let heartbeat = leader_view.nodes.get(&row.id);
+    let rate = |thousandths: fn(&HeldShard) -> u64| {
+        let heartbeat = heartbeat.filter(|_| !row.is_down())?;
+        Some(heartbeat.held.values().map(thousandths).fold(0, u64::saturating_add).div_ceil(1_000))
+    };
+    let mut usage = Usage::default();
+    usage.disk_total_bytes = leader_view.liveness.disk_total_bytes(&row.id);
+    usage.disk_free_bytes = heartbeat.and_then(|heartbeat| heartbeat.disk_free_bytes);
+    usage.reads_per_s = rate(|held| held.reads_per_s.0);
+    usage.writes_per_s = rate(|held| held.writes_per_s.0);
+    let soft = NodeSoft {
+        suspect: leader_view.liveness.is_suspect(&row.id, boot_ms),
+        size_bytes: heartbeat.filter(|heartbeat| heartbeat.complete).map(|heartbeat| heartbeat.size_bytes()),
+        last_heartbeat_ms: heartbeat.map(|heartbeat| heartbeat.last_heartbeat_wall_ms),
+        heard_by_gossip: Some(leader_view.heard_of.has(row)),
+    };
+    NodeView { soft, usage }
+}
+
+/// Returns a shard with the given soft fields.
+pub(crate) fn shard(state: &Metadata, row: &ShardRow, soft_fields: ShardSoft) -> ShardDetails {
+    ShardDetails::new(view::shard(state, row, soft_fields), awaited::by_shard(state, row))
+}
+
+/// Extracts a shard's soft fields from the leader view.
+pub(crate) fn of_shard(row: &ShardRow, leader_view: &LeaderView) -> ShardSoft {
+    let held = row.primary.as_ref().and_then(|primary| leader_view.held(primary, row.id));
+    ShardSoft { size_bytes: held.map(|h| h.size_bytes), vectors: held.map(|h| h.vectors) }
+}
+
+/// Returns a migration. Its soft fields are null without `leader_view`.
+pub(crate) fn migration(
+    state: &Metadata,
+    row: &MigrationRow,
+    leader_view: Option<&LeaderView>,
+) -> MigrationDetails {
+    let progress = leader_view.and_then(|leader_view| leader_view.progress.get(&row.id));
+    let soft_fields = progress.map(|progress| MigrationSoft {
+        bytes_done: progress.bytes_done,
+        bytes_total: progress.bytes_total,
+        eta_ms: progress.eta_ms(),
+    });
+    MigrationDetails::new(
+        view::migration_in(state, row, soft_fields.unwrap_or_default()),
+        awaited::by_migration(state, row),
+    )
+}

@@ -1,0 +1,135 @@
+//! `GET /metrics`: the accumulated metrics, plus gauges computed at scrape time from the state, health and the leader view.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::State;
+use http::HeaderMap;
+use ruvector_cluster_protocol::metrics::{DiskSpace, Scrape, response};
+use ruvector_cluster_protocol::wire::HealthStatus;
+use ruvector_cluster_protocol::wire::operator::Finding;
+use ruvector_cluster_raft::ReadError;
+
+use crate::api::app::App;
+use crate::api::error::{ApiError, Code};
+use crate::api::handlers::health;
+use crate::api::handlers::health::self_report;
+use crate::api::handlers::probes::READY_TIMEOUT;
+use crate::api::handlers::security;
+use crate::api::response::HandlerResult;
+use crate::leader_view::LeaderView;
+use crate::metadata::NodeRow;
+use crate::metrics::Levels;
+
+pub(crate) async fn metrics(State(app): State<Arc<App>>, headers: HeaderMap) -> HandlerResult {
+    let confirmed = tokio::time::timeout(READY_TIMEOUT, app.node.read_index()).await;
+    let has_leader = matches!(confirmed, Ok(Ok(_) | Err(ReadError::Overloaded)));
+    let mut scrape = Scrape::new("control", app.setup.get().and_then(|setup| DiskSpace::of(&setup.data_dir)));
+    scrape.gauge(
+        "raft_has_leader",
+        "1 if a quorum has confirmed a leader for this scrape",
+        has_leader.into(),
+    );
+    scrape.gauge(
+        "rebalancing_paused",
+        "1 while automatic migrations are paused",
+        app.published().paused().into(),
+    );
+    let findings = if let Some(leader_view) = app.leader_view().filter(|_| has_leader) {
+        add_data_nodes(&mut scrape, &app, &leader_view);
+        let (_, health) = health::assess_locally(&app).await;
+        scrape.gauge(
+            "control_failures_tolerated",
+            "How many more control nodes can fail without losing the quorum",
+            health.failures_tolerated,
+        );
+        health.reasons
+    } else {
+        app.metrics.observe_troubles(0, 0);
+        let leaderless = (!has_leader).then(|| health::leaderless(&app, "", &[]));
+        self_report::local(&app).findings.into_iter().chain(leaderless).collect()
+    };
+    add_findings(&mut scrape, &findings);
+    app.metrics.observe_certificates(security::certificate_ends(&app));
+    let accumulated =
+        app.metrics.encode(&levels(&app)).map_err(|e| ApiError::new(Code::Internal, e.to_string()))?;
+    Ok(response(&headers, scrape.text() + &accumulated).map(Body::from))
+}
+
+fn add_findings(scrape: &mut Scrape, findings: &[Finding]) {
+    let series = findings.iter().map(|finding| {
+        let status = match finding.status {
+            HealthStatus::Healthy => "healthy",
+            HealthStatus::Degraded => "degraded",
+            HealthStatus::Unavailable => "unavailable",
+        };
+        ([&finding.code, status, &finding.remedy], 1.0)
+    });
+    let help =
+        "1 for each health finding. The leader reports those of the whole cluster, a follower only its own";
+    scrape.gauges("health_reason", help, ["code", "status", "remedy"], series);
+}
+
+fn add_data_nodes(scrape: &mut Scrape, app: &App, leader_view: &LeaderView) {
+    let (state, now_ms, led_for_ms) = (app.published(), app.clock.wall_ms(), app.coordinator.led_for_ms());
+    let mut each = |name: &str, help: &str, value: &dyn Fn(&NodeRow) -> Option<f64>| {
+        scrape.gauges(
+            name,
+            help,
+            ["node"],
+            state.nodes().filter_map(|row| Some(([row.id.as_str()], value(row)?))),
+        );
+    };
+    let help =
+        "Time since a data node's last heartbeat, or since this leader was elected if it has received none";
+    each("data_node_heartbeat_age_seconds", help, &|row| {
+        let age_ms = leader_view
+            .nodes
+            .get(&row.id)
+            .map(|heartbeat| now_ms.saturating_sub(heartbeat.last_heartbeat_wall_ms));
+        Some(age_ms.or(led_for_ms)? as f64 / 1_000.0)
+    });
+    each("data_node_disk_size_bytes", "Size of a data node's disk", &|row| {
+        Some(leader_view.liveness.disk_total_bytes(&row.id)? as f64)
+    });
+    each("data_node_disk_free_bytes", "Free space on a data node's disk", &|row| {
+        Some(leader_view.nodes.get(&row.id)?.disk_free_bytes? as f64)
+    });
+    each("data_node_copies", "Copies that are assigned to a data node", &|row| {
+        Some(state.copies_of(&row.id) as f64)
+    });
+    let troubles = leader_view.liveness.troubles();
+    let unreachable = troubles.reach().nodes().filter(|(_, unreached)| unreached.is_certain());
+    let failing =
+        troubles.nodes().flat_map(|node| troubles.failing(node)).filter(|(_, failing)| failing.is_certain());
+    app.metrics.observe_troubles(unreachable.count() as u64, failing.count() as u64);
+}
+
+fn levels(app: &App) -> Levels {
+    let (state, status) = (app.published(), app.node.status());
+    let nodes_down = state.nodes().filter(|row| row.is_down()).count() as u64;
+    let heard_of = app.coordinator.heard_of();
+    let heard_by_others = state.nodes().filter(|row| row.is_down() && heard_of.has(row)).count() as u64;
+    let gossip = app.gossip.as_ref().map(|seen| {
+        let seen = seen.borrow();
+        (seen.control.len() as u64, seen.data.len() as u64)
+    });
+    let (gossip_control, gossip_data) = gossip.unwrap_or_default();
+    Levels {
+        term: app.node.leadership().borrow().term,
+        leads: app.leads(),
+        committed: status.committed.unwrap_or(0),
+        applied: status.applied,
+        log_syncs: status.written.syncs,
+        log_entries: status.written.entries,
+        revision: state.revision().0,
+        members: app.node.members().len() as u64,
+        nodes_alive: (state.num_nodes() as u64).saturating_sub(nodes_down),
+        nodes_down,
+        heard_by_others,
+        gossip_control,
+        gossip_data,
+        shards: state.shard_counts(),
+        active_migrations: state.active_migrations().count() as u64,
+    }
+}

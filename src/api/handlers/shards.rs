@@ -1,0 +1,144 @@
+//! Endpoints for shards and key routing.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{ForcePrimaryRequest, RouteRequest, RouteResponse, ShardStatus};
+use serde::Deserialize;
+use serde::de::IntoDeserializer;
+use serde::de::value::StrDeserializer;
+
+use crate::api::app::App;
+use crate::api::error::{ApiError, Code};
+use crate::api::extract::parameters::{Params, node_id, shard_id};
+use crate::api::extract::{JsonBody, Write};
+use crate::api::handlers::rows;
+use crate::api::peers::read_queue::RowView;
+use crate::api::response::{self, HandlerResult, Page};
+use crate::metadata::{Answer, Command, Metadata, view};
+
+/// The maximum number of keys in one `POST /v1/route`.
+const MAX_KEYS: usize = 10_000;
+
+/// `GET /v1/shards`.
+pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
+    let page = Page::of(&params)?;
+    let after: Option<u32> = page.after_parsed()?;
+    let node = params.given("node").map(node_id).transpose()?;
+    let status = params.given("status").map(status_of).transpose()?;
+    let state = app.read(&params).await?;
+    let leader_view = app.leader_view();
+    let after = after.map(ShardId);
+    let ids: Box<dyn Iterator<Item = ShardId> + Send + '_> = match &node {
+        Some(node) => Box::new(shards_of(&state, node)?),
+        None => Box::new(state.shards().map(|row| row.id)),
+    };
+    let rows = ids.filter(|id| after.is_none_or(|after| *id > after)).filter_map(|id| state.shard(id));
+    let rows = rows.filter(|row| status.is_none_or(|status| state.shard_status(row) == status));
+    let is_anywhere = params.given("zone").or(params.given("rack")).is_none();
+    let is_in_location = |copy| state.node(copy).is_some_and(|node| rows::is_in_location(node, &params));
+    let rows = rows.filter(|row| is_anywhere || row.copies().any(is_in_location));
+    let shards = rows.map(|row| {
+        let soft = leader_view.as_ref().map(|leader_view| rows::of_shard(row, leader_view));
+        rows::shard(&state, row, soft.unwrap_or_default())
+    });
+    page.list(state.revision(), "shards", shards, |last| last.shard.id.to_string())
+}
+
+fn shards_of<'s>(
+    state: &'s Metadata,
+    node: &'s NodeId,
+) -> Result<impl Iterator<Item = ShardId> + 's, ApiError> {
+    if state.node(node).is_none() {
+        return Err(ApiError::not_found(format!("data node {node}")));
+    }
+    Ok(state.shards_of(node))
+}
+
+fn status_of(text: &str) -> Result<ShardStatus, ApiError> {
+    let deserializer: StrDeserializer<'_, serde::de::value::Error> = text.into_deserializer();
+    ShardStatus::deserialize(deserializer)
+        .map_err(|e| ApiError::malformed(format!("query parameter `status`: {e}")))
+}
+
+/// `GET /v1/shards/{id}`.
+pub(crate) async fn get(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+    from_leader: Option<RowView>,
+    params: Params,
+) -> HandlerResult {
+    let id = shard_id(&id)?;
+    if let Some(RowView::Shard(soft)) = from_leader {
+        let state = app.published();
+        let row = state.shard(id).ok_or_else(|| no_shard(&state, id))?;
+        return response::tagged(
+            row.revision,
+            response::ok(state.revision(), &rows::shard(&state, row, soft)),
+        );
+    }
+    let state = app.read(&params).await?;
+    let row = state.shard(id).ok_or_else(|| no_shard(&state, id))?;
+    let shard = rows::shard_now(&app, &state, row);
+    response::tagged(row.revision, response::ok(state.revision(), &shard))
+}
+
+pub(crate) fn no_shard(state: &Metadata, id: ShardId) -> ApiError {
+    ApiError::not_found(format!("shard {id}: the cluster has {}, numbered from 0", state.num_shards()))
+}
+
+/// `POST /v1/shards/{id}/force-primary`.
+pub(crate) async fn force_primary(
+    State(app): State<Arc<App>>,
+    Path(id): Path<String>,
+    write: Write<ForcePrimaryRequest>,
+) -> HandlerResult {
+    let id = shard_id(&id)?;
+    if !write.body.accept_data_loss {
+        return Err(ApiError::invalid(
+            "forcing a primary loses every write that only other copies have: confirm with \"accept_data_loss\": true",
+        ));
+    }
+    let command = Command::ForcePrimary { shard: id, node: write.body.node };
+    let (revision, Answer::Shard { shard: row }) = app.propose_for(&write.caller, write.key, command).await?
+    else {
+        return Err(ApiError::unexpected("a forced primary"));
+    };
+    let shard = rows::shard_now(&app, &app.published(), &row);
+    response::tagged(row.revision, response::ok(revision, &shard))
+}
+
+/// `GET /v1/route`.
+pub(crate) async fn route(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
+    let key = params.text("key").ok_or_else(|| ApiError::malformed("query parameter `key` is missing"))?;
+    let state = app.read(&params).await?;
+    let route = view::route(&state, key).ok_or_else(no_route)?;
+    response::ok(state.revision(), &route)
+}
+
+fn no_route() -> ApiError {
+    ApiError::new(
+        Code::Internal,
+        "a key maps to no shard although the cluster is bootstrapped; this is a bug",
+    )
+}
+
+/// `POST /v1/route`. This is a read, despite its method.
+pub(crate) async fn route_many(
+    State(app): State<Arc<App>>,
+    params: Params,
+    body: JsonBody<RouteRequest>,
+) -> HandlerResult {
+    let keys = body.0.keys;
+    if keys.len() > MAX_KEYS {
+        return Err(ApiError::invalid(format!(
+            "{} keys are too many for one request: at most {MAX_KEYS}",
+            keys.len()
+        )));
+    }
+    let state = app.read(&params).await?;
+    let routes = keys.iter().map(|key| view::route(&state, key).ok_or_else(no_route));
+    let routes = routes.collect::<Result<_, _>>()?;
+    response::ok(state.revision(), &RouteResponse { revision: state.revision(), routes })
+}

@@ -1,0 +1,50 @@
+//! The cluster overview for the command line and the dashboard, and one process's details for a debug bundle.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use ruvector_cluster_process::log;
+use ruvector_cluster_protocol::wire::operator::{ClusterStatus, ControlNode, DebugReport};
+
+use crate::api::app::App;
+use crate::api::handlers::health::{self, HealthCheck};
+use crate::api::response::{self, HandlerResult};
+use crate::metadata::view;
+
+/// `GET /v1/status`.
+pub(crate) async fn status(State(app): State<Arc<App>>) -> HandlerResult {
+    let _permit = app.limits.stream()?;
+    let HealthCheck { state, health, members, reports, moving } = health::check(&app).await;
+    let mut status = ClusterStatus::default();
+    status.cluster_id = state.founded().map(|founded| founded.cluster_id.clone());
+    status.revision = state.revision();
+    app.node.name().clone_into(&mut status.answered_by);
+    status.from_leader = health.leader.is_some();
+    status.now = view::time(state.day_ms(app.clock.wall_ms()));
+    status.changed_at = state.founded().map(|_| view::time(state.day_ms(state.log_time_ms())));
+    status.num_shards = state.num_shards();
+    status.replication_factor = state.founded().map_or(0, |founded| founded.settings.replication_factor);
+    status.paused = state.paused();
+    status.last_backup_at =
+        reports.iter().flatten().filter_map(|report| report.last_backup_ms).max().map(view::time);
+    status.moving = moving;
+    status.moving.migrations = state.active_migrations().count() as u64;
+    let furthest = members.iter().filter_map(|member| member.matched).max().filter(|_| status.from_leader);
+    for (member, report) in members.into_iter().zip(reports) {
+        let mut node = ControlNode::from(member);
+        node.leads = health.leader.as_ref() == Some(&node.member.id);
+        node.lag_entries = furthest.zip(node.member.matched).map(|(furthest, own)| furthest - own);
+        if let Some(report) = report {
+            (node.answers, node.version, node.certificates) = (true, report.version, report.certificates);
+        }
+        status.control_nodes.push(node);
+    }
+    status.health = health;
+    response::ok(state.revision(), &status)
+}
+
+/// `GET /v1/debug`.
+pub(crate) async fn debug(State(app): State<Arc<App>>) -> HandlerResult {
+    let settings = app.setup.get().map_or("", |setup| &setup.settings);
+    response::ok(app.published().revision(), &DebugReport::new(settings, log::last_lines()))
+}

@@ -1,0 +1,78 @@
+//! Endpoints for tokens. They receive only a token's hash, and never return it.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use http::StatusCode;
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::Time;
+use ruvector_cluster_protocol::wire::security::{CreateTokenRequest, TokenInfo};
+use serde_json::json;
+
+use crate::api::app::App;
+use crate::api::error::ApiError;
+use crate::api::extract::parameters::Params;
+use crate::api::extract::{NoBody, Write};
+use crate::api::response::{self, HandlerResult, Page};
+use crate::metadata::{Command, SecurityChange, TokenRow};
+
+/// The maximum lifetime of an expiring token: 100 years.
+const MAX_LIFE_MS: u64 = 36_500 * 86_400_000;
+
+/// `GET /v1/tokens`.
+pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> HandlerResult {
+    let page = Page::of(&params)?;
+    let (state, _) = app.read_secure().await?;
+    let tokens = state.security().tokens().filter(|token| Some(&token.name) > page.after.as_ref());
+    page.list(state.revision(), "tokens", tokens.map(info), |token| token.name.clone())
+}
+
+/// `POST /v1/tokens`.
+pub(crate) async fn create(State(app): State<Arc<App>>, write: Write<CreateTokenRequest>) -> HandlerResult {
+    let CreateTokenRequest { name, role, sha256, expires_in_ms } = write.body;
+    check_name(&name)?;
+    if expires_in_ms.is_some_and(|life_ms| !(1..=MAX_LIFE_MS).contains(&life_ms)) {
+        return Err(ApiError::invalid(
+            "field `expires_in_ms`: a token's lifetime must be between 1 ms and 100 years",
+        ));
+    }
+    let (_, security) = app.read_secure().await?;
+    let token =
+        TokenRow { name, role, sha256, expires_ms: expires_in_ms.map(|life_ms| security.now_ms() + life_ms) };
+    let change = SecurityChange::CreateToken(token.clone());
+    let (revision, _) = app.propose_for(&write.caller, write.key, Command::Secure { change }).await?;
+    // A retry under the same key gets the expiry that the first request set.
+    let state = app.published();
+    let stored = state.security().tokens().find(|stored| stored.sha256 == sha256);
+    response::json(StatusCode::CREATED, revision, &info(stored.unwrap_or(&token)))
+}
+
+/// `DELETE /v1/tokens/{id}`.
+pub(crate) async fn revoke(
+    State(app): State<Arc<App>>,
+    Path(name): Path<String>,
+    write: Write<NoBody>,
+) -> HandlerResult {
+    check_name(&name)?;
+    app.read_secure().await?;
+    let (revision, _) = app
+        .propose_for(&write.caller, write.key, Command::Secure { change: SecurityChange::RevokeToken(name) })
+        .await?;
+    response::ok(revision, &json!({ "revision": revision }))
+}
+
+/// Validates a token's name. The error doesn't quote it, since it may be a token pasted by mistake. A name of only dots can't be
+/// used in a URL path.
+fn check_name(name: &str) -> Result<(), ApiError> {
+    if NodeId::new(name).is_err() || name.bytes().all(|byte| byte == b'.') {
+        return Err(ApiError::malformed(
+            "a token's `name` must be 1 to 64 characters from A-Z a-z 0-9 . _ -, and not only dots",
+        ));
+    }
+    Ok(())
+}
+
+pub(crate) fn info(token: &TokenRow) -> TokenInfo {
+    let expires_at = token.expires_ms.and_then(|ms| Time::from_timestamp_millis(ms.try_into().ok()?));
+    TokenInfo { name: token.name.clone(), role: token.role, expires_at }
+}

@@ -1,0 +1,334 @@
+//! `GET /v1/watch`: delivers every change in order, without gaps or duplicates. Clients that can't receive a stream use a long
+//! poll.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use std::vec;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::Response;
+use axum::response::sse::Event;
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use http::{HeaderMap, StatusCode, header};
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::wire::WatchBookmark;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::api::app::App;
+use crate::api::error::{ApiError, Code, bootstrapped};
+use crate::api::extract::parameters::Params;
+use crate::api::handlers::map::cache::Coding;
+use crate::api::limits::Permit;
+use crate::api::response::{self, CLUSTER_REVISION};
+use crate::metadata::Metadata;
+use crate::state_machine::{ChangeLog, Compacted, Logged};
+
+/// The bookmark interval of an idle stream. It is well below the clients' timeout for a dead stream.
+const BOOKMARK_EVERY: Duration = Duration::from_secs(5);
+
+/// The maximum number of events in a long poll's response.
+const BATCH: usize = 256;
+
+/// How many changes a watch prefetches from the change log, so that it seldom accesses the log. Prefetched changes can't be
+/// freed, so prefetching also stops at [`MAX_PREFETCH_BYTES`]. Then 20,000 stalled readers pin 320 MiB.
+const MAX_PREFETCH: usize = 16;
+const MAX_PREFETCH_BYTES: usize = 16 << 10;
+
+/// A long poll's response takes no more events once it reaches this size.
+const MAX_POLL_BYTES: usize = 1 << 20;
+
+/// `GET /v1/watch`.
+pub(crate) async fn watch(
+    State(app): State<Arc<App>>,
+    params: Params,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    if wants_json(&headers) {
+        return poll(app, params).await;
+    }
+    // The route table also allows the long poll's parameters, which a stream doesn't accept.
+    params.only(&["from", "consistency"])?;
+    let permit = app.limits.stream()?;
+    // A reconnecting browser repeats its original URL, including `from`, and sends its actual position in the header.
+    let from = last_event_id(&headers)?.or(params.integer("from")?).map(Revision);
+    let (sent, published, map) = match from {
+        Some(from) => {
+            params.consistency()?;
+            let state = app.published();
+            bootstrapped(&state)?;
+            check_not_of_predecessor(&state, from)?;
+            app.changes.after(from, from, 1).map_err(|c| compacted(from, c))?;
+            (from, state.revision(), None)
+        }
+        None => {
+            let revision = app.read(&params).await?.revision();
+            let map = app.maps.at_least(revision, Coding::Identity, &app.state).await?;
+            (map.revision, map.revision, Some(map.json))
+        }
+    };
+    let wakeups = app.news.clone();
+    let bookmark_at = Instant::now() + BOOKMARK_EVERY;
+    let watcher = Watcher { app, wakeups, prefetch: Prefetch::after(sent), bookmark_at, _permit: permit };
+    let mut response = response::stream(events(watcher));
+    response.headers_mut().insert(CLUSTER_REVISION, published.0.into());
+    Ok(response.map(|changes| prepend_snapshot(sent, map, changes)))
+}
+
+/// Prepends the map, if any, to `changes` as a snapshot event. The map may be large, so its bytes are shared and not copied.
+fn prepend_snapshot(revision: Revision, map: Option<Bytes>, changes: Body) -> Body {
+    let Some(map) = map else { return changes };
+    let head = Bytes::from(format!("event: snapshot\nid: {revision}\ndata: "));
+    let snapshot = [head, map, Bytes::from_static(b"\n\n")].map(Ok);
+    Body::from_stream(futures::stream::iter(snapshot).chain(changes.into_data_stream()))
+}
+
+/// Returns whether the client accepts JSON but not a stream. The default is a stream.
+fn wants_json(headers: &HeaderMap) -> bool {
+    let (mut json, mut stream) = (false, false);
+    for accept in headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok()) {
+        json |= accept.contains("application/json");
+        stream |= accept.contains("text/event-stream");
+    }
+    json && !stream
+}
+
+/// Returns the changes after `from`. If there are none, waits for one until `wait_ms` elapses.
+async fn poll(app: Arc<App>, params: Params) -> Result<Response, ApiError> {
+    params.consistency()?;
+    let from = params.integer("from")?.map(Revision).ok_or_else(|| {
+        ApiError::malformed(
+            "query parameter `from` is missing: pass the revision of your cached map, as returned by GET /v1/map",
+        )
+    })?;
+    let wait = params.wait()?;
+    let _permit = app.limits.stream()?;
+    bootstrapped(&app.published())?;
+    let has_changes = |state: &Metadata| {
+        app.changes.after(from, state.revision(), 1).map_or(true, |changes| !changes.is_empty())
+    };
+    check_not_of_predecessor(&app.published(), from)?;
+    let state = app.wait_until(wait, has_changes).await;
+    let (revision, body) =
+        changes_after(&app.changes, from, state.revision()).map_err(|c| compacted(from, c))?;
+    Ok(response::json_bytes(StatusCode::OK, revision, body.into()))
+}
+
+/// Encodes a [`WatchResponse`](ruvector_cluster_protocol::wire::WatchResponse) with the changes after `from`, up to `published` or
+/// the size limit. Also returns its revision. Each event is encoded once and shared by all watchers.
+fn changes_after(
+    changes: &ChangeLog,
+    from: Revision,
+    published: Revision,
+) -> Result<(Revision, Vec<u8>), Compacted> {
+    let logged = changes.after(from, published, BATCH)?;
+    let mut events = String::new();
+    let mut taken = 0;
+    for logged in &logged {
+        if events.len() >= MAX_POLL_BYTES {
+            break;
+        }
+        if taken > 0 {
+            events.push(',');
+        }
+        events.push_str(logged.json());
+        taken += 1;
+    }
+    // If there may be more, the next poll continues after the last returned event.
+    let is_all = taken == logged.len() && logged.len() < BATCH;
+    let last = logged.get(..taken).and_then(<[_]>::last).map(|logged| logged.revision());
+    let sent = last.filter(|_| !is_all).unwrap_or(published);
+    Ok((sent, format!(r#"{{"revision":{sent},"events":[{events}]}}"#).into_bytes()))
+}
+
+fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
+    let Some(id) = headers.get("last-event-id") else { return Ok(None) };
+    let id = id.to_str().ok().and_then(|id| id.parse().ok());
+    id.map(Some).ok_or_else(|| ApiError::malformed("header `Last-Event-ID` is not a revision"))
+}
+
+/// Rejects a `from` that is far ahead of a restored cluster. A cluster restored under a slow clock has lower revisions than its
+/// predecessor, so a watcher with an old revision would wait forever. No follower lags this much, and a false positive only costs
+/// the watcher a read of the map.
+fn check_not_of_predecessor(state: &Metadata, from: Revision) -> Result<(), ApiError> {
+    if state.restored().is_none() || from.0.saturating_sub(state.revision().0) < 1 << 20 {
+        return Ok(());
+    }
+    Err(ApiError::new(
+        Code::Compacted,
+        format!("revision {from} is from before the restore: read the map again"),
+    ))
+}
+
+fn compacted(from: Revision, compacted: Compacted) -> ApiError {
+    ApiError::new(
+        Code::Compacted,
+        format!(
+            "changes after revision {from} were compacted, and the history starts at revision {}: read the map again",
+            compacted.known_since
+        ),
+    )
+}
+
+/// The changes that a watch sends next. They are shared with all other watches. Each is copied out only when the connection is
+/// writable, so a stalled watcher uses almost no memory.
+struct Prefetch {
+    /// All changes up to this revision have been sent or prefetched.
+    taken_up_to: Revision,
+    taken: vec::IntoIter<Arc<Logged>>,
+}
+
+impl Prefetch {
+    fn after(sent: Revision) -> Self {
+        Self { taken_up_to: sent, taken: Vec::new().into_iter() }
+    }
+
+    /// Prefetches more changes, up to `published`. Call it only after all prefetched changes were sent.
+    fn take_more(&mut self, changes: &ChangeLog, published: Revision) -> Result<(), Compacted> {
+        self.take_within(changes, published, MAX_PREFETCH_BYTES)
+    }
+
+    /// Like `take_more`, but stops once the prefetched changes reach `max_bytes`.
+    fn take_within(
+        &mut self,
+        changes: &ChangeLog,
+        published: Revision,
+        max_bytes: usize,
+    ) -> Result<(), Compacted> {
+        let mut logged = changes.after(self.taken_up_to, published, MAX_PREFETCH)?;
+        let found = logged.len();
+        let mut bytes = 0_usize;
+        logged.retain(|logged| {
+            let fits = bytes < max_bytes;
+            bytes = bytes.saturating_add(logged.bytes());
+            fits
+        });
+        // Revisions without a visible change are skipped.
+        let is_all = logged.len() == found && found < MAX_PREFETCH;
+        let last = logged.last().filter(|_| !is_all).map(|logged| logged.revision());
+        self.taken_up_to = last.unwrap_or(published);
+        self.taken = logged.into_iter();
+        Ok(())
+    }
+}
+
+struct Watcher {
+    app: Arc<App>,
+    wakeups: watch::Receiver<()>,
+    prefetch: Prefetch,
+    /// When the next bookmark is due. Sending an event postpones it, but a wakeup without an event doesn't.
+    bookmark_at: Instant,
+    _permit: Permit,
+}
+
+fn events(watcher: Watcher) -> impl Stream<Item = Result<Event, Infallible>> {
+    futures::stream::unfold(watcher, |mut watcher| async move {
+        let event = watcher.next().await?;
+        Some((Ok(event), watcher))
+    })
+}
+
+impl Watcher {
+    /// Waits for the next event. Returns `None` if this node stops, or if the watcher's revision was compacted. The watcher then
+    /// gets that error when it reconnects.
+    async fn next(&mut self) -> Option<Event> {
+        loop {
+            if let Some(logged) = self.prefetch.taken.next() {
+                self.bookmark_at = Instant::now() + BOOKMARK_EVERY;
+                let event = Event::default().event("change").id(logged.revision().to_string());
+                return Some(event.data(logged.json()));
+            }
+            self.wakeups.mark_unchanged();
+            let published = self.app.published().revision();
+            if published > self.prefetch.taken_up_to {
+                self.prefetch.take_more(&self.app.changes, published).ok()?;
+                continue;
+            }
+            tokio::select! {
+                changed = self.wakeups.changed() => changed.ok()?,
+                () = self.app.shutdown.cancelled() => return None,
+                () = tokio::time::sleep_until(self.bookmark_at) => {
+                    self.bookmark_at = Instant::now() + BOOKMARK_EVERY;
+                    if published == self.prefetch.taken_up_to {
+                        return bookmark(published);
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn bookmark(revision: Revision) -> Option<Event> {
+    let event = Event::default().event("bookmark").id(revision.to_string());
+    event.json_data(WatchBookmark { revision }).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use ruvector_cluster_raft::StateMachine;
+
+    use super::*;
+    use crate::metadata::{COMMAND_VERSION, Command, Envelope, Settings};
+    use crate::state_machine::{Machine, encode};
+
+    /// A private copy for each watch would multiply the memory that stalled watchers use.
+    #[test]
+    fn watch_prefetches_few_changes_and_shares_them() {
+        let settings = Settings {
+            num_shards: 4,
+            replication_factor: 1,
+            failure_timeout_ms: 5_000,
+            lease_ms: 4_000,
+            heartbeat_interval_ms: 1_000,
+        };
+        let found = Command::Found { cluster_id: "c".into(), settings };
+        let pauses = (0..100).map(|n| Command::SetPaused { paused: n % 2 == 0 });
+        let (mut state_machine, _, changes) = Machine::new(None);
+        for (index, command) in (1..).zip(std::iter::once(found).chain(pauses)) {
+            let envelope = Envelope { version: COMMAND_VERSION, actor: "client".into(), key: None, command };
+            state_machine.apply(index, index, &encode(&envelope).unwrap(), false);
+        }
+        let (from, published) = (Revision(1), Revision(101));
+        let all = changes.after(from, published, 1_000).unwrap();
+        assert_eq!(all.len(), 100);
+        let (mut prefetch, mut sent) = (Prefetch::after(from), 0);
+        while prefetch.taken_up_to < published {
+            prefetch.take_more(&changes, published).unwrap();
+            assert!(prefetch.taken.len() <= MAX_PREFETCH);
+            for taken in prefetch.taken.by_ref() {
+                assert!(Arc::ptr_eq(&taken, &all[sent]));
+                sent += 1;
+            }
+        }
+        assert_eq!(sent, all.len());
+        // Large changes are prefetched one at a time, and each is sent once.
+        let (mut prefetch, mut sent) = (Prefetch::after(from), 0);
+        while prefetch.taken_up_to < published {
+            prefetch.take_within(&changes, published, 1).unwrap();
+            sent += prefetch.taken.len();
+            assert_eq!(prefetch.taken.next().map(|taken| taken.revision()), Some(prefetch.taken_up_to));
+        }
+        assert_eq!(sent, all.len());
+    }
+
+    #[test]
+    fn stream_is_the_default_unless_only_json_is_accepted() {
+        for (accept, json) in [
+            (None, false),
+            (Some("*/*"), false),
+            (Some("text/event-stream"), false),
+            (Some("application/json"), true),
+            (Some("application/json, text/plain;q=0.5"), true),
+            (Some("application/json, text/event-stream"), false),
+        ] {
+            let mut headers = HeaderMap::new();
+            if let Some(accept) = accept {
+                headers.insert(header::ACCEPT, accept.parse().unwrap());
+            }
+            assert_eq!(wants_json(&headers), json, "{accept:?}");
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The steps that every request passes through before and after its handler.
+//!
+//! 1. `observe` assigns the request id.
+//! 2. `foreign_nodes` rejects requests that are meant for another cluster.
+//! 3. `cross_origin` rejects writes from web pages of other origins.
+//! 4. `authorization` checks the caller's permission.
+//! 5. The query is checked against the route's list of parameters.
+//! 6. `body` reads and decodes the body.
+//! 7. `to_leader` forwards the request if only the leader can serve it. Otherwise the handler runs.
+//! 8. `body` discards what was not read, and `observe` renders errors and records metrics.
+//!
+//! A request that matches no route skips steps 4 to 7.
+//!
+//! The steps are plain functions within one future, not tower layers: each layer would clone a boxed service and box another
+//! future for every request. Rare branches are boxed separately, so that this future stays small.
+
+mod authorization;
+mod body;
+pub(crate) mod control_nodes;
+mod cross_origin;
+pub(crate) mod foreign_nodes;
+pub(crate) mod observe;
+mod to_leader;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{ConnectInfo, MatchedPath, Request};
+use axum::response::{IntoResponse, Response};
+use axum::routing::on;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::request::Parts;
+use ruvector_cluster_protocol::origin::AllowedOrigins;
+
+use self::authorization::Authorization;
+use self::body::RequestBody;
+use self::observe::Observation;
+use crate::api::app::App;
+use crate::api::caller::Caller;
+use crate::api::error::{AnyError, ApiError, Code};
+use crate::api::extract::Incoming;
+use crate::api::extract::parameters::Params;
+use crate::api::limits::BODY_LIMIT_BYTES;
+use crate::api::routes::entry::{AnsweredBy, Query, Route};
+
+/// Builds the router for a route table.
+pub(crate) fn router(routes: &'static [Route], allowed: AllowedOrigins) -> Router<Arc<App>> {
+    let allowed = Arc::new(allowed);
+    let endpoint = |target| Endpoint { target, allowed: allowed.clone() };
+    let mut router = Router::new();
+    for route in routes {
+        router = router.route(route.path, on(route.method_filter, endpoint(Target::Route(route))));
+    }
+    router
+        .method_not_allowed_fallback(endpoint(Target::UnknownMethod(routes)))
+        .fallback(endpoint(Target::UnknownPath))
+}
+
+/// The result of routing a request.
+#[derive(Clone, Copy)]
+enum Target {
+    Route(&'static Route),
+    /// The path is in this table, but not with the request's method. axum adds the `Allow` header.
+    UnknownMethod(&'static [Route]),
+    UnknownPath,
+}
+
+impl Target {
+    /// Returns the path pattern that labels the request's metrics.
+    fn pattern(self, parts: &Parts) -> &'static str {
+        let route = match self {
+            Self::Route(route) => Some(route),
+            Self::UnknownMethod(routes) => {
+                let matched = parts.extensions.get::<MatchedPath>().map(MatchedPath::as_str);
+                routes.iter().find(|route| Some(route.path) == matched)
+            }
+            Self::UnknownPath => None,
+        };
+        route.map_or("unmatched", |route| route.path)
+    }
+}
+
+/// The axum handler that runs all steps for one target.
+#[derive(Clone)]
+struct Endpoint {
+    target: Target,
+    allowed: Arc<AllowedOrigins>,
+}
+
+impl axum::handler::Handler<(), Arc<App>> for Endpoint {
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request, app: Arc<App>) -> Self::Future {
+        let (parts, body) = request.into_parts();
+        let mut body = RequestBody::new(&parts.headers, body);
+        Box::pin(async move {
+            let observation = Observation::start(&app, self.target.pattern(&parts), &parts);
+            let result = self.serve(&app, &parts, &mut body, &observation).await;
+            let mut response = result.unwrap_or_else(AnyError::into_response);
+            if body.needs_discarding(response.status()) {
+                Box::pin(body.discard()).await;
+            }
+            observation.finish(&app, &parts, &mut response);
+            response
+        })
+    }
+}
+
+impl Endpoint {
+    async fn serve(
+        &self,
+        app: &Arc<App>,
+        parts: &Parts,
+        body: &mut RequestBody,
+        observation: &Observation,
+    ) -> Result<Response, AnyError> {
+        let is_credible = || !authorization::is_anonymous(app, parts);
+        app.foreign_nodes.check(&parts.headers, observation.cluster.as_ref(), is_credible)?;
+        cross_origin::check(app, parts, &self.allowed)?;
+        let route = match self.target {
+            Target::Route(route) => route,
+            Target::UnknownMethod(_) => {
+                let detail = "this path does not support the method; see the `Allow` header";
+                return Err(ApiError::new(Code::MethodNotAllowed, detail).into());
+            }
+            Target::UnknownPath => return Err(ApiError::unknown_path().into()),
+        };
+        authorization::check_security_dir(app, route)?;
+        let address = parts.extensions.get::<ConnectInfo<SocketAddr>>().map(|from| from.ip().to_canonical());
+        let (id, caller) = (&observation.request_id, Caller::client(address));
+        let mut request = Incoming { app, route, parts, id, caller, body: Bytes::new(), row_view: None };
+        let Some(authorization) = Authorization::of(&request) else {
+            return dispatch(&mut request, body, None).await;
+        };
+        request.caller.identity = authorization.admit(parts.uri.path()).await?;
+        if route.answered_by == AnsweredBy::Any || route.method == "GET" {
+            Box::pin(authorization.guard_read(dispatch(&mut request, body, None))).await
+        } else {
+            dispatch(&mut request, body, Some(&authorization)).await
+        }
+    }
+}
+
+/// Runs an authorized request on the node that its route names. `recheck` authorizes a write again before each attempt.
+async fn dispatch(
+    request: &mut Incoming<'_>,
+    body: &mut RequestBody,
+    recheck: Option<&Authorization>,
+) -> Result<Response, AnyError> {
+    let (route, parts) = (request.route, request.parts);
+    if let (Query::Only(names), Some(_)) = (route.query, parts.uri.query()) {
+        Params::of(&parts.uri)?.only(names)?;
+    }
+    match route.answered_by {
+        AnsweredBy::Leader(kind) if to_leader::needs_leader(kind, &parts.uri) => {
+            return to_leader::serve(request, body, kind, recheck).await;
+        }
+        AnsweredBy::Peers if !request.is_forwarded() => return Err(ApiError::unknown_path().into()),
+        AnsweredBy::Any | AnsweredBy::Leader(_) | AnsweredBy::Peers => {}
+    }
+    let handler = if route.has_body() {
+        let mut reservation = request.app.limits.body();
+        request.body = body.read(&parts.headers, BODY_LIMIT_BYTES, &mut reservation).await?;
+        let handler = request.start_handler();
+        // The body is parsed, so release it together with its reservation.
+        request.body = Bytes::new();
+        handler
+    } else {
+        request.start_handler()
+    };
+    Ok(handler?.await)
+}

@@ -1,0 +1,189 @@
+//! Authorizes each request against its route's requirement before the body is read or the request is
+//! forwarded.
+//!
+//! Invariants:
+//! - A follower forwards the caller's [`Proof`], and the leader authorizes it again against its own state.
+//! - An unknown token or key is rejected only after this node has caught up with the leader.
+//! - A read is authorized again when its response is ready, and while it waits or streams.
+//! - A write is authorized again once its body has arrived and a leader is known. After that it is never aborted.
+//! - The security routes are protected even before enforcement begins. Otherwise anybody could create a token for later use.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use futures::StreamExt;
+use http::header;
+use http::request::Parts;
+use ruvector_cluster_security::{Denied, Identity, Need, Peer, Proof};
+
+use crate::api::app::App;
+use crate::api::error::{AnyError, ApiError, Code, ExtendedError};
+use crate::api::extract::Incoming;
+use crate::api::handlers::resume::recovery::explain_denial;
+use crate::api::routes::entry::Route;
+use crate::security::{Security, enforcement};
+
+/// How often an open stream is checked for token expiry.
+const RECHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// Rejects all requests except liveness probes if this node's security directory is missing or outdated.
+pub(super) fn check_security_dir(app: &App, route: &Route) -> Result<(), ApiError> {
+    let checked = enforcement::check(app.security.get().map(Arc::as_ref), &app.state.borrow());
+    match checked {
+        Err(why) if route.path != "/livez" => {
+            Err(ApiError::new(Code::Unready, format!("this control node rejects all requests: {why}")))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Returns whether security is enforced and the caller has neither a valid token nor a certificate of the cluster's CA.
+pub(super) fn is_anonymous(app: &App, parts: &Parts) -> bool {
+    app.security.get().is_some_and(|security| {
+        let (roster, proof) =
+            (security.roster(&app.published()), Peer::proof(&parts.headers, &parts.extensions));
+        roster.enforced
+            && !matches!(proof.certificate, Some(Ok(_)))
+            && roster.identify(&proof, security.now_ms()).is_err()
+    })
+}
+
+/// A request's credentials and what they must permit.
+pub(super) struct Authorization {
+    app: Arc<App>,
+    security: Arc<Security>,
+    route: &'static Route,
+    proof: Proof,
+    /// The connection, whose certificate may become invalid during the request.
+    peer: Option<Peer>,
+    /// The data node named in the path, if the route's requirement depends on it.
+    node: Option<String>,
+    is_forwarded: bool,
+}
+
+impl Authorization {
+    /// Returns `None` if the request needs no authorization.
+    pub(super) fn of(request: &Incoming<'_>) -> Option<Self> {
+        let (security, route, parts) = (request.app.security.get()?, request.route, request.parts);
+        if route.need == Need::Anyone || (route.path == "/metrics" && security.has_open_metrics()) {
+            return None;
+        }
+        let node = match route.need {
+            Need::OwnNode | Need::Joiner => request.path_id().ok().flatten(),
+            _ => None,
+        };
+        Some(Self {
+            app: Arc::clone(request.app),
+            security: Arc::clone(security),
+            route,
+            proof: Peer::proof(&parts.headers, &parts.extensions),
+            peer: parts.extensions.get().cloned(),
+            node,
+            is_forwarded: request.is_forwarded(),
+        })
+    }
+
+    /// Authorizes the request when it arrives. Returns `None` for a caller who is admitted only because security is not enforced.
+    pub(super) async fn admit(&self, path: &str) -> Result<Option<Identity>, AnyError> {
+        let mut verdict = self.check();
+        if verdict.as_ref().is_err_and(Denied::may_be_outdated) && self.is_enforced() {
+            Box::pin(self.catch_up()).await?;
+            verdict = self.check();
+        }
+        let caller = self.enforce(verdict).map_err(|denied| self.error(&denied))?;
+        if let (Some(who), Need::Admin | Need::Joiner, false) = (&caller, self.route.need, self.is_forwarded)
+        {
+            let address = self.proof.address.map(tracing::field::display);
+            tracing::info!(target: "audit", %who, address, method = self.route.method, path, "allowed");
+        }
+        Ok(caller)
+    }
+
+    /// Fails if the caller of a write has lost its permission since it was admitted.
+    pub(super) fn recheck_write(&self) -> Result<(), ExtendedError> {
+        self.recheck().map_err(|denied| ExtendedError::denied(&denied))
+    }
+
+    /// Runs a read, and aborts it or ends its stream when the caller loses its permission.
+    pub(super) async fn guard_read(
+        self,
+        read: impl Future<Output = Result<Response, AnyError>>,
+    ) -> Result<Response, AnyError> {
+        let result = tokio::select! {
+            biased;
+            result = read => result,
+            denied = self.until_denied() => return Err(self.error(&denied).into()),
+        };
+        // A linearizable read may have caught up with a revocation.
+        self.recheck().map_err(|denied| self.error(&denied))?;
+        let response = result?;
+        if response.headers().get(header::CONTENT_TYPE).is_none_or(|kind| kind != "text/event-stream") {
+            return Ok(response);
+        }
+        let denied = async move { self.until_denied().await };
+        Ok(response.map(|body| Body::from_stream(body.into_data_stream().take_until(denied))))
+    }
+
+    fn error(&self, denied: &Denied) -> ExtendedError {
+        explain_denial(&self.app, &self.proof, denied)
+    }
+
+    fn check(&self) -> Result<Identity, Denied> {
+        let roster = self.security.roster(&self.app.published());
+        let renewed = self.peer.as_ref().filter(|_| self.proof.certificate.is_some());
+        let renewed = renewed.map(|peer| peer.proof_with(self.proof.token));
+        roster.judge(
+            renewed.as_ref().unwrap_or(&self.proof),
+            self.route.need,
+            self.node.as_deref(),
+            self.security.now_ms(),
+        )
+    }
+
+    fn recheck(&self) -> Result<(), Denied> {
+        match self.check() {
+            Err(denied) if self.is_enforced() => self.enforce(Err(denied)).map(drop),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    async fn catch_up(&self) -> Result<(), ApiError> {
+        let _permit = self.app.limits.unknown_caller()?;
+        self.app.read_secure().await.map(drop)
+    }
+
+    fn is_enforced(&self) -> bool {
+        self.security.credentials().roster().enforced || self.route.is_security_route()
+    }
+
+    /// Audits a denial. Returns it as an error only if it is enforced.
+    fn enforce(&self, verdict: Result<Identity, Denied>) -> Result<Option<Identity>, Denied> {
+        let Err(denied) = verdict else { return verdict.map(Some) };
+        let (audit, request) =
+            (self.security.credentials().audit(), format!("{} {}", self.route.method, self.route.path));
+        if self.is_enforced() {
+            audit.refused(&self.proof, &request, &denied);
+            return Err(denied);
+        }
+        // For a forwarded request, the follower has audited it already, or is itself listed as having no security.
+        if !self.is_forwarded {
+            audit.tolerated(&self.proof, &request, &denied);
+        }
+        Ok(None)
+    }
+
+    async fn until_denied(&self) -> Denied {
+        loop {
+            tokio::time::timeout(RECHECK_EVERY, self.security.credentials().changed())
+                .await
+                .unwrap_or_default();
+            match self.check() {
+                // Not audited: a rotation also ends the streams of legitimate callers. Others are audited when they reconnect.
+                Err(denied) if self.is_enforced() => return denied,
+                verdict => drop(self.enforce(verdict)),
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The first and last step of a request. Assigns the request id, renders errors, adds the common response headers, and records
+//! metrics and logs.
+
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use ruvector_cluster_protocol::control::CONTROL_NODES;
+use tokio::time::Instant;
+
+use super::authorization::is_anonymous;
+use super::foreign_nodes::ClusterIdentity;
+use crate::api::app::App;
+use crate::api::error::{ApiError, Code, ExtendedError, PROBLEM_JSON};
+use crate::api::response::CLUSTER_REVISION;
+
+/// The request id header. A valid id from the client is reused.
+pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+
+const READY_ROUTE: &str = "/readyz";
+const HEARTBEAT_ROUTE: &str = "/v1/nodes/{id}/heartbeat";
+
+const MAX_REQUEST_ID_BYTES: usize = 128;
+
+/// What is recorded when a request arrives, to complete its response later.
+pub(super) struct Observation {
+    pub(super) request_id: HeaderValue,
+    /// `None` before the cluster is bootstrapped.
+    pub(super) cluster: Option<ClusterIdentity>,
+    /// The route's path pattern.
+    route: &'static str,
+    started: Instant,
+    /// Set for a probe by an unauthenticated caller, which gets only the status.
+    hides_details: bool,
+}
+
+impl Observation {
+    pub(super) fn start(app: &App, route: &'static str, parts: &Parts) -> Self {
+        let started = Instant::now();
+        let request_id = client_request_id(&parts.headers).unwrap_or_else(|| {
+            // A generated id is hexadecimal, so it is always a valid header value.
+            HeaderValue::try_from(app.next_request_id()).unwrap_or(HeaderValue::from_static("none"))
+        });
+        let cluster = ClusterIdentity::of(&app.state.borrow(), &parts.headers, &app.cluster_id);
+        let hides_details = matches!(route, "/livez" | READY_ROUTE) && is_anonymous(app, parts);
+        Self { request_id, cluster, route, started, hides_details }
+    }
+
+    pub(super) fn finish(self, app: &App, parts: &Parts, response: &mut Response) {
+        let id = self.request_id.to_str().unwrap_or_default();
+        render_error(response, id);
+        let (status, elapsed) = (response.status(), self.started.elapsed());
+        let (method, path) = (&parts.method, parts.uri.path());
+        app.metrics.observe_request(self.route, method, status, elapsed);
+        // Probes poll several times a second, and each cause of their 503 is logged elsewhere.
+        if status.is_server_error() && self.route != READY_ROUTE {
+            tracing::warn!(request_id = %id, %method, %path, status = status.as_u16(), elapsed_ms = elapsed.as_millis(), "request failed");
+        } else {
+            tracing::debug!(request_id = %id, %method, %path, status = status.as_u16(), elapsed_ms = elapsed.as_millis(), "request");
+        }
+        if self.hides_details {
+            *response = (status, status.canonical_reason().unwrap_or_default()).into_response();
+            return;
+        }
+        let headers = response.headers_mut();
+        if self.route == HEARTBEAT_ROUTE
+            && status.is_success()
+            && let Some(urls) = app.control_nodes.header(&app.node)
+        {
+            headers.insert(CONTROL_NODES, urls);
+        }
+        headers.insert(REQUEST_ID, self.request_id);
+        if let Some(cluster) = self.cluster {
+            cluster.add_to(headers);
+        }
+        if !headers.contains_key(CLUSTER_REVISION) {
+            headers.insert(CLUSTER_REVISION, HeaderValue::from(app.state.borrow().revision().0));
+        }
+    }
+}
+
+/// Returns the id that the client or a forwarding control node sent, if it is safe to log.
+fn client_request_id(headers: &HeaderMap) -> Option<HeaderValue> {
+    let is_valid = |id: &&HeaderValue| {
+        (1..=MAX_REQUEST_ID_BYTES).contains(&id.len()) && id.as_bytes().iter().all(u8::is_ascii_graphic)
+    };
+    headers.get(REQUEST_ID).filter(is_valid).cloned()
+}
+
+/// Renders an error as a problem body, unless the leader has already done that.
+fn render_error(response: &mut Response, id: &str) {
+    let status = response.status();
+    if !status.is_client_error() && !status.is_server_error() {
+        return;
+    }
+    if response.headers().get(header::CONTENT_TYPE).is_some_and(|v| v == PROBLEM_JSON) {
+        return;
+    }
+    let problem = if let Some(error) = response.extensions_mut().remove::<ExtendedError>() {
+        error.problem(id)
+    } else {
+        let error = response.extensions_mut().remove::<ApiError>().unwrap_or_else(|| match status {
+            StatusCode::NOT_FOUND => ApiError::unknown_path(),
+            StatusCode::SERVICE_UNAVAILABLE => ApiError::stopping(),
+            status if status.is_client_error() => ApiError::malformed("the request is malformed"),
+            _ => ApiError::new(Code::Internal, "internal error; see this control node's log"),
+        });
+        *response.status_mut() = error.status();
+        error.problem(id)
+    };
+    if let Ok(bytes) = serde_json::to_vec(&problem) {
+        response.headers_mut().remove(header::CONTENT_LENGTH);
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
+        *response.body_mut() = Body::from(bytes);
+    }
+}

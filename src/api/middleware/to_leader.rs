@@ -1,0 +1,120 @@
+//! Serves the routes that need the leader: writes, and reads of the leader view.
+//!
+//! A follower forwards such a request once, with its headers and body. The leader runs it through the same router. Single-row
+//! reads are instead batched and served locally ([`batched_reads`]). If there is no leader, the request waits briefly for one.
+
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use http::{HeaderName, Uri};
+
+use super::authorization::Authorization;
+use super::body::RequestBody;
+use crate::api::error::{AnyError, ApiError, Code};
+use crate::api::extract::Incoming;
+use crate::api::limits::Place;
+use crate::api::peers::batched_reads;
+use crate::api::peers::leader_wait::{Leader, LeaderWait};
+use crate::api::peers::read_queue::Row;
+
+/// A request header that forbids forwarding.
+const X_NO_FORWARD: HeaderName = HeaderName::from_static("x-no-forward");
+
+/// Returns `false` for a read that is served locally. Stale reads need no leader, and long polls wait locally before they query
+/// it.
+pub(super) fn needs_leader(kind: Place, uri: &Uri) -> bool {
+    let is_local = |pair: &str| pair == "consistency=stale" || pair.starts_with("wait_ms=");
+    kind != Place::LeaderRead || !uri.query().unwrap_or_default().split('&').any(is_local)
+}
+
+/// Runs the request locally on the leader, or forwards it.
+pub(super) async fn serve(
+    request: &mut Incoming<'_>,
+    body: &mut RequestBody,
+    kind: Place,
+    recheck: Option<&Authorization>,
+) -> Result<Response, AnyError> {
+    let (app, parts) = (request.app, request.parts);
+    // Read the body first, so that a slow sender doesn't hold a permit.
+    let mut reservation = kind.reservation(&app.limits);
+    request.body = body.read(&parts.headers, kind.body_limit(), &mut reservation).await?;
+    let leads = app.leads();
+    let _permit = kind.acquire(&app.limits, leads)?;
+    let deadline = LeaderWait::deadline();
+    let mut failed_attempt = None;
+    if leads {
+        check_admissible(request, recheck)?;
+        let response = request.start_handler()?.await;
+        if !has_lost_leadership(&response) {
+            return Ok(response);
+        }
+        failed_attempt = Some(Box::new(response));
+    }
+    Box::pin(forward_or_retry(request, kind, recheck, LeaderWait::until(app, deadline), failed_attempt)).await
+}
+
+/// The slow path: this node is not the leader, or has just lost leadership during `failed_attempt`.
+async fn forward_or_retry(
+    request: &mut Incoming<'_>,
+    kind: Place,
+    recheck: Option<&Authorization>,
+    mut wait: LeaderWait<'_>,
+    mut failed_attempt: Option<Box<Response>>,
+) -> Result<Response, AnyError> {
+    let (app, parts, is_forwarded) = (request.app, request.parts, request.is_forwarded());
+    let is_read = kind == Place::LeaderRead;
+    let row = if is_read { Row::of(&parts.method, &parts.uri) } else { None };
+    let may_forward = !is_forwarded && (is_read || !parts.headers.contains_key(X_NO_FORWARD));
+    // On 421, the forwarding node retries with the next leader.
+    let stopping = if is_forwarded { ApiError::not_leading_any_more } else { ApiError::stopping };
+    loop {
+        if let Some(response) = failed_attempt.take() {
+            if !may_forward && wait.has_expired() {
+                return Ok(*response);
+            }
+            wait.pause(stopping).await?;
+        }
+        check_admissible(request, recheck)?;
+        match wait.leader() {
+            Leader::ThisNode => {
+                let response = request.start_handler()?.await;
+                if !has_lost_leadership(&response) {
+                    return Ok(response);
+                }
+                failed_attempt = Some(Box::new(response));
+                continue;
+            }
+            Leader::Other(leader) if !may_forward => {
+                let detail = format!("control node {} is the leader; nothing was done", leader.name);
+                let error = ApiError::new(Code::NotLeader, detail);
+                return Ok(ApiError { leader_url: Some(leader.client_url), ..error }.into_response());
+            }
+            Leader::Other(leader) => {
+                if let Some(row) = &row
+                    && let Some(view) = batched_reads::read(app, leader.raft_id, row.clone()).await?
+                    && row.is_covered_by_view(&app.published())
+                {
+                    request.row_view = Some(view);
+                    return Ok(request.start_handler()?.await);
+                }
+                if let Some(response) = app.peers().forward(leader.raft_id, kind, request).await? {
+                    return Ok(response.map(Body::from));
+                }
+            }
+            Leader::Unknown => {}
+        }
+        wait.pause(stopping).await?;
+    }
+}
+
+/// Checks what may have changed while the request waited for its body or for a leader.
+fn check_admissible(request: &Incoming<'_>, recheck: Option<&Authorization>) -> Result<(), AnyError> {
+    if request.app.is_removed() {
+        return Err(ApiError::removed().into());
+    }
+    Ok(recheck.map_or(Ok(()), Authorization::recheck_write)?)
+}
+
+/// Returns whether leadership was lost before anything was appended, so that the request can be retried.
+fn has_lost_leadership(response: &Response) -> bool {
+    response.extensions().get::<ApiError>().is_some_and(|error| error.code == Code::NotLeader)
+}

@@ -1,0 +1,251 @@
+//! The client for calls to other control nodes: forwarded client requests, and one typed method for each internal call.
+//!
+//! Calls travel over Raft's peer connections, in the format of [`codec`]. The receiver runs them through its router. Only
+//! [`Peers::hello`] uses a client listener, since its target is not a member yet.
+//!
+//! A write that may have been delivered is never resent. The client gets 504 `outcome_unknown` instead.
+
+pub(crate) mod batched_reads;
+pub(crate) mod codec;
+pub(crate) mod leader_wait;
+pub(crate) mod messages;
+pub(crate) mod read_queue;
+
+use std::error::Error;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Method, Response, StatusCode};
+use ruvector_cluster_protocol::ids::MigrationId;
+use ruvector_cluster_protocol::wire::security::SecurityReport;
+use ruvector_cluster_protocol::wire::{Member, Problem};
+use ruvector_cluster_raft::{CallError, Greeting, LeadershipState};
+use ruvector_cluster_security::Proof;
+
+use self::leader_wait::{Leader, LeaderWait};
+use self::messages::{
+    LeaderReport, MemberList, ROW_VIEWS_PATH, RowViewsRequest, RowViewsResponse, SelfReport,
+};
+use crate::api::app::App;
+use crate::api::error::{ApiError, Code};
+use crate::api::extract::Incoming;
+use crate::api::limits::Place;
+use crate::metadata::RejectionCode;
+
+/// The timeout of a call to the leader. It is longer than the proposal timeout.
+const CALL_TIMEOUT: Duration = Duration::from_secs(12);
+/// A control node that takes longer to report on itself counts as unresponsive.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for fetching a joining node's identity.
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Why a member sent no security report.
+pub(crate) enum NoSecurityReport {
+    SecurityDisabled,
+    Unresponsive,
+}
+
+/// The result of requesting row views from the leader.
+enum RowViews {
+    Fetched(RowViewsResponse),
+    /// The leader runs an older build.
+    Unsupported,
+    /// The call failed, but forwarding each read separately may succeed.
+    Failed,
+}
+
+/// The client for calls to other control nodes.
+#[derive(Clone, Copy)]
+pub(crate) struct Peers<'a> {
+    app: &'a App,
+}
+
+impl<'a> Peers<'a> {
+    pub(crate) fn new(app: &'a App) -> Self {
+        Self { app }
+    }
+
+    /// Forwards a client's request to the leader. Returns `None` if the request certainly had no effect: the target was
+    /// unreachable or not the leader, or it lost leadership during a read.
+    pub(crate) async fn forward(
+        self,
+        leader: u64,
+        kind: Place,
+        request: &Incoming<'_>,
+    ) -> Result<Option<Response<Bytes>>, ApiError> {
+        self.call_leader(leader, kind, codec::encode_forwarded(request)?).await
+    }
+
+    /// `POST /v1/self`. Returns `None` if the member doesn't respond.
+    pub(crate) async fn self_report(self, raft_id: u64) -> Option<SelfReport> {
+        let response = self.call_member(raft_id, "/v1/self").await?;
+        Some(serde_json::from_slice(response.body()).unwrap_or_default())
+    }
+
+    /// `POST /v1/security/report`.
+    pub(crate) async fn security_report(self, raft_id: u64) -> Result<SecurityReport, NoSecurityReport> {
+        let response = self.call_member(raft_id, "/v1/security/report").await;
+        let response = response.ok_or(NoSecurityReport::Unresponsive)?;
+        if response.status() == StatusCode::CONFLICT {
+            return Err(NoSecurityReport::SecurityDisabled);
+        }
+        serde_json::from_slice(response.body()).map_err(|_| NoSecurityReport::Unresponsive)
+    }
+
+    /// `GET /v1/hello` at the `host:port` of a client listener. The error describes the failure and its cause.
+    pub(crate) async fn hello(self, addr: &str) -> Result<Greeting, String> {
+        self.app.node.greet(addr, HELLO_TIMEOUT).await.map_err(|error| {
+            let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+            format!("{error}{cause}")
+        })
+    }
+
+    /// `GET /v1/members` on the leader. Returns `None` if this node is the leader, and 503 for any failure.
+    pub(crate) async fn members(self) -> Result<Option<Vec<Member>>, ApiError> {
+        let response = self.get_from_leader("/v1/members").await.map_err(|_| ApiError::no_leader())?;
+        let Some(response) = response else { return Ok(None) };
+        let list: MemberList = serde_json::from_slice(response.body()).map_err(|_| ApiError::no_leader())?;
+        Ok(Some(list.members))
+    }
+
+    /// `GET /v1/troubles` on the leader. Returns `None` if this node is the leader, and 503 for any failure. The report is empty
+    /// if the leader's build lacks the endpoint.
+    pub(crate) async fn leader_report(self) -> Result<Option<LeaderReport>, ApiError> {
+        let response = self.get_from_leader("/v1/troubles").await.map_err(|_| ApiError::no_leader())?;
+        let Some(response) = response else { return Ok(None) };
+        if response.status() == StatusCode::NOT_FOUND {
+            return Ok(Some(LeaderReport::default()));
+        }
+        serde_json::from_slice(response.body()).map(Some).map_err(|_| ApiError::no_leader())
+    }
+
+    /// `GET /v1/migrations/{id}` on the leader. Returns its response unchanged, or `None` if this node is the leader.
+    pub(crate) async fn migration(self, id: MigrationId) -> Result<Option<Response<Bytes>>, ApiError> {
+        self.get_from_leader(&format!("/v1/migrations/{id}")).await
+    }
+
+    /// `POST /v1/told` on the leader.
+    async fn row_views(self, leader: u64, request: &RowViewsRequest) -> Result<RowViews, ApiError> {
+        let body = serde_json::to_vec(request).map_err(|e| ApiError::new(Code::Internal, e.to_string()))?;
+        let message = self.encode(&Method::POST, ROW_VIEWS_PATH, &body)?;
+        let Some(response) = self.call_leader(leader, Place::LeaderRead, message).await? else {
+            return Ok(RowViews::Failed);
+        };
+        match response.status() {
+            StatusCode::OK => {
+                Ok(serde_json::from_slice(response.body()).map_or(RowViews::Failed, RowViews::Fetched))
+            }
+            StatusCode::NOT_FOUND => Ok(RowViews::Unsupported),
+            _ => batch_error(response.body()).map_or(Ok(RowViews::Failed), Err),
+        }
+    }
+
+    /// Sends a `GET` to the leader, and waits and retries as for a client's read. Returns `None` if this node is the leader.
+    async fn get_from_leader(self, uri: &str) -> Result<Option<Response<Bytes>>, ApiError> {
+        if self.app.leads() {
+            return Ok(None);
+        }
+        let _permit = self.app.limits.read()?;
+        let message = self.encode(&Method::GET, uri, &[])?;
+        let mut wait = LeaderWait::until(self.app, LeaderWait::deadline());
+        loop {
+            if self.app.is_removed() {
+                return Err(ApiError::removed());
+            }
+            match wait.leader() {
+                Leader::ThisNode => return self.app.read_linearizable().await.map(|_| None),
+                Leader::Other(leader) => {
+                    if let Some(response) =
+                        self.call_leader(leader.raft_id, Place::LeaderRead, message.clone()).await?
+                    {
+                        return Ok(Some(response));
+                    }
+                }
+                Leader::Unknown => {}
+            }
+            wait.pause(ApiError::stopping).await?;
+        }
+    }
+
+    /// Sends one message to the leader. Returns `None` if it certainly had no effect.
+    async fn call_leader(
+        self,
+        leader: u64,
+        kind: Place,
+        message: Bytes,
+    ) -> Result<Option<Response<Bytes>>, ApiError> {
+        let call = self.app.node.call(leader, message, CALL_TIMEOUT);
+        let result = match kind {
+            Place::Write | Place::NodeWrite | Place::Registration => call.await,
+            // Stop waiting for a hung leader once it is deposed.
+            Place::LeaderRead => tokio::select! {
+                biased;
+                result = call => result,
+                () = deposed(self.app, leader) => return Ok(None),
+            },
+        };
+        match result {
+            Ok(message) => {
+                // An undecodable response leaves the outcome unknown.
+                let response = codec::decode_response(message).map_err(|_| no_response(kind))?;
+                Ok((!had_no_effect(&response)).then_some(response))
+            }
+            Err(CallError::UnknownMember { .. } | CallError::Unreachable(_)) => Ok(None),
+            Err(CallError::NoAnswer(_)) => Err(no_response(kind)),
+        }
+    }
+
+    /// Sends a `POST` without a body to a member. Returns `None` if there is no response.
+    async fn call_member(self, raft_id: u64, path: &str) -> Option<Response<Bytes>> {
+        let message = self.encode(&Method::POST, path, &[]).ok()?;
+        codec::decode_response(self.app.node.call(raft_id, message, REPORT_TIMEOUT).await.ok()?).ok()
+    }
+
+    /// Encodes a request under this control node's identity.
+    fn encode(self, method: &Method, uri: &str, body: &[u8]) -> Result<Bytes, ApiError> {
+        let proof = self.app.security.get().map(|_| Proof::of_control(self.app.node.name()));
+        codec::encode_internal(method, uri, proof, body)
+    }
+}
+
+/// Returns the error for a forwarded request that got no response.
+fn no_response(kind: Place) -> ApiError {
+    match kind {
+        Place::Write | Place::NodeWrite | Place::Registration => ApiError::outcome_unknown(),
+        Place::LeaderRead => ApiError::new(Code::NoLeader, "the leader did not respond"),
+    }
+}
+
+/// Waits until `leader` is no longer the known leader.
+async fn deposed(app: &App, leader: u64) {
+    let mut leadership = app.node.leadership();
+    let leads = |state: &LeadershipState| state.leader.as_ref().is_some_and(|info| info.raft_id == leader);
+    // The wait fails only when this control node shuts down.
+    drop(leadership.wait_for(|state| !leads(state)).await);
+}
+
+/// Returns whether the response says that the target is not the leader or, from an older build, that it is stopping.
+fn had_no_effect(response: &Response<Bytes>) -> bool {
+    let is_unready = || {
+        let problem = serde_json::from_slice::<Problem>(response.body());
+        problem.is_ok_and(|problem| problem.code == "unready")
+    };
+    match response.status() {
+        StatusCode::MISDIRECTED_REQUEST => true,
+        StatusCode::SERVICE_UNAVAILABLE => is_unready(),
+        _ => false,
+    }
+}
+
+/// Returns the leader's error if it applies to the whole batch, such as overload or no quorum. Forwarding each read separately
+/// would only add load.
+fn batch_error(problem: &[u8]) -> Option<ApiError> {
+    let problem: Problem = serde_json::from_slice(problem).ok()?;
+    let code = match problem.code.as_str() {
+        "overloaded" => Code::Overloaded,
+        "no_leader" => Code::NoLeader,
+        "founding" => Code::Rejected(RejectionCode::Founding),
+        _ => return None,
+    };
+    Some(ApiError::new(code, problem.detail))
+}

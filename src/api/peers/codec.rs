@@ -1,0 +1,204 @@
+//! The wire format of HTTP requests and responses between control nodes, and the receiving side.
+//!
+//! A message is one line of JSON, followed by the raw body. Nodes of different builds exchange these during a rolling upgrade, so
+//! fields may be added but never changed.
+
+use std::net::SocketAddr;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::ConnectInfo;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
+use ruvector_cluster_security::{Peer, Proof};
+use serde::{Deserialize, Serialize};
+use tower::ServiceExt;
+
+use super::messages::ROW_VIEWS_PATH;
+use crate::api::error::{ApiError, Code};
+use crate::api::extract::{IDEMPOTENCY_KEY, Incoming};
+use crate::api::middleware::observe::REQUEST_ID;
+
+/// The buffer space for a message's head. Most heads are smaller, so the buffer seldom grows.
+const HEAD_BYTES: usize = 384;
+
+/// The maximum size of an urgent message, which parses in under a millisecond. A data node's full list of copies can be far
+/// larger, and parsing it would delay consensus.
+const URGENT_BYTES: usize = 64 << 10;
+
+/// Marks a request that another control node forwarded, so that it is not forwarded again.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Forwarded;
+
+/// Returns whether a forwarded message is a small heartbeat or a batch of follower reads. These don't queue behind client
+/// requests.
+pub fn is_urgent(message: &Bytes) -> bool {
+    if message.len() > URGENT_BYTES {
+        return false;
+    }
+    let Ok((head, _)) = unframe::<RequestHead>(message.clone()) else { return false };
+    let path = head.uri.split('?').next().unwrap_or_default();
+    let of_node = path.strip_prefix("/v1/nodes/");
+    path == ROW_VIEWS_PATH || of_node.is_some_and(|path| path.ends_with("/heartbeat"))
+}
+
+/// Handles a request that another control node forwarded.
+pub async fn answer_forwarded(router: Router, message: Bytes) -> Bytes {
+    let response = match decode_request(message) {
+        Ok(request) => match router.oneshot(request).await {
+            Ok(response) => response,
+            Err(never) => match never {},
+        },
+        Err(error) => error.into_response(),
+    };
+    encode_response(response).await
+}
+
+#[derive(Serialize, Deserialize)]
+struct RequestHead {
+    method: String,
+    uri: String,
+    /// The caller's credentials. Older builds neither send nor read this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    proof: Option<Proof>,
+    /// The client's address. Older builds neither send nor read this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    from: Option<SocketAddr>,
+    headers: Vec<(String, String)>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ResponseHead {
+    status: u16,
+    headers: Vec<(String, String)>,
+}
+
+/// The client's headers that are forwarded to the leader.
+const FORWARDED_HEADERS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, IDEMPOTENCY_KEY];
+
+/// Encodes a client's request, with its id, credentials and address.
+pub(super) fn encode_forwarded(request: &Incoming<'_>) -> Result<Bytes, ApiError> {
+    let parts = request.parts;
+    let mut headers = Vec::new();
+    let mut add = |name: &HeaderName, value: &HeaderValue| {
+        let invalid = |_| ApiError::malformed(format!("header `{name}` is not visible ASCII"));
+        headers.push((name.as_str().to_owned(), value.to_str().map_err(invalid)?.to_owned()));
+        Ok::<_, ApiError>(())
+    };
+    for name in FORWARDED_HEADERS {
+        parts.headers.get_all(&name).iter().try_for_each(|value| add(&name, value))?;
+    }
+    add(&REQUEST_ID, request.id)?;
+    let proof = match request.app.security.get() {
+        Some(_) => Some(Peer::proof(&parts.headers, &parts.extensions)),
+        None => parts.extensions.get().cloned(),
+    };
+    let head = RequestHead {
+        method: parts.method.as_str().to_owned(),
+        uri: parts.uri.path_and_query().map_or("/", |p| p.as_str()).to_owned(),
+        proof,
+        from: parts.extensions.get().map(|ConnectInfo(from)| *from),
+        headers,
+    };
+    frame(&head, &request.body)
+}
+
+/// Encodes a request that a control node sends on its own behalf.
+pub(super) fn encode_internal(
+    method: &Method,
+    uri: &str,
+    proof: Option<Proof>,
+    body: &[u8],
+) -> Result<Bytes, ApiError> {
+    let (method, uri) = (method.as_str().to_owned(), uri.to_owned());
+    frame(&RequestHead { method, uri, proof, from: None, headers: Vec::new() }, body)
+}
+
+fn frame(head: &impl Serialize, body: &[u8]) -> Result<Bytes, ApiError> {
+    let mut message = Vec::with_capacity(HEAD_BYTES + body.len());
+    serde_json::to_writer(&mut message, head).map_err(|e| ApiError::new(Code::Internal, e.to_string()))?;
+    message.push(b'\n');
+    message.extend_from_slice(body);
+    Ok(message.into())
+}
+
+fn unframe<T: serde::de::DeserializeOwned>(mut message: Bytes) -> Result<(T, Bytes), ApiError> {
+    let invalid =
+        |why: String| ApiError::new(Code::Internal, format!("cannot decode a forwarded message: {why}"));
+    let end =
+        message.iter().position(|b| *b == b'\n').ok_or_else(|| invalid("it has no header line".into()))?;
+    let head = message.split_to(end);
+    let head = serde_json::from_slice(&head).map_err(|e| invalid(e.to_string()))?;
+    Ok((head, message.slice(1..)))
+}
+
+fn decode_request(message: Bytes) -> Result<Request<Body>, ApiError> {
+    let invalid =
+        |e: http::Error| ApiError::new(Code::Internal, format!("cannot decode a forwarded request: {e}"));
+    let (head, body): (RequestHead, Bytes) = unframe(message)?;
+    let mut builder = Request::builder().method(head.method.as_str()).uri(head.uri).extension(Forwarded);
+    if let Some(proof) = head.proof {
+        builder = builder.extension(proof);
+    }
+    if let Some(from) = head.from {
+        builder = builder.extension(ConnectInfo(from));
+    }
+    for (name, value) in head.headers {
+        builder = builder.header(name, value);
+    }
+    builder.body(Body::from(body)).map_err(invalid)
+}
+
+async fn encode_response(response: Response) -> Bytes {
+    let (parts, body) = response.into_parts();
+    let headers = parts.headers.iter().filter(|(name, _)| *name != header::CONTENT_LENGTH);
+    let headers =
+        headers.filter_map(|(n, v)| Some((n.as_str().to_owned(), v.to_str().ok()?.to_owned()))).collect();
+    let head = ResponseHead { status: parts.status.as_u16(), headers };
+    // Reading an in-memory body can't fail. If it did, the sender would get an undecodable message.
+    let bytes = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
+    frame(&head, &bytes).unwrap_or_default()
+}
+
+pub(super) fn decode_response(message: Bytes) -> Result<Response<Bytes>, ApiError> {
+    let (head, body): (ResponseHead, Bytes) = unframe(message)?;
+    let mut response = Response::new(body);
+    *response.status_mut() = StatusCode::from_u16(head.status)
+        .map_err(|e| ApiError::new(Code::Internal, format!("cannot decode a forwarded response: {e}")))?;
+    let mut headers = HeaderMap::new();
+    for (name, value) in head.headers {
+        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+            headers.append(name, value);
+        }
+    }
+    *response.headers_mut() = headers;
+    Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(uri: &str, body_bytes: usize) -> Bytes {
+        encode_internal(&Method::POST, uri, None, &vec![b' '; body_bytes]).unwrap()
+    }
+
+    #[test]
+    fn wire_format_is_stable() {
+        let expected = concat!(r#"{"method":"POST","uri":"/v1/self","headers":[]}"#, "\n ");
+        assert_eq!(message("/v1/self", 1), expected);
+    }
+
+    /// Parsing a heartbeat of 16 MiB on the consensus runtime would delay Raft's heartbeats.
+    #[test]
+    fn only_small_heartbeats_and_leader_reads_are_urgent() {
+        assert!(is_urgent(&message("/v1/nodes/d1/heartbeat", 1_000)));
+        assert!(is_urgent(&message("/v1/nodes/d1/heartbeat?x=1", 1_000)));
+        assert!(is_urgent(&message(ROW_VIEWS_PATH, 1_000)));
+        assert!(!is_urgent(&message("/v1/nodes/d1/heartbeat", URGENT_BYTES)));
+        for uri in ["/v1/nodes/heartbeat", "/v1/nodes/d1/reports", "/v1/shards?cursor=/heartbeat"] {
+            assert!(!is_urgent(&message(uri, 0)), "{uri}");
+        }
+    }
+}

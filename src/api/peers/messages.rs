@@ -1,0 +1,61 @@
+//! The bodies of the internal calls between control nodes. Their JSON must stay readable by released builds.
+
+use ruvector_cluster_protocol::ids::{NodeId, Revision};
+use ruvector_cluster_protocol::wire::Member;
+use ruvector_cluster_protocol::wire::operator::{Finding, Moving};
+use ruvector_cluster_protocol::wire::security::CertificateEnd;
+use serde::{Deserialize, Serialize};
+
+use super::read_queue::{Row, RowView};
+use crate::health::certificates::TlsReport;
+
+/// The path on which a follower fetches the soft fields of rows from the leader.
+pub(super) const ROW_VIEWS_PATH: &str = "/v1/told";
+
+/// A control node's report about itself. Empty for an older build, which responds with 404.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SelfReport {
+    pub(crate) version: Option<String>,
+    pub(crate) certificates: Vec<CertificateEnd>,
+    pub(crate) last_backup_ms: Option<u64>,
+    pub(crate) findings: Vec<Finding>,
+    pub(crate) tls: Option<TlsReport>,
+}
+
+/// The leader's report about the data nodes.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct LeaderReport {
+    #[serde(rename = "troubles")]
+    pub(crate) findings: Vec<Finding>,
+    /// Nodes that announced their shutdown and have not returned.
+    #[serde(default)]
+    pub(crate) stopped: Vec<NodeId>,
+    #[serde(default)]
+    pub(crate) moving: Moving,
+    /// How many data nodes can receive copies.
+    #[serde(rename = "takers")]
+    pub(crate) eligible_targets: Option<usize>,
+}
+
+/// The rows whose soft fields a follower requests.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RowViewsRequest {
+    pub(crate) rows: Vec<Row>,
+}
+
+/// The leader's response to a [`RowViewsRequest`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RowViewsResponse {
+    /// The revision that the follower must reach for its reads to be linearizable.
+    pub(crate) revision: Revision,
+    /// In the order of the requested rows.
+    #[serde(rename = "known")]
+    pub(crate) views: Vec<RowView>,
+}
+
+/// The response to `GET /v1/members`, without its cursor.
+#[derive(Deserialize)]
+pub(super) struct MemberList {
+    pub(super) members: Vec<Member>,
+}

@@ -1,0 +1,319 @@
+//! Checks whether a drain can finish: a plan that assumes the node is draining must move all its copies. Otherwise the rejection
+//! explains why each other node is ineligible, how many bytes are missing, and what would fix it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{Intent, Plan};
+
+use crate::leader_view::LeaderView;
+use crate::metadata::{Metadata, NodeRow, Rejection, RejectionCode, ShardRow};
+use crate::placement::{self, LoadMoves, PlanOptions, Room};
+use crate::text::{bytes_needed, share};
+
+/// The maximum number of shards, and of nodes per obstacle, that a rejection lists.
+const MAX_LISTED: usize = 20;
+
+/// Plans the drain of `node`. `now_ms` is in milliseconds since the Unix epoch.
+///
+/// # Errors
+/// `NotFound` for an unknown node, and `Invalid` with reasons when copies have nowhere to go.
+pub(crate) fn plan(
+    state: &Metadata,
+    leader_view: &LeaderView,
+    node: &NodeId,
+    now_ms: u64,
+) -> Result<Plan, Rejection> {
+    if state.node(node).is_none() {
+        let detail = format!("there is no data node {node}");
+        return Err(Rejection { code: RejectionCode::NotFound, detail });
+    }
+    let policy = state.policy();
+    let options = PlanOptions {
+        assume_draining: Some(node.clone()),
+        load: LoadMoves::Watched,
+        ..PlanOptions::for_operator(now_ms, policy)
+    };
+    let plan = placement::plan(state, leader_view, policy, &options);
+    let leaving = plan.moves.iter().filter(|step| step.from.as_ref() == Some(node)).map(|step| step.shard);
+    let leaving: BTreeSet<ShardId> = leaving.collect();
+    let held = state.shards_of(node).filter_map(|shard| state.shard(shard));
+    let stays = |row: &&ShardRow| !leaving.contains(&row.id) && row.migration.is_none();
+    let stuck: Vec<&ShardRow> = held.filter(stays).collect();
+    if stuck.is_empty() {
+        return Ok(plan);
+    }
+    let detail = Shortage::of(state, leader_view, node, &plan, &stuck).describe();
+    Err(Rejection { code: RejectionCode::Invalid, detail })
+}
+
+/// Why a node can't take a copy of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Obstacle {
+    Full,
+    SameDomain,
+    Draining,
+    Maintenance,
+    Down,
+    Unhealthy,
+    ZeroCapacity,
+    Deleting,
+    HasCopy,
+}
+
+impl Obstacle {
+    /// Describes the nodes that have this obstacle.
+    fn describe(self) -> &'static str {
+        match self {
+            Self::Full => "nodes with too little free space below disk_watermark",
+            Self::SameDomain => "nodes with free space whose zone or rack already has enough copies",
+            Self::Draining => "nodes that are draining or drained",
+            Self::Maintenance => "nodes that are in maintenance",
+            Self::Down => "nodes that are down",
+            Self::Unhealthy => {
+                "nodes that are unreachable, or out of disk space or file descriptors (see `status`)"
+            }
+            Self::ZeroCapacity => "nodes with capacity 0",
+            Self::Deleting => "nodes that are deleting an older copy",
+            Self::HasCopy => "nodes that already have a copy",
+        }
+    }
+}
+
+/// A count of shards and their total size.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tally {
+    shards: usize,
+    bytes: u64,
+}
+
+/// The copies that can't be moved, and the obstacles of each candidate target.
+struct Shortage<'a> {
+    state: &'a Metadata,
+    leader_view: &'a LeaderView,
+    draining: &'a NodeId,
+    stuck: &'a [&'a ShardRow],
+    /// Shards without a live in-sync copy.
+    sourceless: Vec<ShardId>,
+    /// Shards that are initializing or failing over.
+    busy: Vec<ShardId>,
+    /// The remaining stuck shards, counted by obstacle and node.
+    obstacles: BTreeMap<Obstacle, BTreeMap<&'a NodeId, Tally>>,
+    /// The number and total size of those remaining shards.
+    unplaced: Tally,
+    /// The bytes that each node can still take.
+    free_bytes: BTreeMap<&'a NodeId, u64>,
+    /// Free space after the plan's moves.
+    room: Room<'a>,
+}
+
+impl<'a> Shortage<'a> {
+    fn of(
+        state: &'a Metadata,
+        leader_view: &'a LeaderView,
+        draining: &'a NodeId,
+        plan: &'a Plan,
+        stuck: &'a [&'a ShardRow],
+    ) -> Self {
+        let mut room = Room::of(state, leader_view, state.policy());
+        for step in &plan.moves {
+            if let Some(to) = &step.to {
+                room.take(to, step.bytes);
+            }
+        }
+        let free_bytes = state.nodes().filter_map(|node| Some((&node.id, room.left(node)?))).collect();
+        let mut shortage = Self {
+            state,
+            leader_view,
+            draining,
+            stuck,
+            sourceless: Vec::new(),
+            busy: Vec::new(),
+            obstacles: BTreeMap::new(),
+            unplaced: Tally::default(),
+            free_bytes,
+            room,
+        };
+        for shard in stuck {
+            let size = shard.full_copies().find_map(|copy| leader_view.held(copy, shard.id));
+            shortage.count(shard, size.map_or(0, |held| held.size_bytes));
+        }
+        shortage
+    }
+
+    fn count(&mut self, shard: &ShardRow, bytes: u64) {
+        let is_alive = |node: &NodeId| self.state.is_alive(node);
+        if shard.lost || !shard.in_sync.iter().any(is_alive) {
+            return self.sourceless.push(shard.id);
+        }
+        if shard.founding || !shard.primary.as_ref().is_some_and(is_alive) {
+            return self.busy.push(shard.id);
+        }
+        self.unplaced.shards += 1;
+        self.unplaced.bytes = self.unplaced.bytes.saturating_add(bytes);
+        for node in self.state.nodes().filter(|node| node.id != *self.draining) {
+            let tally = self
+                .obstacles
+                .entry(self.obstacle(node, shard, bytes))
+                .or_default()
+                .entry(&node.id)
+                .or_default();
+            tally.shards += 1;
+            tally.bytes = tally.bytes.saturating_add(bytes);
+        }
+    }
+
+    fn obstacle(&self, node: &NodeRow, shard: &ShardRow, bytes: u64) -> Obstacle {
+        match node.intent {
+            _ if shard.role_of(&node.id).is_some() => Obstacle::HasCopy,
+            Intent::Draining | Intent::Drained => Obstacle::Draining,
+            Intent::Maintenance => Obstacle::Maintenance,
+            Intent::Schedulable if node.is_down() => Obstacle::Down,
+            Intent::Schedulable if self.leader_view.is_unfit(&node.id) => Obstacle::Unhealthy,
+            Intent::Schedulable if node.capacity.0 == 0 => Obstacle::ZeroCapacity,
+            Intent::Schedulable if self.state.retiring_row(shard.id, &node.id).is_some() => {
+                Obstacle::Deleting
+            }
+            Intent::Schedulable => match self.free_bytes.get(&node.id) {
+                Some(room) if *room == 0 || *room < bytes => Obstacle::Full,
+                // The spread constraints are the only remaining cause.
+                Some(_) | None => Obstacle::SameDomain,
+            },
+        }
+    }
+
+    fn describe(&self) -> String {
+        let held = self.state.shards_of(self.draining).count();
+        let mut sentences = vec![format!(
+            "cannot drain {}: {} of its {held} copies cannot be moved",
+            self.draining,
+            self.stuck.len()
+        )];
+        if self.unplaced.shards > 0 {
+            let Tally { shards, bytes } = self.unplaced;
+            sentences
+                .push(format!("there is no eligible target for {shards} of them ({})", bytes_needed(bytes)));
+        }
+        sentences.extend(self.obstacles.iter().map(|(obstacle, nodes)| self.sentence(*obstacle, nodes)));
+        if self.state.num_nodes() == 1 {
+            sentences.push("there is no other node".to_owned());
+        }
+        if !self.sourceless.is_empty() {
+            let shards = listed(self.sourceless.iter(), self.sourceless.len());
+            sentences
+                .push(format!("shard {shards} has no live in-sync copy to copy from: bring its nodes back"));
+        }
+        if !self.busy.is_empty() {
+            let shards = listed(self.busy.iter(), self.busy.len());
+            sentences.push(format!("shard {shards} is initializing or failing over: retry in a few seconds"));
+        }
+        let stuck = listed(self.stuck.iter().map(|shard| shard.id), self.stuck.len());
+        sentences.push(format!("affected shards: {stuck}"));
+        if self.unplaced.shards > 0 {
+            sentences.push(format!("to fix this: {}", self.remedies().join("; or ")));
+        }
+        sentences.join(". ")
+    }
+
+    /// Describes one obstacle and lists the nodes that have it.
+    fn sentence(&self, obstacle: Obstacle, nodes: &BTreeMap<&NodeId, Tally>) -> String {
+        let of_shards = |tally: &Tally| {
+            let is_all = tally.shards == self.unplaced.shards;
+            if is_all { String::new() } else { format!(" ({} of them)", tally.shards) }
+        };
+        let plain = |node: &NodeId, tally: &Tally| format!("{node}{}", of_shards(tally));
+        let full = |node: &NodeId, tally: &Tally| {
+            let Some(row) = self.state.node(node) else { return node.to_string() };
+            let lacking = bytes_needed(self.room.lacking(row, tally.bytes));
+            let limit = Room::fullest(row, self.leader_view, self.state.policy());
+            let usage = limit.map_or(String::new(), |limit| format!("; it is at {limit}"));
+            format!("{node} (lacks {lacking} for {} of them{usage})", tally.shards)
+        };
+        let same_domain = |node: &NodeId, tally: &Tally| {
+            let row = self.state.node(node);
+            let or_none = |name: Option<&String>| name.map_or("none".to_owned(), Clone::clone);
+            let zone = or_none(row.and_then(|row| row.zone.as_ref()));
+            let rack = or_none(row.and_then(|row| row.rack.as_ref()));
+            format!("{node} (zone {zone}, rack {rack}; {} of them)", tally.shards)
+        };
+        let entry = |(node, tally): (&&NodeId, &Tally)| match obstacle {
+            Obstacle::Full => full(node, tally),
+            Obstacle::SameDomain => same_domain(node, tally),
+            Obstacle::Draining
+            | Obstacle::Maintenance
+            | Obstacle::Down
+            | Obstacle::Unhealthy
+            | Obstacle::ZeroCapacity
+            | Obstacle::Deleting
+            | Obstacle::HasCopy => plain(node, tally),
+        };
+        format!("{}: {}", obstacle.describe(), listed(nodes.iter().map(entry), nodes.len()))
+    }
+
+    fn remedies(&self) -> Vec<String> {
+        let nodes = |obstacle| self.obstacles.get(&obstacle).into_iter().flat_map(BTreeMap::keys).copied();
+        let mut remedies = Vec::new();
+        let first = |obstacle| nodes(obstacle).next();
+        if let Some(node) = first(Obstacle::Draining) {
+            remedies.push(format!("`nodes undrain {node}`"));
+        }
+        if let Some(node) = first(Obstacle::Maintenance) {
+            remedies.push(format!("`nodes maintenance {node} end`"));
+        }
+        if let Some(node) = first(Obstacle::Down) {
+            remedies.push(format!("start {node} again"));
+        }
+        if let Some(node) = first(Obstacle::ZeroCapacity) {
+            remedies.push(format!("`nodes set {node} --capacity 1`"));
+        }
+        remedies.extend(self.remedies_for_full_nodes());
+        let same_domain: BTreeSet<&str> =
+            nodes(Obstacle::SameDomain).filter_map(|node| self.state.node(node)?.rack.as_deref()).collect();
+        let has_same_domain = first(Obstacle::SameDomain).is_some();
+        let where_to = match same_domain.len() {
+            0 if has_same_domain => " in a rack of its own".to_owned(),
+            0 => String::new(),
+            racks => format!(" in a rack other than {}", listed(same_domain.iter(), racks)),
+        };
+        remedies.push(format!(
+            "add a data node{where_to} with free space for {}",
+            bytes_needed(self.unplaced.bytes)
+        ));
+        remedies
+    }
+
+    fn remedies_for_full_nodes(&self) -> Vec<String> {
+        let full = self.obstacles.get(&Obstacle::Full).into_iter().flatten();
+        let full: Vec<(&NodeRow, u64)> =
+            full.filter_map(|(node, tally)| Some((self.state.node(node)?, tally.bytes))).collect();
+        let is_disk =
+            |row| Room::fullest(row, self.leader_view, self.state.policy()).is_none_or(|limit| limit.is_disk);
+        let mut remedies = Vec::new();
+        if full.iter().any(|(row, _)| is_disk(row)) {
+            remedies.push("free that much on their disks".to_owned());
+        }
+        if !full.iter().all(|(row, _)| is_disk(row)) {
+            remedies.push("register them with a higher capacity_bytes".to_owned());
+        }
+        let needed: Option<Vec<u64>> =
+            full.iter().map(|(row, bytes)| self.room.watermark_percent_for(row, *bytes)).collect();
+        // Add one percent, because disks keep filling.
+        let watermark =
+            needed.and_then(|needed| needed.into_iter().max()).map(|percent| (percent + 1).min(100) * 10);
+        remedies
+            .extend(watermark.map(|mark| format!("`rebalance policy set disk_watermark={}`", share(mark))));
+        remedies
+    }
+}
+
+/// Joins the first `MAX_LISTED` of `count` items, and appends the number omitted.
+fn listed<T: Display>(items: impl Iterator<Item = T>, count: usize) -> String {
+    let first: Vec<String> = items.take(MAX_LISTED).map(|item| item.to_string()).collect();
+    let more = count.saturating_sub(MAX_LISTED);
+    let rest = if more > 0 { format!(" and {more} more") } else { String::new() };
+    format!("{}{rest}", first.join(", "))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,78 @@
+//! Shards that don't serve because a data node returned with an older disk.
+
+use std::collections::BTreeMap;
+
+use ruvector_cluster_protocol::ids::{NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;
+use ruvector_cluster_protocol::wire::ShardStatus;
+use ruvector_cluster_protocol::wire::operator::Finding;
+
+use super::Remedy;
+use crate::leader_view::LeaderView;
+use crate::metadata::{Metadata, ShardRow};
+use crate::text::some;
+
+/// Reports the rolled-back copies of unavailable shards, and how to make the first of these shards serve again.
+pub(super) fn rolled_back_copies(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+    if state.shard_counts().unavailable == 0 || state.is_suspended() {
+        return None;
+    }
+    let mut by_node: BTreeMap<&NodeId, BTreeMap<ShardId, &ShardRow>> = BTreeMap::new();
+    for event in state.events(Revision(0), usize::MAX).filter(|event| event.kind == "copy_set_back") {
+        let (Some(node), Some(row)) = (&event.node, event.shard.and_then(|id| state.shard(id))) else {
+            continue;
+        };
+        let is_unreplaced = row.learners.contains(node) || (row.lost && row.in_sync.contains(node));
+        if is_unreplaced && state.shard_status(row) == ShardStatus::Unavailable {
+            by_node.entry(node).or_default().insert(row.id, row);
+        }
+    }
+    let first = by_node.values().flat_map(BTreeMap::values).min_by_key(|row| row.id)?;
+    let copies = by_node.iter().map(|(node, shards)| format!("{node} (shards {})", some(shards.keys())));
+    let detail = format!(
+        "data nodes whose copies were rolled back, for example by restoring a disk snapshot: {}; these shards are not \
+         serving, because acknowledged writes would be lost",
+        some(copies)
+    );
+    let finding = Finding::new(Unavailable, "copies_set_back", detail).about(by_node.keys().copied());
+    let advice = format!("{}. To see its copies", recovery_advice(state, leader_view, first));
+    Some(finding.remedy(&advice, &format!("shards explain {}", first.id)))
+}
+
+fn recovery_advice(state: &Metadata, leader_view: &LeaderView, row: &ShardRow) -> String {
+    let (shard, in_sync) = (row.id, some(&row.in_sync));
+    if !row.lost {
+        return format!("Start {in_sync}: shard {shard} then recovers automatically");
+    }
+    let intact = format!("If the current disk of {in_sync} still exists, restart the node with it");
+    let is_unreported = |node: &&NodeId| !state.is_alive(node) || !leader_view.nodes.contains_key(*node);
+    let unreported: Vec<&NodeId> = row.copies().filter(is_unreported).collect();
+    if !unreported.is_empty() {
+        return format!(
+            "{intact}. Otherwise start {}, where shard {shard} may be newer, and check health again. If they are permanently lost, see \
+             `shards force-primary --help`",
+            some(unreported)
+        );
+    }
+    let Some((position, node)) = newest_copy(state, leader_view, row) else { return intact };
+    let lacks = match position >= state.checkpoint(shard) {
+        true => "has every write that the cluster knows of, but may lack the last ones",
+        false => "lacks acknowledged writes",
+    };
+    format!(
+        "{intact}. Otherwise the newest copy of shard {shard} is on {node}, and {lacks}. To accept that, run `ruvector-cluster shards \
+         force-primary {shard} --node={node} --accept-data-loss`, and check health again"
+    )
+}
+
+/// Returns the full copy with the highest position on a live node, assigned or not. Ties go to a replica.
+fn newest_copy<'a>(
+    state: &Metadata,
+    leader_view: &'a LeaderView,
+    row: &ShardRow,
+) -> Option<(Position, &'a NodeId)> {
+    let is_full = |node: &NodeId| leader_view.held(node, row.id).is_some_and(|held| !held.filling);
+    let nodes = leader_view.nodes.iter().filter(|(node, _)| state.is_alive(node) && is_full(node));
+    let copies = nodes.filter_map(|(node, last)| Some((last.position(row.id)?, node)));
+    copies.max_by_key(|(position, node)| (*position, row.replicas.contains(node)))
+}

@@ -1,0 +1,133 @@
+//! Decides whether a data node can be stopped without an outage or a dangerous loss of redundancy.
+//!
+//! A node in maintenance is safe to stop once it has no primaries, and none of its shards would be more than one copy short. A
+//! draining node is safe to stop once the drain has finished.
+//!
+//! The inputs are API objects, so that the command line can also decide for a cluster of an older build.
+
+use std::collections::BTreeSet;
+
+use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::wire::{Intent, Node, NodeStatus, Shard};
+
+/// A shard that would be more than one copy short.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Shortfall<'a> {
+    pub(crate) shard: ShardId,
+    /// The number of in-sync copies that would remain.
+    pub(crate) remaining: usize,
+    /// The nodes whose copies don't count.
+    pub(crate) unavailable: Vec<&'a NodeId>,
+}
+
+/// How a drain that is no longer in progress has ended.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum DrainEnd {
+    /// The node is empty, and safe to stop.
+    Emptied,
+    /// The node is down, and its copies were rebuilt on other nodes.
+    Rebuilt,
+    /// The node may still have copies.
+    Cancelled,
+}
+
+/// Returns the first of `shards` whose primary is on `node`.
+pub(crate) fn first_primary(node: &NodeId, shards: &[Shard]) -> Option<ShardId> {
+    shards.iter().find(|shard| shard.primary.as_ref() == Some(node)).map(|shard| shard.id)
+}
+
+/// Returns the first of `shards` that would be more than one copy short if all nodes in maintenance were stopped. Copies that are
+/// out of sync, or on a suspect or down node, don't count.
+pub(crate) fn first_shortfall<'a>(
+    shards: &'a [Shard],
+    nodes: &[Node],
+    replication_factor: u32,
+) -> Option<Shortfall<'a>> {
+    let stays = |node: &&Node| node.status == NodeStatus::Alive && node.intent != Intent::Maintenance;
+    let staying: BTreeSet<&NodeId> = nodes.iter().filter(stays).map(|node| &node.id).collect();
+    shards.iter().find_map(|shard| {
+        let copies = shard.primary.iter().chain(&shard.replicas);
+        let (remaining, unavailable): (Vec<&NodeId>, Vec<_>) =
+            copies.partition(|node| staying.contains(node) && shard.in_sync.contains(node));
+        let shortfall = Shortfall { shard: shard.id, remaining: remaining.len(), unavailable };
+        (shortfall.remaining + 1 < replication_factor as usize).then_some(shortfall)
+    })
+}
+
+/// Classifies a node that was draining and no longer is.
+pub(crate) fn drain_end(node: &Node) -> DrainEnd {
+    match (node.intent, node.status) {
+        (Intent::Drained, NodeStatus::Down) => DrainEnd::Rebuilt,
+        (Intent::Drained, _) => DrainEnd::Emptied,
+        _ => DrainEnd::Cancelled,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn node(id: &str, status: NodeStatus, intent: Intent) -> Node {
+        let node = json!({
+            "id": id, "addr": "host:1", "store_id": "s", "labels": {}, "capacity": 1, "status": status, "intent": intent,
+            "incarnation": 1, "shards": [], "primaries": 0, "revision": 1,
+        });
+        serde_json::from_value(node).unwrap()
+    }
+
+    /// Builds shard 7 with its primary on b, and replicas on a and c.
+    fn shard(in_sync: &[&str]) -> [Shard; 1] {
+        let shard = json!({
+            "id": 7, "epoch": 1, "primary": "b", "replicas": ["a", "c"], "learners": [], "in_sync": in_sync,
+            "in_sync_version": 1, "status": "active", "revision": 1,
+        });
+        [serde_json::from_value(shard).unwrap()]
+    }
+
+    /// Returns the unavailable nodes of the shortfall, if any, while a is in maintenance.
+    fn unavailable(in_sync: &[&str], status_of_c: NodeStatus, intent_of_c: Intent) -> Option<String> {
+        let nodes = [
+            node("a", NodeStatus::Alive, Intent::Maintenance),
+            node("b", NodeStatus::Alive, Intent::Schedulable),
+            node("c", status_of_c, intent_of_c),
+        ];
+        let shards = shard(in_sync);
+        let shortfall = first_shortfall(&shards, &nodes, 3)?;
+        assert_eq!((shortfall.shard, shortfall.remaining), (ShardId(7), 1));
+        Some(shortfall.unavailable.iter().map(|node| node.as_str()).collect())
+    }
+
+    #[test]
+    fn a_primary_blocks_only_its_own_node() {
+        assert_eq!(first_primary(&"b".parse().unwrap(), &shard(&["b"])), Some(ShardId(7)));
+        assert_eq!(first_primary(&"a".parse().unwrap(), &shard(&["b"])), None);
+    }
+
+    #[test]
+    fn one_missing_copy_is_safe() {
+        assert_eq!(unavailable(&["a", "b", "c"], NodeStatus::Alive, Intent::Schedulable), None);
+        assert_eq!(unavailable(&["b", "c"], NodeStatus::Alive, Intent::Draining), None);
+    }
+
+    #[test]
+    fn a_second_missing_copy_is_unsafe() {
+        let all = ["a", "b", "c"];
+        for found in [
+            unavailable(&["a", "b"], NodeStatus::Alive, Intent::Schedulable),
+            unavailable(&all, NodeStatus::Suspect, Intent::Schedulable),
+            unavailable(&all, NodeStatus::Down, Intent::Schedulable),
+            unavailable(&all, NodeStatus::Alive, Intent::Maintenance),
+        ] {
+            assert_eq!(found.as_deref(), Some("ac"));
+        }
+    }
+
+    #[test]
+    fn only_a_drained_node_has_finished_its_drain() {
+        assert_eq!(drain_end(&node("a", NodeStatus::Alive, Intent::Drained)), DrainEnd::Emptied);
+        assert_eq!(drain_end(&node("a", NodeStatus::Down, Intent::Drained)), DrainEnd::Rebuilt);
+        assert_eq!(drain_end(&node("a", NodeStatus::Alive, Intent::Schedulable)), DrainEnd::Cancelled);
+    }
+}
