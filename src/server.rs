@@ -3,12 +3,12 @@
 //! All external dependencies are passed in through [`Parts`], so tests and simulations can supply their own disk, transport and
 //! clock. [`run`] returns on shutdown or after a fatal error.
 
+mod bootstrap;
 mod checkpoints;
-mod chronicle;
-mod daytime;
+mod clock_offset;
 mod error;
+mod event_log;
 mod forwarding;
-mod founder;
 mod members;
 mod parts;
 #[cfg(test)]
@@ -55,7 +55,7 @@ pub(crate) use parts::transport;
 const FINISH_WAIT: Duration = Duration::from_secs(10);
 
 /// How long a starting member waits for contact with its leader before it accepts clients. This covers many elections.
-const SETTLE_WAIT: Duration = Duration::from_secs(1);
+const LEADER_WAIT: Duration = Duration::from_secs(1);
 /// The listen backlog.
 const BACKLOG: u32 = 1_024;
 /// The maximum number of client connections: one for each permitted watch or long poll, and as many again for other requests.
@@ -143,15 +143,19 @@ pub async fn start_with(
     let control = Arc::new(ControlledNode(node.clone()));
     let (coordinator, coordinating) = Coordinator::new(control, state.clone(), clock.clone(), ending.clone());
     let first = security.as_deref().filter(|_| marker.is_set).map(Security::first_tokens);
-    let founding = founder::run(node.clone(), state.clone(), config.settings.clone(), first, ending.clone());
+    let bootstrapping =
+        bootstrap::run(node.clone(), state.clone(), config.settings.clone(), first, ending.clone());
     let mut tasks = vec![
-        (node.spawn(chronicle::run(node.clone(), state.clone(), metrics.clone(), ending.clone())), "the log"),
-        (node.spawn(coordinating), "the coordinator"),
+        (
+            node.spawn(event_log::run(node.clone(), state.clone(), metrics.clone(), ending.clone())),
+            "event log",
+        ),
+        (node.spawn(coordinating), "coordinator"),
         (node.spawn(checkpoints::run(node.clone(), coordinator.clone(), ending.clone())), "checkpoints"),
-        (node.spawn(founding), "founding"),
-        (node.spawn(upgrade::run(node.clone(), state.clone(), ending.clone())), "the upgrade"),
-        (node.spawn(members::run(node.clone(), state.clone(), ending.clone())), "recording members"),
-        (node.spawn(daytime::run(node.clone(), log_clock, ending.clone())), "the time of day"),
+        (node.spawn(bootstrapping), "bootstrap"),
+        (node.spawn(upgrade::run(node.clone(), state.clone(), ending.clone())), "upgrade"),
+        (node.spawn(members::run(node.clone(), state.clone(), ending.clone())), "membership events"),
+        (node.spawn(clock_offset::run(node.clone(), log_clock, ending.clone())), "clock offset"),
     ];
     if let Some(security) = &security {
         let enforcing = enforcement::begin(security.clone(), marker, node.clone(), state.clone());
@@ -161,13 +165,13 @@ pub async fn start_with(
     let gossip = parts.gossip.map(|reach| gossip::start(config, &node, reach, credentials));
     let sightings = gossip.as_ref().map(Gossip::sightings);
     if let Some(gossip) = gossip {
-        let passing_on = gossip::pass_on(gossip, node.clone(), coordinator.clone(), ending.clone());
-        tasks.push((node.spawn(passing_on), "gossip"));
+        let relaying = gossip::pass_on(gossip, node.clone(), coordinator.clone(), ending.clone());
+        tasks.push((node.spawn(relaying), "gossip"));
     }
-    let (wakeups, telling) = api::wakeups(state.clone(), ending.clone());
+    let (wakeups, notifying) = api::wakeups(state.clone(), ending.clone());
     match &parts.clients {
-        Some(clients) => drop(clients.spawn(telling)),
-        None => tasks.push((node.spawn(telling), "telling of changes")),
+        Some(clients) => drop(clients.spawn(notifying)),
+        None => tasks.push((node.spawn(notifying), "change notifications")),
     }
     let app = App::new(
         node.clone(),
@@ -213,7 +217,7 @@ async fn open_marker(storage: &Storage, security: Option<&Security>) -> Result<M
         Err(error) => error.into(),
     };
     if let Err(error) = storage.wal.close().await {
-        tracing::warn!(%error, "the log was not closed");
+        tracing::warn!(%error, "failed to close the write-ahead log");
     }
     Err(error)
 }
@@ -231,7 +235,7 @@ impl Running {
     }
 
     /// Ends watches and long polls. Other requests may finish.
-    fn begin_ending(&self) {
+    fn begin_shutdown(&self) {
         self.ending.cancel();
     }
 
@@ -243,7 +247,7 @@ impl Running {
         }
         for (task, name) in std::mem::take(&mut self.tasks) {
             if let Err(error) = task.await {
-                tracing::warn!(%error, "{name} ended badly");
+                tracing::warn!(%error, "the {name} task failed");
             }
         }
         match fatal {
@@ -270,7 +274,7 @@ impl Running {
         tracing::info!(node = node.name(), %url, peers = %node.peer_addr(), tls = self.security.is_some(), "listening");
         let serving = CancellationToken::new();
         let tls = self.security.as_ref().map(|security| Tls::ForClients(security.credentials().clone()));
-        let upkeep = OptionFuture::from(self.security.clone().map(|security| {
+        let maintenance = OptionFuture::from(self.security.clone().map(|security| {
             futures::future::join(security.clone().follow_files(), handshakes::run(security, node.clone()))
         }));
         let accepting =
@@ -278,14 +282,14 @@ impl Running {
         let server = self.clients.spawn(accepting);
         let fatal = tokio::select! {
             error = node.fatal() => Some(error),
-            Some(_) = upkeep => None,
+            Some(_) = maintenance => None,
             () = shutdown.cancelled() => None,
         };
         if fatal.is_none() {
             tracing::info!(node = node.name(), "stopping: handing leadership over, finishing requests");
-            hand_over(&node).await;
+            transfer_leadership(&node).await;
         }
-        self.begin_ending();
+        self.begin_shutdown();
         serving.cancel();
         let served = finish(server).await;
         self.end(fatal).await?;
@@ -294,10 +298,10 @@ impl Running {
 
     /// Transfers leadership and shuts down. The data directory is unlocked when this returns.
     pub async fn stop(self) {
-        hand_over(&self.node).await;
-        self.begin_ending();
+        transfer_leadership(&self.node).await;
+        self.begin_shutdown();
         if let Err(error) = self.end(None).await {
-            tracing::warn!(%error, "the node stopped badly");
+            tracing::warn!(%error, "shutdown failed");
         }
     }
 }
@@ -339,7 +343,7 @@ pub async fn run_with(
     let bound = socket.local_addr().map_err(ServerError::Serve)?;
     let running = start_with(&config, extras, security, bound, parts).await?;
     tokio::select! {
-        () = settled(&running.node) => {}
+        () = wait_for_leader(&running.node) => {}
         () = shutdown.cancelled() => {}
     }
     let listener = {
@@ -352,10 +356,10 @@ pub async fn run_with(
 
 /// Waits briefly for contact with the leader. Until then it is better to refuse connections than to hold requests, since clients
 /// can try another node immediately.
-async fn settled(node: &Node) {
+async fn wait_for_leader(node: &Node) {
     let has_others = node.members().len() > 1;
-    if has_others && tokio::time::timeout(SETTLE_WAIT, node.hears_leader()).await.is_err() {
-        tracing::info!(node = node.name(), "no leader is heard yet");
+    if has_others && tokio::time::timeout(LEADER_WAIT, node.hears_leader()).await.is_err() {
+        tracing::info!(node = node.name(), "no contact with a leader yet");
     }
 }
 
@@ -375,21 +379,21 @@ async fn finish(mut server: JoinHandle<()>) -> Result<(), ServerError> {
     match tokio::time::timeout(FINISH_WAIT, &mut server).await {
         Ok(ended) => ended.map_err(|error| ServerError::Setup(error.into())),
         Err(_) => {
-            tracing::warn!("some requests did not finish in {} s; they are dropped", FINISH_WAIT.as_secs());
+            tracing::warn!("some requests did not finish in {} s; dropping them", FINISH_WAIT.as_secs());
             server.abort();
             Ok(())
         }
     }
 }
 
-async fn hand_over(node: &Node) {
+async fn transfer_leadership(node: &Node) {
     let leads = node.leads();
     let alone = node.members().len() < 2;
     if leads
         && !alone
         && let Err(error) = node.transfer(None).await
     {
-        tracing::info!(%error, "stopping without handing over");
+        tracing::info!(%error, "leadership transfer failed; stopping anyway");
     }
 }
 
@@ -425,7 +429,7 @@ fn settings_diff(mine: &[u8], theirs: &[u8]) -> Vec<String> {
     let (Ok(mine), Ok(theirs)) =
         (state_machine::decode::<Settings>(mine), state_machine::decode::<Settings>(theirs))
     else {
-        return vec!["settings are not understood: run the same version everywhere".to_owned()];
+        return vec!["cannot decode the bootstrap settings: run the same version everywhere".to_owned()];
     };
     let rows = [
         ("--num-shards", u64::from(mine.num_shards), u64::from(theirs.num_shards)),

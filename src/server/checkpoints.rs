@@ -23,7 +23,7 @@ pub(super) async fn run(node: Node, coordinator: Coordinator, ending: Cancellati
             let entry = Entry::new("coordinator", None, Extension::RaiseCheckpoints(batch.clone()));
             match proposer::propose_entry(&node, None, &entry).await {
                 Ok(_) => coordinator.observe_checkpoints_applied(&batch),
-                Err(error) => tracing::debug!(%error, "checkpoints were not committed, and stay pending"),
+                Err(error) => tracing::debug!(%error, "failed to commit checkpoints; will retry"),
             }
             let shards = u32::try_from(batch.shards.len()).unwrap_or(u32::MAX);
             tokio::time::sleep(PAUSE + PAUSE_PER_SHARD * shards).await;

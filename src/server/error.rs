@@ -28,7 +28,7 @@ ruvector_cluster_protocol::debug_with_causes!(ServerError);
 fn remedy(stopped: &FatalError) -> &'static str {
     match stopped {
         FatalError::Core(_) | FatalError::Storage(_) => {
-            ": start it again, and if it stops again see what its log says before"
+            ": start it again; if it stops again, check the earlier lines of its log"
         }
         // This error has its own remedy.
         FatalError::Refused(_) => "",

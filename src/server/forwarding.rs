@@ -65,12 +65,12 @@ impl AppHandler for Forwarding {
             Router::new().fallback(async || ApiError::not_leading_any_more().into_response())
         });
         // Urgent messages stay on this runtime, since a saturated client runtime would delay them.
-        let apart = self.clients.as_ref().filter(|_| !api::is_urgent(&body));
-        let answering = api::answer_forwarded(router, body);
-        match apart {
+        let runtime = self.clients.as_ref().filter(|_| !api::is_urgent(&body));
+        let responding = api::answer_forwarded(router, body);
+        match runtime {
             // An empty response tells the sender that the outcome is unknown.
-            Some(clients) => clients.spawn(answering).await.unwrap_or_default(),
-            None => answering.await,
+            Some(clients) => clients.spawn(responding).await.unwrap_or_default(),
+            None => responding.await,
         }
     }
 }

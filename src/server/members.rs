@@ -33,7 +33,7 @@ async fn record(node: Node, mut state: watch::Receiver<Arc<Metadata>>) {
                     proposer::propose_entry(&node, Some(fence), &Entry::new("coordinator", None, command))
                         .await
             {
-                tracing::debug!(%error, "the control nodes were not recorded, trying again");
+                tracing::debug!(%error, "failed to record the membership; retrying");
             }
         }
         tokio::time::sleep(CHECK_EVERY).await;

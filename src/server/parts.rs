@@ -26,7 +26,7 @@ pub struct Parts {
     pub transport: Arc<dyn Transport>,
     /// The boot clock and the wall clock.
     pub clock: Arc<dyn Clock>,
-    /// Whom it gossips with. `None` disables gossip.
+    /// The addresses that it may gossip with. `None` disables gossip.
     pub gossip: Option<Reach>,
     /// The options for opening its files.
     pub open: OpenOptions,

@@ -15,7 +15,7 @@ use super::*;
 use crate::config::Sources;
 
 /// nginx's default timeout for a response.
-const PROXY_PATIENCE: Duration = Duration::from_secs(60);
+const PROXY_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn alone() -> Running {
     // Leases use the real clock, so a long failure timeout keeps nodes from expiring on a busy machine.
@@ -41,12 +41,12 @@ async fn alone() -> Running {
     running
 }
 
-async fn ask(running: &Running, method: &str, uri: &str, body: &str) -> Value {
+async fn request_json(running: &Running, method: &str, uri: &str, body: &str) -> Value {
     let request = Request::builder().method(method).uri(uri).header(header::ACCEPT, "application/json");
-    let answer =
+    let response =
         running.router.clone().oneshot(request.body(Body::from(body.to_owned())).unwrap()).await.unwrap();
-    let status = answer.status();
-    let body = to_bytes(answer.into_body(), usize::MAX).await.unwrap();
+    let status = response.status();
+    let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
     assert_eq!(status, StatusCode::OK, "{method} {uri}: {}", String::from_utf8_lossy(&body));
     serde_json::from_slice(&body).unwrap()
 }
@@ -55,7 +55,7 @@ async fn ask(running: &Running, method: &str, uri: &str, body: &str) -> Value {
 #[tokio::test(start_paused = true)]
 async fn long_poll_returns_before_a_proxy_times_out() {
     let running = alone().await;
-    ask(&running, "PUT", "/v1/nodes/d1", r#"{"addr":"127.0.0.1:1","store_id":"s"}"#).await;
+    request_json(&running, "PUT", "/v1/nodes/d1", r#"{"addr":"127.0.0.1:1","store_id":"s"}"#).await;
     let is_assigned = |state: &Arc<Metadata>| state.shards().all(|row| row.primary.is_some());
     running.state.clone().wait_for(is_assigned).await.unwrap();
     let polls =
@@ -63,18 +63,18 @@ async fn long_poll_returns_before_a_proxy_times_out() {
     for poll in polls {
         for wait_ms in [60_000, 3_600_000] {
             // A poll returns immediately if something has changed, so repeat it until one waits.
-            let (waited, answer) = loop {
+            let (waited, response) = loop {
                 let revision = running.state.borrow().revision().to_string();
                 let uri = format!("{}&wait_ms={wait_ms}", poll.replace("REVISION", &revision));
-                let begun = Instant::now();
-                let answer = ask(&running, "GET", &uri, "").await;
-                if begun.elapsed() > Duration::from_secs(10) {
-                    break (begun.elapsed(), answer);
+                let started = Instant::now();
+                let response = request_json(&running, "GET", &uri, "").await;
+                if started.elapsed() > Duration::from_secs(10) {
+                    break (started.elapsed(), response);
                 }
             };
-            assert!(waited < PROXY_PATIENCE - Duration::from_secs(5), "{poll} took {waited:?}");
+            assert!(waited < PROXY_TIMEOUT - Duration::from_secs(5), "{poll} took {waited:?}");
             if poll.starts_with("/v1/watch") {
-                assert_eq!(answer["events"], json!([]), "as if the whole wait had passed");
+                assert_eq!(response["events"], json!([]), "as if the whole wait had passed");
             }
         }
     }

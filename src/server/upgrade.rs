@@ -16,18 +16,18 @@ use crate::metadata::{COMMAND_VERSION, Metadata};
 use crate::proposer;
 
 /// How often the other members are queried.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// Attempts the upgrade whenever this node leads. Returns once the version is in force.
 pub(super) async fn run(node: Node, mut state: watch::Receiver<Arc<Metadata>>, ending: CancellationToken) {
     let mut leadership = node.leadership();
-    let mut told = None;
+    let mut logged = None;
     loop {
-        let (founded, holds) = {
+        let (founded, is_active) = {
             let state = state.borrow_and_update();
             (state.founded().is_some(), state.command_version() >= COMMAND_VERSION)
         };
-        if holds {
+        if is_active {
             return;
         }
         let mine = leadership.borrow_and_update().mine;
@@ -36,16 +36,16 @@ pub(super) async fn run(node: Node, mut state: watch::Receiver<Arc<Metadata>>, e
                 () = ending.cancelled() => return,
                 done = upgrade(&node, mine, &mut state) => done.err(),
             };
-            if let Some(why) = waits_for.as_ref().filter(|_| waits_for != told) {
+            if let Some(why) = waits_for.as_ref().filter(|_| waits_for != logged) {
                 tracing::info!(
-                    "commands of version {COMMAND_VERSION} wait until all control nodes know them: {why}"
+                    "command version {COMMAND_VERSION} stays disabled until all control nodes support it: {why}"
                 );
             }
-            told = waits_for;
+            logged = waits_for;
         }
         tokio::select! {
             () = ending.cancelled() => return,
-            () = tokio::time::sleep(ASK_EVERY) => {}
+            () = tokio::time::sleep(POLL_EVERY) => {}
             // Upgrade a new cluster right after its bootstrap.
             Ok(_) = state.wait_for(|state| state.founded().is_some()), if !founded => {}
         }
@@ -54,10 +54,10 @@ pub(super) async fn run(node: Node, mut state: watch::Receiver<Arc<Metadata>>, e
 
 /// Why the version can't be put in force yet.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum Hindrance {
-    #[error("{0} does not answer; remove it if it is gone")]
-    Silent(String),
-    #[error("some know those of version {0} only; upgrade them")]
+enum Blocker {
+    #[error("{0} does not respond; remove it if it is gone")]
+    Unresponsive(String),
+    #[error("some support only version {0}; upgrade them")]
     Older(u32),
 }
 
@@ -66,12 +66,12 @@ async fn upgrade(
     node: &Node,
     leadership: Leadership,
     state: &mut watch::Receiver<Arc<Metadata>>,
-) -> Result<(), Hindrance> {
+) -> Result<(), Blocker> {
     // Keep a node of an older build from joining between the query and the command.
     let _members = node.hold_members().await;
-    let known = node.command_version().await.map_err(|silent| Hindrance::Silent(silent.name))?;
+    let known = node.command_version().await.map_err(|silent| Blocker::Unresponsive(silent.name))?;
     if known < COMMAND_VERSION {
-        return Err(Hindrance::Older(known));
+        return Err(Blocker::Older(known));
     }
     let proposed = proposer::propose_upgrade(node, leadership).await;
     if matches!(proposed, Err(ProposeError::Unknown)) {

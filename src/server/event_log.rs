@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::metadata::{EventRow, Metadata};
 use crate::metrics::Metrics;
+use crate::text::reword_stored;
 
 /// The pause between reads, so that a busy cluster does not wake this task for each write.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -39,10 +40,13 @@ pub(super) async fn run(
 
 fn log(EventRow { kind, node, shard, detail, .. }: &EventRow) {
     let (node, shard) = (node.as_ref().map(NodeId::as_str), shard.map(|shard| shard.0));
+    let detail = || reword_stored(detail);
     match kind.as_str() {
-        "node_down" => tracing::warn!(node, "data node down: {detail}"),
-        "node_alive" | "node_registered" | "store_replaced" => tracing::info!(node, "data node up: {detail}"),
-        "failover" => tracing::info!(shard, "failover: {detail}"),
+        "node_down" => tracing::warn!(node, "data node down: {}", detail()),
+        "node_alive" | "node_registered" | "store_replaced" => {
+            tracing::info!(node, "data node up: {}", detail())
+        }
+        "failover" => tracing::info!(shard, "failover: {}", detail()),
         _ => {}
     }
 }

@@ -11,7 +11,7 @@ use crate::metadata::{Command, Envelope, FirstTokens, Metadata, Settings};
 use crate::proposer;
 
 /// The retry interval while neither the state nor the leadership changes.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const RETRY_EVERY: Duration = Duration::from_millis(200);
 
 /// Proposes the bootstrap command whenever this node leads, until the cluster is bootstrapped. A duplicate is harmless. With
 /// `first`, the cluster enforces security from the start.
@@ -25,9 +25,12 @@ pub(super) async fn run(
     let mut leadership = node.leadership();
     loop {
         if let Some(founded) = state.borrow_and_update().founded() {
-            let ignored = without_effect(&settings, &founded.settings);
+            let ignored = ignored_flags(&settings, &founded.settings);
             if !ignored.is_empty() {
-                tracing::info!("the cluster keeps what it was founded with: {}", ignored.join(", "));
+                tracing::info!(
+                    "ignoring flags that differ from the bootstrap settings; the cluster keeps: {}",
+                    ignored.join(", ")
+                );
             }
             return;
         }
@@ -39,22 +42,22 @@ pub(super) async fn run(
             };
             let envelope = Envelope::new("coordinator", None, command);
             match proposer::propose_fenced(&node, mine, &envelope).await.map(|outcome| outcome.result) {
-                Ok(Ok(_)) => tracing::info!("the cluster is founded"),
-                Ok(Err(refusal)) => tracing::warn!(%refusal, "the cluster was not founded"),
-                Err(error) => tracing::info!(%error, "founding the cluster is repeated"),
+                Ok(Ok(_)) => tracing::info!("bootstrapped the cluster"),
+                Ok(Err(refusal)) => tracing::warn!(%refusal, "the bootstrap command was rejected"),
+                Err(error) => tracing::info!(%error, "bootstrap failed; retrying"),
             }
         }
         tokio::select! {
             () = ending.cancelled() => return,
             _ = state.changed() => {}
             _ = leadership.changed() => {}
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(RETRY_EVERY) => {}
         }
     }
 }
 
 /// Describes this node's flags that differ from the cluster's bootstrap settings.
-fn without_effect(mine: &Settings, founded: &Settings) -> Vec<String> {
+fn ignored_flags(mine: &Settings, founded: &Settings) -> Vec<String> {
     let ms = |of: u64| format!("{of}ms");
     let flags = [
         ("num-shards", mine.num_shards.to_string(), founded.num_shards.to_string()),
@@ -79,10 +82,10 @@ mod tests {
             lease_ms: 4_000,
             heartbeat_interval_ms: 1_000,
         };
-        assert!(without_effect(&founded, &founded).is_empty());
+        assert!(ignored_flags(&founded, &founded).is_empty());
         let mine =
             Settings { num_shards: 128, failure_timeout_ms: 10_000, lease_ms: 8_000, ..founded.clone() };
-        let told = ["--num-shards 64, not 128", "--failure-timeout 5000ms, not 10000ms"];
-        assert_eq!(without_effect(&mine, &founded), told);
+        let expected = ["--num-shards 64, not 128", "--failure-timeout 5000ms, not 10000ms"];
+        assert_eq!(ignored_flags(&mine, &founded), expected);
     }
 }

@@ -12,7 +12,7 @@ use crate::proposer;
 use crate::state_machine::LogClock;
 
 /// The interval at which the clocks are compared.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops.
 pub(super) async fn run(node: Node, clock: Arc<LogClock>, ending: CancellationToken) {
@@ -33,12 +33,12 @@ pub(super) async fn run(node: Node, clock: Arc<LogClock>, ending: CancellationTo
             let envelope = Envelope::new("coordinator", None, Command::SetDay(offset));
             // After a failure, the next iteration finds the same offset and retries.
             if let Err(error) = proposer::propose_fenced(&node, mine, &envelope).await {
-                tracing::debug!(%error, "the time of day was not committed");
+                tracing::debug!(%error, "failed to commit the wall-clock offset");
             }
         }
         tokio::select! {
             () = ending.cancelled() => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(CHECK_EVERY) => {}
         }
     }
 }
