@@ -116,6 +116,18 @@ enum Then {
     RangeFilled,
 }
 
+impl Then {
+    /// Returns the ticket of the chunk request that waits for the action, if any.
+    fn chunk_request(&self) -> Option<Ticket> {
+        match self {
+            Self::GiveChunk { ticket, .. } => Some(*ticket),
+            Self::Nothing | Self::Lead { .. } | Self::Align { .. } | Self::CompareOwn | Self::RangeFilled => {
+                None
+            }
+        }
+    }
+}
+
 /// A store action in flight.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Op {
@@ -428,14 +440,7 @@ impl Replica {
         self.fill = None;
         self.forget_checkpoint();
         for op in std::mem::take(&mut self.ops) {
-            let chunk = match op.then {
-                Then::GiveChunk { ticket, .. } => Some(ticket),
-                Then::Nothing
-                | Then::Lead { .. }
-                | Then::Align { .. }
-                | Then::CompareOwn
-                | Then::RangeFilled => None,
-            };
+            let chunk = op.then.chunk_request();
             for ticket in op.answers.into_iter().map(|(ticket, _)| ticket).chain(chunk) {
                 self.out.push(Effect::Answer { ticket, answer: Answer::NoCopy });
             }

@@ -108,14 +108,7 @@ impl Replica {
     /// Responds `NoCopy` to the requests that wait for a copy that is about to be deleted.
     pub(super) fn dismiss_waiting(&mut self) {
         for op in &mut self.ops {
-            let chunk = match op.then {
-                Then::GiveChunk { ticket, .. } => Some(ticket),
-                Then::Nothing
-                | Then::Lead { .. }
-                | Then::Align { .. }
-                | Then::CompareOwn
-                | Then::RangeFilled => None,
-            };
+            let chunk = op.then.chunk_request();
             op.then = Then::Nothing;
             for ticket in op.answers.drain(..).map(|(ticket, _)| ticket).chain(chunk) {
                 self.out.push(Effect::Answer { ticket, answer: Answer::NoCopy });

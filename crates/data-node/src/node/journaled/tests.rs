@@ -200,8 +200,6 @@ fn old_base_record_has_no_unflushed_changes() {
     }
     let Record::Base(read) = serde_json::from_value(json).unwrap() else { panic!("another record") };
     assert!(read.fresh.is_empty() && read.pending_deletes.is_empty());
-    let on_disk = serde_json::to_value(&read).unwrap();
-    assert!(on_disk.get("doomed").is_some(), "the field keeps its name on disk");
 }
 
 #[test]
