@@ -1,21 +1,27 @@
 #!/usr/bin/env bash
-# Measures the built binaries on this machine, etcd beside them in the same run; installs what is missing. Without a part, all parts.
-#   scripts/bench.sh writes       labels of 1,000 data nodes on three control nodes, beside etcd's puts over gRPC: 1, 64 and 256 clients
-#   scripts/bench.sh reads        a shard for 64 clients: stale, linearizable; beside etcd's ranges over gRPC and a bare axum handler
-#   scripts/bench.sh failover     the leader killed 20 times, and asked to hand over 20 times; beside etcd
-#   scripts/bench.sh tls          writes, reads and failover with and without TLS and tokens, side by side
-#   scripts/bench.sh steady       10 minutes of full load: exits with 1 if there was an election or a request failed
-#   scripts/bench.sh scale        10,000, 100,000 and 1,000,000 shards: memory, restart, a new follower, snapshots beside writes, the map, 5,000 watchers
-#   scripts/bench.sh migration    primaries that move under load: exits with 1 if a request failed, or anything was lost, stale or twice
-# Options: --rounds N and --seconds N (writes, reads, tls), --minutes N (steady), --shards N,... (scale), --migrations N, --vectors N, --load PERCENT (migration).
-#   --compare FILE                also measures the writes of another build's ruvector-cluster binary in the same run; may be repeated
+# Builds the release binaries and benchmarks them on this machine. Installs missing tools, including etcd for comparison.
+# Runs all benchmarks unless one is named:
+#   scripts/bench.sh writes       label updates on 1,000 data nodes from 1, 64 and 256 clients, compared with etcd's gRPC puts
+#   scripts/bench.sh reads        stale and linearizable shard lookups from 64 clients, compared with etcd and a bare axum handler
+#   scripts/bench.sh failover     write downtime over 20 leader kills (compared with etcd) and 20 leadership transfers
+#   scripts/bench.sh tls          writes, reads and failover, with and without TLS and tokens
+#   scripts/bench.sh steady       10 minutes of full write load; exits with 1 on an election or a failed request
+#   scripts/bench.sh scale        memory, follower catch-up, snapshots, the shard map and 5,000 watchers as the shard count grows
+#   scripts/bench.sh migration    moves primaries under load; exits with 1 on a failed request, or on lost, stale or duplicated data
+# Options:
+#   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls)
+#   --compare FILE                also measures another build's ruvector-cluster binary in the same run; may be repeated (writes)
+#   --minutes N                   the duration of the load (steady)
+#   --shards N,...                the shard counts, by default 10000,100000,1000000 (scale)
+#   --migrations N, --vectors N   the number of migrations, and of vectors per shard (migration)
+#   --load PERCENT                the request rate, as a percentage of the measured maximum throughput (migration)
 set -euo pipefail
 started_in=$PWD
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 
-usage() { sed -n '2,11s/^# \{0,1\}//p' scripts/bench.sh; }
+usage() { sed -n '2,17s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
@@ -49,13 +55,13 @@ packages=(-p ruvector-cluster)
 if [ "$part" != migration ]; then packages+=(-p ruvector-cluster-bench-control); fi
 if wants writes || wants reads || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
 if wants migration; then packages+=(-p vector-node -p ruvector-cluster-bench-migration); fi
-say "building in release (minutes the first time)"
+say "building the release binaries (the first build takes several minutes)"
 cargo build --release --locked "${packages[@]}"
 bin="${CARGO_TARGET_DIR:-target}/release"
 
 begin_work bench
 status=0
-# run PROGRAM ARGUMENT...: a later part runs also where an earlier one failed, and finds nothing of it.
+# run PROGRAM ARGUMENT...: removes the previous benchmark's data, then runs one. A failure sets the exit status, but later ones still run.
 run() {
     find "$work" -mindepth 1 -maxdepth 1 -type d -exec rm -rf {} +
     run_program "$bin/$1" "${@:2}" --bin-dir "$bin" --work-dir "$work" || status=$?
@@ -69,7 +75,7 @@ if wants steady; then run bench-control steady ${steady[@]+"${steady[@]}"}; fi
 if wants scale; then run bench-control scale ${scale[@]+"${scale[@]}"}; fi
 if wants migration; then
     run bench-migration ${migration[@]+"${migration[@]}"}
-    say "what a route by the cached map costs (builds the first time)"
+    say "measuring client routing with a cached shard map (compiles on the first run)"
     cargo bench --locked -p ruvector-cluster-client --bench route -- --table || status=$?
 fi
 exit "$status"

@@ -1,13 +1,13 @@
 //! Measures the planner's running time and the quality of its plans. Its figures are in docs/reference/performance.md.
 //!
-//! `cargo bench --bench placement` prints a table (best time of several runs, moves, lower bound, fullest and emptiest node),
+//! `cargo bench --bench placement` prints a table (best time of several runs, transfers and their minimum, copies per node),
 //! then measures the cases with 100,000 shards using criterion. `-- --table` prints only the table. `-- --table --large` adds a
 //! million shards on ten thousand nodes. `-- --strategies` compares the strategies.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 #[path = "../../tests/placement/cluster.rs"]
-#[allow(dead_code, reason = "the tests use more of it")]
+#[allow(dead_code, reason = "only the tests use the rest of this module")]
 mod cluster;
 mod strategies;
 
@@ -22,30 +22,30 @@ use ruvector_cluster::placement::{PlanOptions, Planned, planned};
 use ruvector_cluster_protocol::ids::Thousandths;
 use ruvector_cluster_protocol::wire::{MigrationKind, RebalancePolicy};
 
-/// Above so many shards only the main cases are measured.
+/// Above this number of shards, only the main cases are measured.
 const LARGE: usize = 100_000;
 
-/// A state to plan from, and what that is called.
+/// A named state to plan from.
 struct Case {
     name: &'static str,
     cluster: Cluster,
     metadata: Metadata,
-    soft: LeaderView,
+    view: LeaderView,
 }
 
 impl Case {
     fn new(name: &'static str, cluster: Cluster) -> Self {
-        let (metadata, soft) = cluster.state();
-        Self { name, cluster, metadata, soft }
+        let (metadata, view) = cluster.state();
+        Self { name, cluster, metadata, view }
     }
 
     fn plan(&self) -> Planned {
         let policy = RebalancePolicy { down_grace_ms: 0, ..RebalancePolicy::default() };
         let options = PlanOptions::for_operator(NOW_MS, &policy);
-        planned(&self.metadata, &self.soft, &policy, &options)
+        planned(&self.metadata, &self.view, &policy, &options)
     }
 
-    /// The best of some runs: what else the machine does only adds to it.
+    /// Returns the shortest time of `runs` runs, since other load on the machine can only add time.
     fn best(&self, runs: usize) -> Duration {
         let run = |_| {
             let start = Instant::now();
@@ -57,20 +57,20 @@ impl Case {
 
     fn print(&self, runs: usize) {
         let planned = self.plan();
-        let copying = |kind| matches!(kind, MigrationKind::Move | MigrationKind::Add);
-        let moves = planned.plan.moves.iter().filter(|step| copying(step.kind)).count() as u64;
+        let is_transfer = |kind| matches!(kind, MigrationKind::Move | MigrationKind::Add);
+        let moves = planned.plan.moves.iter().filter(|step| is_transfer(step.kind)).count() as u64;
         let promotes = planned.plan.moves.iter().filter(|step| step.kind == MigrationKind::Promote).count();
         let bound = planned.plan.lower_bound_moves;
         let ratio = (moves * 1_000).checked_div(bound).unwrap_or(1_000);
         let mut after = self.cluster.clone();
         assert_eq!(after.carry_out(&planned).first(), None);
-        // Planning the result takes another state, which is what takes long where the cluster is large.
-        let again = || Case::new("again", after).plan().plan.moves.len().to_string();
-        let left = if self.cluster.shards.len() > LARGE { "-".to_owned() } else { again() };
+        // Replanning needs a second state, which is slow to build for a large cluster.
+        let replan = || Case::new("replan", after).plan().plan.moves.len().to_string();
+        let replanned = if self.cluster.shards.len() > LARGE { "-".to_owned() } else { replan() };
         let best = self.best(runs);
         let per_shard_ns = best.as_nanos() / self.cluster.shards.len().max(1) as u128;
         println!(
-            "{:>9} {:>6} {:<10} {:>9.1} {:>8} {:>7} {:>7} {:>4}.{:03} {:>8} {:>6} {:>6} {:>6} {:>5} {:>5}",
+            "{:>9} {:>6} {:<10} {:>9.1} {:>8} {:>9} {:>7} {:>4}.{:03} {:>8} {:>7} {:>8} {:>8} {:>10} {:>9}",
             self.cluster.shards.len(),
             self.cluster.nodes.len(),
             self.name,
@@ -85,12 +85,12 @@ impl Case {
             planned.plan.after.min_copies,
             planned.plan.after.imbalance,
             planned.plan.infeasible.len(),
-            left,
+            replanned,
         );
     }
 }
 
-/// What a cluster comes to when its plan is carried out.
+/// Returns the cluster after its plan is applied, with sizes and request rates set on the shards.
 fn settled(mut cluster: Cluster) -> Cluster {
     let planned = Case::new("settle", cluster.clone()).plan();
     assert_eq!(cluster.carry_out(&planned).first(), None);
@@ -102,19 +102,19 @@ fn settled(mut cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// The clusters of one size to plan for, by name.
+/// Returns the named cases for one cluster size.
 fn clusters(shards: usize, nodes: usize, racks: usize) -> Vec<(&'static str, Cluster)> {
     let empty = Cluster::empty(shards, nodes, racks);
-    let whole = settled(empty.clone());
+    let balanced = settled(empty.clone());
     let changed = |change: &dyn Fn(&mut Cluster)| {
-        let mut cluster = whole.clone();
+        let mut cluster = balanced.clone();
         change(&mut cluster);
         cluster
     };
     let join = changed(&|cluster| cluster.nodes.push(Node::new("n99999", "r000")));
     let down = changed(&|cluster| cluster.set_condition(nodes / 2, Condition::Down));
     if shards > LARGE {
-        return vec![("empty", empty), ("unchanged", whole), ("node lost", down), ("join", join)];
+        return vec![("empty", empty), ("unchanged", balanced), ("node lost", down), ("join", join)];
     }
     let mut mixed = empty.clone();
     for (number, node) in mixed.nodes.iter_mut().enumerate() {
@@ -122,41 +122,43 @@ fn clusters(shards: usize, nodes: usize, racks: usize) -> Vec<(&'static str, Clu
         // The first racks are larger.
         node.rack = Some(format!("r{:03}", (number % racks).min(number % (racks * 3 / 2))));
     }
-    let mut reweighed = settled(mixed.clone());
-    for node in reweighed.nodes.iter_mut().step_by(10) {
+    let mut reweighted = settled(mixed.clone());
+    for node in reweighted.nodes.iter_mut().step_by(10) {
         node.capacity = Thousandths(node.capacity.0 * 3 / 2);
     }
     let drain = changed(&|cluster| cluster.set_condition(nodes / 2, Condition::Draining));
     let weight = changed(&|cluster| cluster.nodes[nodes / 2].capacity = Thousandths(2_000));
     vec![
         ("empty", empty),
-        ("unchanged", whole.clone()),
+        ("unchanged", balanced.clone()),
         ("node lost", down),
         ("join", join),
         ("drain", drain),
         ("weight x2", weight),
         ("mixed", mixed),
-        ("reweighed", reweighed),
+        ("reweighted", reweighted),
     ]
 }
 
+/// Prints one row per case. `ratio` is `transfers / minimum`. `fullest` and `emptiest` count a node's copies after the plan.
+/// `replanned` counts the moves of a second plan made from the result of the first.
 fn table(is_large: bool) {
     println!(
-        "{:>9} {:>6} {:<10} {:>9} {:>8} {:>7} {:>7} {:>8} {:>8} {:>6} {:>6} {:>6} {:>5} {:>5}",
+        "{:>9} {:>6} {:<10} {:>9} {:>8} {:>9} {:>7} {:>8} {:>8} {:>7} {:>8} {:>8} {:>10} {:>9}",
         "shards",
         "nodes",
         "case",
         "best ms",
         "ns/shard",
-        "moves",
-        "bound",
+        "transfers",
+        "minimum",
         "ratio",
         "promotes",
-        "max",
-        "min",
-        "imbal",
-        "stuck",
-        "again"
+        "fullest",
+        "emptiest",
+        "max/mean",
+        "infeasible",
+        "replanned"
     );
     let mut sizes = vec![(12_500, 125, 10), (25_000, 250, 10), (50_000, 500, 10), (100_000, 1_000, 10)];
     if is_large {
@@ -167,11 +169,11 @@ fn table(is_large: bool) {
         for (name, cluster) in clusters(shards, nodes, racks) {
             Case::new(name, cluster).print(runs);
         }
-        println!("{:>9} {:>6} memory at most {} MiB", shards, nodes, peak_mib());
+        println!("{:>9} {:>6} peak memory: {} MiB", shards, nodes, peak_mib());
     }
 }
 
-/// The most memory that this process had, as Linux tells it; 0 elsewhere.
+/// Returns the peak resident memory of this process on Linux, and 0 elsewhere.
 fn peak_mib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));

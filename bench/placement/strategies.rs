@@ -20,7 +20,7 @@ use super::cluster::{Cluster, Condition, NOW_MS, Node};
 #[derive(Clone, Copy)]
 enum Contender {
     Product(Strategy),
-    /// A node is full at so many hundredths of its share.
+    /// Consistent hashing with bounded loads. A node is full at this percentage of its even share.
     Bounded(usize),
 }
 
@@ -32,67 +32,67 @@ const CONTENDERS: [(&str, Contender); 5] = [
     ("bounded-load, c = 1.05", Contender::Bounded(105)),
 ];
 
-/// One more event of a case: it changes the cluster, and answers the least that is to be copied.
+/// Changes the cluster's membership, and returns the minimum number of transfers that the change requires.
 type Event = fn(&mut Cluster) -> u64;
 
 impl Contender {
-    /// Carries out what the contender makes of the cluster as it is. Answers how many copies were made.
-    fn place(self, cluster: &mut Cluster) -> u64 {
+    /// Places the shards on the cluster's current nodes, and returns the number of transfers.
+    fn place_shards(self, cluster: &mut Cluster) -> u64 {
         match self {
             Self::Product(strategy) => {
                 let policy = RebalancePolicy { strategy, ..RebalancePolicy::default() };
-                let (metadata, soft) = cluster.state();
+                let (metadata, view) = cluster.state();
                 let options = PlanOptions::for_operator(NOW_MS, &policy);
-                let planned = planned(&metadata, &soft, &policy, &options);
+                let planned = planned(&metadata, &view, &policy, &options);
                 assert_eq!(cluster.carry_out(&planned).first(), None);
-                let copying = |kind| matches!(kind, MigrationKind::Move | MigrationKind::Add);
-                planned.plan.moves.iter().filter(|step| copying(step.kind)).count() as u64
+                let is_transfer = |kind| matches!(kind, MigrationKind::Move | MigrationKind::Add);
+                planned.plan.moves.iter().filter(|step| is_transfer(step.kind)).count() as u64
             }
-            Self::Bounded(hundredths) => place_bounded(cluster, hundredths),
+            Self::Bounded(percent) => place_bounded(cluster, percent),
         }
     }
 }
 
-/// Each shard's copies on the first nodes of the ring that are not full, in different racks. Nodes weigh the same here.
-fn place_bounded(cluster: &mut Cluster, hundredths: usize) -> u64 {
-    let is_open = |place: &usize| cluster.nodes[*place].condition == Condition::Up;
-    let mut open: Vec<usize> = (0..cluster.nodes.len()).filter(is_open).collect();
-    open.sort_by_key(|place| cluster.nodes[*place].name.clone());
+/// Puts each shard's copies on the first nodes of the ring that are not full, in different racks. All nodes have equal weight.
+fn place_bounded(cluster: &mut Cluster, percent: usize) -> u64 {
+    let is_up = |index: &usize| cluster.nodes[*index].condition == Condition::Up;
+    let mut up: Vec<usize> = (0..cluster.nodes.len()).filter(is_up).collect();
+    up.sort_by_key(|index| cluster.nodes[*index].name.clone());
     let names: Vec<NodeId> =
-        open.iter().map(|place| NodeId::new(&cluster.nodes[*place].name).unwrap()).collect();
+        up.iter().map(|index| NodeId::new(&cluster.nodes[*index].name).unwrap()).collect();
     let ring = Ring::new(&names);
     let copies = cluster.replication_factor as usize;
-    let most = (cluster.shards.len() * copies * hundredths).div_ceil(open.len() * 100);
-    let racks: BTreeSet<_> = open.iter().map(|place| &cluster.nodes[*place].rack).collect();
+    let limit = (cluster.shards.len() * copies * percent).div_ceil(up.len() * 100);
+    let racks: BTreeSet<_> = up.iter().map(|index| &cluster.nodes[*index].rack).collect();
     let is_spread = racks.len() >= copies;
     let mut held = vec![0; cluster.nodes.len()];
-    let mut copied = 0;
+    let mut transfers = 0;
     for (number, shard) in cluster.shards.iter_mut().enumerate() {
         let mut chosen: Vec<usize> = Vec::new();
-        for place in ring.places_from(&number.to_string()).map(|place| open[place]) {
+        for index in ring.places_from(&number.to_string()).map(|index| up[index]) {
             let is_taken = |other: &usize| {
-                *other == place || (is_spread && cluster.nodes[*other].rack == cluster.nodes[place].rack)
+                *other == index || (is_spread && cluster.nodes[*other].rack == cluster.nodes[index].rack)
             };
-            if chosen.len() < copies && held[place] < most && !chosen.iter().any(is_taken) {
-                held[place] += 1;
-                chosen.push(place);
+            if chosen.len() < copies && held[index] < limit && !chosen.iter().any(is_taken) {
+                held[index] += 1;
+                chosen.push(index);
             }
         }
-        assert_eq!(chosen.len(), copies, "every shard finds its nodes");
-        let is_new = |place: &&usize| !shard.copies.is_empty() && !shard.copies.contains(place);
-        copied += chosen.iter().filter(is_new).count() as u64;
+        assert_eq!(chosen.len(), copies, "too few nodes have capacity for a shard's copies");
+        let is_new = |index: &&usize| !shard.copies.is_empty() && !shard.copies.contains(index);
+        transfers += chosen.iter().filter(is_new).count() as u64;
         shard.copies = chosen;
     }
-    copied
+    transfers
 }
 
 fn counts(cluster: &Cluster) -> Vec<u64> {
     let mut counts = vec![0; cluster.nodes.len()];
-    cluster.shards.iter().flat_map(|shard| &shard.copies).for_each(|place| counts[*place] += 1);
+    cluster.shards.iter().flat_map(|shard| &shard.copies).for_each(|index| counts[*index] += 1);
     counts
 }
 
-/// A node more, in the rack that has the fewest.
+/// Adds a node to the rack with the fewest nodes.
 fn join(cluster: &mut Cluster) -> u64 {
     let in_rack = |rack: &Option<String>| cluster.nodes.iter().filter(|node| node.rack == *rack).count();
     let racks: BTreeSet<_> = cluster.nodes.iter().map(|node| node.rack.clone()).collect();
@@ -102,34 +102,36 @@ fn join(cluster: &mut Cluster) -> u64 {
     (cluster.shards.len() * cluster.replication_factor as usize / cluster.nodes.len()) as u64
 }
 
-/// One in the middle goes.
+/// Drains the node in the middle of the list.
 fn leave(cluster: &mut Cluster) -> u64 {
-    let leaver = cluster.nodes.len() / 2;
-    cluster.set_condition(leaver, Condition::Draining);
-    counts(cluster)[leaver]
+    let leaving = cluster.nodes.len() / 2;
+    cluster.set_condition(leaving, Condition::Draining);
+    counts(cluster)[leaving]
 }
 
 fn print(case: &str, name: &str, contender: Contender, mut cluster: Cluster, events: &[Event]) {
-    contender.place(&mut cluster);
-    let (mut copied, mut least) = (0, 0);
+    contender.place_shards(&mut cluster);
+    let (mut transfers, mut minimum) = (0, 0);
     let (mut fullest, mut emptiest) = (0.0_f64, f64::MAX);
     for event in events {
-        least += event(&mut cluster);
-        copied += contender.place(&mut cluster);
-        let is_open = |(node, _): &(&Node, u64)| node.condition == Condition::Up;
+        minimum += event(&mut cluster);
+        transfers += contender.place_shards(&mut cluster);
+        let is_up = |(node, _): &(&Node, u64)| node.condition == Condition::Up;
         let held: Vec<u64> =
-            cluster.nodes.iter().zip(counts(&cluster)).filter(is_open).map(|(_, count)| count).collect();
+            cluster.nodes.iter().zip(counts(&cluster)).filter(is_up).map(|(_, count)| count).collect();
         let mean = held.iter().sum::<u64>() as f64 / held.len() as f64;
         fullest = fullest.max(held.iter().copied().max().unwrap() as f64 / mean);
         emptiest = emptiest.min(held.iter().copied().min().unwrap() as f64 / mean);
     }
-    let ratio = copied as f64 / least as f64;
-    println!("| {case} | {name} | {copied} | {least} | {ratio:.2} | {fullest:.2} | {emptiest:.2} |");
+    let ratio = transfers as f64 / minimum as f64;
+    println!("| {case} | {name} | {transfers} | {minimum} | {ratio:.2} | {fullest:.2} | {emptiest:.2} |");
 }
 
-/// Prints the table. `max / mean` and `min / mean` are the worst after any of a case's events.
+/// Prints the table. `fullest / mean` and `emptiest / mean` are the worst values after any of a case's events.
 pub(crate) fn table() {
-    println!("| case | strategy | copied | least | copied / least | max / mean | min / mean |");
+    println!(
+        "| case | strategy | transfers | minimum | transfers / minimum | fullest / mean | emptiest / mean |"
+    );
     println!("|---|---|---|---|---|---|---|");
     let cases: [(&str, Cluster, Vec<Event>); 5] = [
         ("join: 100 -> 101 nodes in 10 racks", Cluster::empty(10_000, 100, 10), vec![join]),

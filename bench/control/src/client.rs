@@ -8,10 +8,10 @@ use ruvector_cluster_security::{Access, Credentials, Https, NodeKind, send};
 use serde_json::Value;
 use tokio::time::Instant;
 
-/// How long something may take to come about.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout of a request, and of waiting for a condition.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A client of whatever speaks JSON.
+/// A client for the JSON APIs of control nodes and etcd.
 #[derive(Clone)]
 pub(crate) struct Client {
     http: reqwest::Client,
@@ -19,79 +19,79 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// One with connections of its own.
+    /// Creates a plain HTTP client with its own connection pool.
     ///
     /// # Errors
-    /// When it can't be made.
+    /// If the HTTP client cannot be built.
     pub(crate) fn new() -> Result<Self> {
         Self::with(None)
     }
 
-    /// The same. With `access`, [`Client::ask`] speaks TLS.
+    /// Like [`Client::new`], but [`Client::call`] uses TLS if `access` is given.
     pub(crate) fn with(access: Option<&Access>) -> Result<Self> {
         let credentials = access.map(Credentials::of_client).transpose()?;
         let tls = credentials.map(|credentials| Https::new(&credentials, NodeKind::Control));
-        let http = reqwest::Client::builder().no_proxy().timeout(PATIENCE).build();
-        Ok(Self { http: http.context("no HTTP client")?, tls })
+        let http = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).build();
+        Ok(Self { http: http.context("cannot build the HTTP client")?, tls })
     }
 
-    /// Asks; an answer that is no success is an error.
+    /// Sends a request and returns the JSON body of the response.
     ///
     /// # Errors
-    /// As said, and when there is no answer.
-    pub(crate) async fn ask(&self, method: Method, url: &str, body: Option<&Value>) -> Result<Value> {
-        let mut request = self.http.request(method, url).timeout(PATIENCE);
+    /// If the request fails, the status is not 2xx, or the body is not JSON.
+    pub(crate) async fn call(&self, method: Method, url: &str, body: Option<&Value>) -> Result<Value> {
+        let mut request = self.http.request(method, url).timeout(TIMEOUT);
         if let Some(body) = body {
             request = request.json(body);
         }
         let response =
-            send(self.tls.as_ref(), request).await.with_context(|| format!("{url} does not answer"))?;
+            send(self.tls.as_ref(), request).await.with_context(|| format!("request to {url} failed"))?;
         let status = response.status();
         let text = response.text().await.unwrap_or_default();
         if !status.is_success() {
-            bail!("{url} answers {status}: {text}");
+            bail!("{url} returned {status}: {text}");
         }
-        serde_json::from_str(&text).with_context(|| format!("{url} answers no JSON: {text}"))
+        serde_json::from_str(&text).with_context(|| format!("{url} returned invalid JSON: {text}"))
     }
 
-    /// Opens an endless answer.
+    /// Opens a stream of server-sent events.
     ///
     /// # Errors
-    /// When there is no answer.
+    /// If the request fails or returns an error status.
     pub(crate) async fn stream(&self, url: &str) -> Result<reqwest::Response> {
-        let request = self.http.get(url).header("accept", "text/event-stream").timeout(PATIENCE * 10);
+        let request = self.http.get(url).header("accept", "text/event-stream").timeout(TIMEOUT * 10);
         Ok(request.send().await?.error_for_status()?)
     }
 
-    /// A page's text.
+    /// Fetches `url` as text.
     ///
     /// # Errors
-    /// When there is no answer.
+    /// If the request fails or returns an error status.
     pub(crate) async fn text(&self, url: &str) -> Result<String> {
         Ok(self.http.get(url).send().await?.error_for_status()?.text().await?)
     }
 
-    /// A page's bytes, coded as asked for.
+    /// Fetches `url` with the given `Accept-Encoding`, and returns the body without decoding it.
     ///
     /// # Errors
-    /// When there is no answer.
+    /// If the request fails or returns an error status.
     pub(crate) async fn bytes(&self, url: &str, accept_encoding: &str) -> Result<bytes::Bytes> {
         let request = self.http.get(url).header("accept-encoding", accept_encoding);
         Ok(request.send().await?.error_for_status()?.bytes().await?)
     }
 }
 
-/// Asks again until there is an answer.
+/// Retries `attempt` until it succeeds. `what` names the awaited condition in the error.
 ///
 /// # Errors
-/// The last one's, when the time is over.
-pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+/// The last attempt's error, once [`TIMEOUT`] has passed.
+pub(crate) async fn until<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let began = Instant::now();
     loop {
-        match ask().await {
-            Ok(answer) => return Ok(answer),
-            Err(error) if began.elapsed() > PATIENCE => {
-                return Err(error.context(format!("waiting for {what}")));
+        match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(error) if began.elapsed() > TIMEOUT => {
+                return Err(error.context(format!("timed out waiting for {what}")));
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }

@@ -11,35 +11,35 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::Common;
-use crate::client::{Client, PATIENCE, until};
+use crate::client::{Client, TIMEOUT, until};
+use crate::clusters::{self, Cluster};
 use crate::figures::{median, ms, percentile, print_ratio, table};
-use crate::peers::{self, Peer};
 
-/// Leaders of ours that are killed.
+/// How many times the control nodes' leader is killed.
 const KILLS: usize = 20;
-/// Leaders of etcd that are: its figure is long and steady.
+/// How many times etcd's leader is killed. Fewer samples suffice, because its failover is slow and varies little.
 const ETCD_KILLS: usize = 7;
 const TRANSFERS: usize = 20;
-/// Between two attempts to write, at each survivor.
-const ATTEMPT_EVERY: Duration = Duration::from_millis(5);
-/// Between a start and the next kill: leases and streams have settled.
+/// The interval between write attempts at each surviving node.
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(5);
+/// The pause before each kill or transfer, so that leases and replication streams can settle.
 const SETTLE: Duration = Duration::from_millis(1_500);
 
-/// Measures and prints.
+/// Runs the benchmark and prints the results.
 ///
 /// # Errors
-/// When a cluster fails.
-pub(crate) async fn run(_: &Common, all: &mut Processes) -> Result<()> {
+/// If a cluster fails to start, or does not accept writes again in time.
+pub(crate) async fn run(_: &Common, processes: &mut Processes) -> Result<()> {
     let client = Client::new()?;
-    let (killed, handed_over) = ours(&client, all).await?;
-    let etcd = etcd(&client, all).await?;
+    let (killed, transferred) = measure_control(&client, processes).await?;
+    let etcd = measure_etcd(&client, processes).await?;
     let row = |what: &str, times: &[Duration]| {
         let seconds: Vec<f64> = times.iter().map(Duration::as_secs_f64).collect();
-        let middle = Duration::from_secs_f64(median(&seconds));
+        let median_time = Duration::from_secs_f64(median(&seconds));
         vec![
             what.to_owned(),
             times.len().to_string(),
-            ms(middle),
+            ms(median_time),
             ms(percentile(times, 90)),
             ms(percentile(times, 100)),
         ]
@@ -47,38 +47,42 @@ pub(crate) async fn run(_: &Common, all: &mut Processes) -> Result<()> {
     let rows = [
         row("ruvector-cluster, leader killed", &killed),
         row("etcd, leader killed", &etcd),
-        row("ruvector-cluster, leadership transferred", &handed_over),
+        row("ruvector-cluster, leadership transferred", &transferred),
     ];
     table(
-        "To the next acknowledged write, default settings",
-        &["event", "times", "median", "p90", "longest"],
+        "Time to the next acknowledged write, with default settings",
+        &["event", "runs", "median", "p90", "max"],
         &rows,
     );
-    let middle = |times: &[Duration]| median(&times.iter().map(Duration::as_secs_f64).collect::<Vec<f64>>());
+    let median_time =
+        |times: &[Duration]| median(&times.iter().map(Duration::as_secs_f64).collect::<Vec<f64>>());
     println!();
-    print_ratio("etcd's median after a kill, ratio to this build's", middle(&etcd) / middle(&killed));
+    print_ratio("median failover time, etcd / ruvector-cluster", median_time(&etcd) / median_time(&killed));
     Ok(())
 }
 
-async fn ours(client: &Client, all: &mut Processes) -> Result<(Vec<Duration>, Vec<Duration>)> {
-    let mut peer = peers::start_ours(client, all).await?;
-    peers::register(client, &peer, 1).await?;
-    let killed = kill_ours(client, all, &mut peer, KILLS).await?;
-    let mut handed_over = Vec::new();
+async fn measure_control(
+    client: &Client,
+    processes: &mut Processes,
+) -> Result<(Vec<Duration>, Vec<Duration>)> {
+    let mut cluster = clusters::start_control_cluster(client, processes).await?;
+    clusters::register(client, &cluster, 1).await?;
+    let killed = kill_control_leaders(client, processes, &mut cluster, KILLS).await?;
+    let mut transferred = Vec::new();
     for _ in 0..TRANSFERS {
         tokio::time::sleep(SETTLE).await;
-        handed_over.push(longest_gap_in_transfer(client, &peer).await?);
-        peer = peers::find_our_leader(client, all).await?;
+        transferred.push(longest_gap_in_transfer(client, &cluster).await?);
+        cluster = clusters::find_control_leader(client, processes).await?;
     }
-    peer.end(all)?;
-    Ok((killed, handed_over))
+    cluster.kill(processes)?;
+    Ok((killed, transferred))
 }
 
-/// Kills so many leaders of a cluster that has the data node `d0`, and starts each again.
-pub(crate) async fn kill_ours(
+/// Kills and restarts the leader `kills` times, and returns each failover time. The data node `d0` must be registered.
+pub(crate) async fn kill_control_leaders(
     client: &Client,
-    all: &mut Processes,
-    peer: &mut Peer,
+    processes: &mut Processes,
+    cluster: &mut Cluster,
     kills: usize,
 ) -> Result<Vec<Duration>> {
     let write = |url: &str, n: u64| {
@@ -87,61 +91,61 @@ pub(crate) async fn kill_ours(
     let mut killed = Vec::new();
     for _ in 0..kills {
         tokio::time::sleep(SETTLE).await;
-        killed.push(kill(client, all, peer, write).await?);
-        all.restart(&peer.names[0])?;
-        *peer = peers::find_our_leader(client, all).await?;
+        killed.push(kill(client, processes, cluster, write).await?);
+        processes.restart(&cluster.names[0])?;
+        *cluster = clusters::find_control_leader(client, processes).await?;
     }
     Ok(killed)
 }
 
-async fn etcd(client: &Client, all: &mut Processes) -> Result<Vec<Duration>> {
-    let mut peer = peers::start_etcd(client, all).await?;
+async fn measure_etcd(client: &Client, processes: &mut Processes) -> Result<Vec<Duration>> {
+    let mut cluster = clusters::start_etcd(client, processes).await?;
     let write = |url: &str, n: u64| {
-        let body = json!({"key": peers::base64("nodes/d0"), "value": peers::base64(&n.to_string())});
+        let body = json!({"key": clusters::base64("nodes/d0"), "value": clusters::base64(&n.to_string())});
         (Method::POST, format!("{url}/v3/kv/put"), body)
     };
     let mut killed = Vec::new();
     for _ in 0..ETCD_KILLS {
         tokio::time::sleep(SETTLE).await;
-        killed.push(kill(client, all, &peer, write).await?);
-        all.restart(&peer.names[0])?;
-        let put = || async { peers::etcd_put(client, &peer.urls[0], "nodes/d0", "again").await };
-        until("the killed one to take writes again", async || put().await).await?;
-        peer = peers::find_etcd_leader(client, peer).await?;
+        killed.push(kill(client, processes, &cluster, write).await?);
+        processes.restart(&cluster.names[0])?;
+        let put = || async { clusters::etcd_put(client, &cluster.urls[0], "nodes/d0", "again").await };
+        until("the restarted etcd member to accept writes", async || put().await).await?;
+        cluster = clusters::find_etcd_leader(client, cluster).await?;
     }
-    peer.end(all)?;
+    cluster.kill(processes)?;
     Ok(killed)
 }
 
-/// Kills the leader; from then to the first acknowledged write of many attempts at all who are left. Each attempt begins at its own
-/// time and waits for as long as it takes, so that no client's timeout is measured.
+/// Kills the leader, and returns the time until a survivor acknowledges a write. Attempts start at a fixed interval and run
+/// concurrently, so the result does not depend on a client timeout.
 async fn kill(
     client: &Client,
-    all: &mut Processes,
-    peer: &Peer,
+    processes: &mut Processes,
+    cluster: &Cluster,
     write: impl Fn(&str, u64) -> (Method, String, Value),
 ) -> Result<Duration> {
-    all.kill(&peer.names[0])?;
+    processes.kill(&cluster.names[0])?;
     let killed = Instant::now();
     let (send, mut receive) = mpsc::unbounded_channel::<Instant>();
     let mut attempts = Vec::new();
     let mut n = 0;
-    let mut tick = tokio::time::interval(ATTEMPT_EVERY);
+    let mut tick = tokio::time::interval(ATTEMPT_INTERVAL);
     let first = loop {
         tokio::select! {
-            first = receive.recv() => break first.context("no attempt is left")?,
+            first = receive.recv() => break first.context("all write attempts ended without an acknowledgement")?,
             _ = tick.tick() => {}
         }
-        if killed.elapsed() > PATIENCE {
-            bail!("no write was taken for {PATIENCE:?} after the leader was killed");
+        if killed.elapsed() > TIMEOUT {
+            bail!("no write was acknowledged within {TIMEOUT:?} of killing the leader");
         }
-        for url in &peer.urls[1..] {
+        for url in &cluster.urls[1..] {
             n += 1;
             let (method, url, body) = write(url, n);
             let (client, send) = (client.clone(), send.clone());
             attempts.push(tokio::spawn(async move {
-                if client.ask(method, &url, Some(&body)).await.is_ok() {
-                    // Whoever is not the first finds nobody listening.
+                if client.call(method, &url, Some(&body)).await.is_ok() {
+                    // The receiver is dropped after the first acknowledgement.
                     send.send(Instant::now()).ok();
                 }
             }));
@@ -153,21 +157,21 @@ async fn kill(
     Ok(first - killed)
 }
 
-/// One writer a control node writes all the time; the longest time between two acknowledged writes of any of them while the lead
-/// changes hands.
-async fn longest_gap_in_transfer(client: &Client, peer: &Peer) -> Result<Duration> {
+/// Transfers leadership while one client per control node writes continuously. Returns the longest gap between two
+/// acknowledged writes, across all clients.
+async fn longest_gap_in_transfer(client: &Client, cluster: &Cluster) -> Result<Duration> {
     let (send, mut receive) = mpsc::unbounded_channel::<Instant>();
-    let writers: Vec<_> = peer
+    let writers: Vec<_> = cluster
         .urls
         .iter()
-        .map(|url| tokio::spawn(write_on(client.clone(), url.clone(), send.clone())))
+        .map(|url| tokio::spawn(write_continuously(client.clone(), url.clone(), send.clone())))
         .collect();
-    let ended = Arc::new(writers);
+    let writers = Arc::new(writers);
     tokio::time::sleep(SETTLE / 3).await;
     let begun = Instant::now();
-    client.ask(Method::POST, &format!("{}/v1/leader/transfer", peer.urls[0]), Some(&json!({}))).await?;
+    client.call(Method::POST, &format!("{}/v1/leader/transfer", cluster.urls[0]), Some(&json!({}))).await?;
     tokio::time::sleep(SETTLE / 3).await;
-    ended.iter().for_each(tokio::task::JoinHandle::abort);
+    writers.iter().for_each(tokio::task::JoinHandle::abort);
     drop(send);
     let (mut last, mut longest) = (begun, Duration::ZERO);
     while let Some(at) = receive.recv().await {
@@ -177,15 +181,17 @@ async fn longest_gap_in_transfer(client: &Client, peer: &Peer) -> Result<Duratio
         }
     }
     if last == begun {
-        bail!("no write was taken by any of {CONTROL_NODES} control nodes");
+        bail!(
+            "none of the {CONTROL_NODES} control nodes acknowledged a write after the leadership transfer began"
+        );
     }
     Ok(longest)
 }
 
-async fn write_on(client: Client, url: String, acknowledged: mpsc::UnboundedSender<Instant>) {
+async fn write_continuously(client: Client, url: String, acknowledged: mpsc::UnboundedSender<Instant>) {
     for n in 0u64.. {
         let body = json!({"labels": {"version": n.to_string()}});
-        if client.ask(Method::PATCH, &format!("{url}/v1/nodes/d0"), Some(&body)).await.is_ok()
+        if client.call(Method::PATCH, &format!("{url}/v1/nodes/d0"), Some(&body)).await.is_ok()
             && acknowledged.send(Instant::now()).is_err()
         {
             return;

@@ -2,33 +2,33 @@
 
 use std::time::Duration;
 
-/// The middle one; of an even number the lower of the two.
+/// Returns the median. For an even count, this is the lower of the two middle values.
 ///
 /// # Panics
-/// When there is none.
+/// If `figures` is empty.
 pub(crate) fn median(figures: &[f64]) -> f64 {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);
     sorted[(sorted.len() - 1) / 2]
 }
 
-/// The `percent`-th percentile by nearest rank.
+/// Returns the `percent`-th percentile by nearest rank.
 ///
 /// # Panics
-/// When there is none.
+/// If `figures` is empty.
 pub(crate) fn percentile(figures: &[Duration], percent: usize) -> Duration {
     let mut sorted = figures.to_vec();
     sorted.sort_unstable();
     sorted[(sorted.len() * percent).div_ceil(100).max(1) - 1]
 }
 
-/// Milliseconds with two places.
+/// Formats a duration as milliseconds with two decimals.
 pub(crate) fn ms(time: Duration) -> String {
     format!("{:.2} ms", time.as_secs_f64() * 1e3)
 }
 
-/// A number without places, its thousands apart.
-pub(crate) fn whole(number: f64) -> String {
+/// Rounds to an integer and formats it with thousands separators.
+pub(crate) fn rounded(number: f64) -> String {
     ruvector_cluster_local::progress::format_count(number.round().max(0.0) as usize)
 }
 
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_median_is_one_of_the_figures() {
+    fn median_of_an_even_count_is_the_lower_middle_value() {
         assert_eq!(median(&[3.0, 1.0, 2.0]), 2.0);
         assert_eq!(median(&[4.0, 1.0, 2.0, 3.0]), 2.0);
     }

@@ -20,23 +20,23 @@ use tokio::time::Instant;
 
 use crate::machine;
 
-/// How long answers are waited for once the time is over.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long to wait for in-flight requests after the load ends.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Writes the `n`-th request into an empty buffer.
 pub(crate) type Write = Box<dyn Fn(usize, &mut Vec<u8>) + Send + Sync>;
 
-/// What a load asks, and in which protocol.
+/// The requests of a load, and their protocol.
 pub(crate) enum Requests {
-    /// Whole requests of HTTP/1.1, see [`http_request`].
+    /// Complete HTTP/1.1 requests, see [`http_request`].
     Http(Write),
-    /// The same over TLS.
+    /// Complete HTTP/1.1 requests over TLS.
     Https(Https, Write),
     /// Messages for one gRPC method, see [`grpc`].
     Grpc {
         /// `/service/method`.
         method: &'static str,
-        /// HTTP/2 connections that the clients share.
+        /// The number of HTTP/2 connections that the clients share.
         connections: usize,
         /// Writes the message.
         message: Write,
@@ -44,12 +44,16 @@ pub(crate) enum Requests {
 }
 
 impl Requests {
-    /// The same requests of HTTP over TLS and with a token, if there is `access`.
+    /// Adds TLS and a bearer token to HTTP requests. Returns them unchanged if `access` is `None`.
     pub(crate) fn secured(self, access: Option<&Access>) -> Result<Self> {
         let Some(access) = access else { return Ok(self) };
-        let Self::Http(write) = self else { anyhow::bail!("only HTTP is secured") };
-        let header =
-            format!("\r\nauthorization: Bearer {}", access.token.as_ref().context("no token")?.expose());
+        let Self::Http(write) = self else {
+            anyhow::bail!("TLS and tokens can only be added to plain HTTP requests")
+        };
+        let header = format!(
+            "\r\nauthorization: Bearer {}",
+            access.token.as_ref().context("the access file has no token")?.expose()
+        );
         let with_token = move |n, into: &mut Vec<u8>| {
             write(n, into);
             let end_of_line = into.iter().position(|byte| *byte == b'\r').unwrap_or(0);
@@ -59,7 +63,7 @@ impl Requests {
     }
 }
 
-/// Writes a request of HTTP/1.1; an empty body is none.
+/// Encodes an HTTP/1.1 request. An empty `body` omits the content headers.
 pub(crate) fn http_request(into: &mut Vec<u8>, method: &str, path: &str, body: &str) {
     for part in [method, " ", path, " HTTP/1.1\r\nhost: localhost\r\n"] {
         into.extend_from_slice(part.as_bytes());
@@ -74,25 +78,25 @@ pub(crate) fn http_request(into: &mut Vec<u8>, method: &str, path: &str, body: &
     into.extend_from_slice(body.as_bytes());
 }
 
-/// What one load measured.
+/// The result of one load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Measured {
-    /// Requests that were answered with success.
+    /// The number of successful requests.
     pub(crate) requests: f64,
     /// How long the load lasted.
     pub(crate) time: Duration,
-    /// Half of the answers came within this.
+    /// The median latency.
     pub(crate) p50: Duration,
-    /// All but a hundredth did.
+    /// The 99th percentile of the latency.
     pub(crate) p99: Duration,
-    /// Requests that were refused, or not answered.
+    /// The number of requests that were rejected or got no response.
     pub(crate) errors: u64,
     /// CPU time of the load generator.
     pub(crate) cpu: Duration,
 }
 
 impl Measured {
-    /// Answers a second.
+    /// Returns the successful requests per second.
     pub(crate) fn per_s(&self) -> f64 {
         self.requests / self.time.as_secs_f64()
     }
@@ -100,9 +104,9 @@ impl Measured {
 
 /// Why a request failed.
 enum Failure {
-    /// It was answered with an error; the connection is still good.
+    /// The server returned an error. The connection is still usable.
     Refused(String),
-    /// The connection is of no use any more.
+    /// The connection is no longer usable.
     Broken(anyhow::Error),
 }
 
@@ -117,9 +121,9 @@ enum Connection {
     Grpc(grpc::Connection),
 }
 
-/// What a client has seen.
+/// The latencies and failures that a client recorded.
 #[derive(Default)]
-struct Seen {
+struct Samples {
     micros: Vec<u32>,
     failures: Vec<String>,
 }
@@ -127,12 +131,15 @@ struct Seen {
 /// Loads the server at `url` for `time`.
 ///
 /// # Errors
-/// When a connection can't be opened, or nothing was answered.
+/// If a connection cannot be opened, or no request succeeds.
 pub(crate) async fn run(url: &str, requests: Requests, clients: usize, time: Duration) -> Result<Measured> {
-    let addr = url.strip_prefix("http://").context("an address without http://")?.to_owned();
+    let addr =
+        url.strip_prefix("http://").with_context(|| format!("{url} does not start with http://"))?.to_owned();
     let load = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(load(&addr, requests, clients, time)).with_context(|| format!("load on {addr}"))
+        runtime
+            .block_on(load(&addr, requests, clients, time))
+            .with_context(|| format!("cannot run the load against {addr}"))
     };
     tokio::task::spawn_blocking(load).await.context("the load generator failed")?
 }
@@ -146,32 +153,32 @@ async fn load(addr: &str, requests: Requests, clients: usize, time: Duration) ->
         .into_iter()
         .map(|connection| tokio::spawn(client(connection, write.clone(), next.clone(), end)))
         .collect();
-    let mut all = Seen::default();
+    let mut all = Samples::default();
     for task in tasks {
-        match tokio::time::timeout_at(end + PATIENCE, task).await {
-            Ok(seen) => {
-                let seen = seen.context("a client of the load generator failed")?;
-                all.micros.extend(seen.micros);
-                all.failures.extend(seen.failures);
+        match tokio::time::timeout_at(end + GRACE_PERIOD, task).await {
+            Ok(samples) => {
+                let samples = samples.context("a client of the load generator failed")?;
+                all.micros.extend(samples.micros);
+                all.failures.extend(samples.failures);
             }
-            Err(_) => all.failures.push(format!("no answer {PATIENCE:?} after the end")),
+            Err(_) => all.failures.push(format!("no response within {GRACE_PERIOD:?} after the load ended")),
         }
     }
     let cpu = machine::cpu_time_of_thread().saturating_sub(cpu_before);
     if let Some(first) = all.failures.first() {
-        eprintln!("{} requests to {addr} failed, one of them: {first}", all.failures.len());
+        eprintln!("failed requests to {addr}: {}, for example: {first}", all.failures.len());
     }
     all.micros.sort_unstable();
     let percentile = |percent: usize| {
         let rank = (all.micros.len() * percent).div_ceil(100).max(1);
-        let micros = all.micros.get(rank - 1).context("nothing was answered")?;
+        let micros = all.micros.get(rank - 1).context("no request succeeded")?;
         anyhow::Ok(Duration::from_micros(u64::from(*micros)))
     };
     let (p50, p99) = (percentile(50)?, percentile(99)?);
     Ok(Measured { requests: all.micros.len() as f64, time, p50, p99, errors: all.failures.len() as u64, cpu })
 }
 
-/// A connection for each client, or its share of one.
+/// Returns one connection per client. gRPC clients may share the underlying connections.
 async fn open(addr: &str, requests: Requests, clients: usize) -> Result<(Vec<Connection>, Write)> {
     let mut opened = Vec::new();
     let write = match requests {
@@ -200,32 +207,37 @@ async fn open(addr: &str, requests: Requests, clients: usize) -> Result<(Vec<Con
     Ok((opened, write))
 }
 
-/// Asks until `end`. An answer that comes later does not count.
-async fn client(mut connection: Connection, write: Arc<Write>, next: Arc<AtomicUsize>, end: Instant) -> Seen {
-    let (mut seen, mut request) = (Seen::default(), Vec::new());
+/// Sends requests one at a time until `end`. A success that arrives after `end` is not counted.
+async fn client(
+    mut connection: Connection,
+    write: Arc<Write>,
+    next: Arc<AtomicUsize>,
+    end: Instant,
+) -> Samples {
+    let (mut samples, mut request) = (Samples::default(), Vec::new());
     let mut began = Instant::now();
     while began < end {
         request.clear();
         write(next.fetch_add(1, Ordering::Relaxed), &mut request);
-        let answered = match &mut connection {
-            Connection::Http(connection) => connection.ask(&request).await,
-            Connection::Grpc(connection) => connection.ask(&request).await,
+        let result = match &mut connection {
+            Connection::Http(connection) => connection.call(&request).await,
+            Connection::Grpc(connection) => connection.call(&request).await,
         };
         let now = Instant::now();
-        match answered {
+        match result {
             Ok(()) if now <= end => {
-                seen.micros.push(u32::try_from((now - began).as_micros()).unwrap_or(u32::MAX));
+                samples.micros.push(u32::try_from((now - began).as_micros()).unwrap_or(u32::MAX));
             }
             Ok(()) => {}
-            Err(Failure::Refused(why)) => seen.failures.push(why),
+            Err(Failure::Refused(why)) => samples.failures.push(why),
             Err(Failure::Broken(error)) => {
-                seen.failures.push(format!("{error:#}"));
+                samples.failures.push(format!("{error:#}"));
                 break;
             }
         }
         began = now;
     }
-    seen
+    samples
 }
 
 #[cfg(test)]
@@ -235,10 +247,10 @@ mod tests {
     use axum::http::StatusCode;
     use axum::routing::{get, post};
 
-    /// Answers a little later than at once, so that a test counts few requests.
-    async fn slow<T>(answer: T) -> T {
+    /// Delays a response, to limit the number of requests that a test sends.
+    async fn slow<T>(response: T) -> T {
         tokio::time::sleep(Duration::from_millis(1)).await;
-        answer
+        response
     }
 
     async fn serve(router: Router) -> String {
@@ -253,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_are_counted_and_refusals_are_errors() {
+    async fn successes_are_counted_and_rejections_are_errors() {
         let long = "long".repeat(20_000);
         let router = Router::new()
             .route("/good", get(move || slow(long.clone())))
@@ -265,7 +277,7 @@ mod tests {
         assert!(good.p50 >= Duration::from_millis(1) && good.p99 >= good.p50, "{good:?}");
         let mixed = run(&url, gets(&["/good", "/bad"]), 4, time).await.unwrap();
         assert!(mixed.requests > 1.0 && mixed.errors > 1, "{mixed:?}");
-        assert!(run(&url, gets(&["/bad"]), 1, time).await.is_err(), "nothing was answered with success");
+        assert!(run(&url, gets(&["/bad"]), 1, time).await.is_err(), "no request succeeded");
     }
 
     #[tokio::test]
@@ -274,13 +286,13 @@ mod tests {
             .route("/good", post(|| slow([("grpc-status", "0")])))
             .route("/bad", post(|| slow([("grpc-status", "14"), ("grpc-message", "no leader")])));
         let url = serve(router).await;
-        let asks = |method| Requests::Grpc {
+        let calls = |method| Requests::Grpc {
             method,
             connections: 2,
             message: Box::new(|_, into| grpc::write_put(into, b"key", b"value")),
         };
-        let good = run(&url, asks("/good"), 5, Duration::from_secs(2)).await.unwrap();
+        let good = run(&url, calls("/good"), 5, Duration::from_secs(2)).await.unwrap();
         assert!(good.requests > 5.0 && good.errors == 0, "{good:?}");
-        assert!(run(&url, asks("/bad"), 5, Duration::from_millis(200)).await.is_err());
+        assert!(run(&url, calls("/bad"), 5, Duration::from_millis(200)).await.is_err());
     }
 }

@@ -10,14 +10,15 @@ use tokio::time::Instant;
 const RECORD: [u8; 256] = [0x5a; 256];
 const RECORDS: u32 = 2_000;
 
-/// Appends of 256 bytes with fdatasync a second, into a file whose room is there already, as a log's is.
+/// Measures how many 256-byte appends per second the disk sustains with an fdatasync after each. The file is preallocated,
+/// like the Raft log.
 ///
 /// # Errors
-/// When the file can't be written.
+/// If the file cannot be written or removed.
 pub(crate) fn fdatasyncs_per_s(folder: &Path) -> Result<f64> {
-    let path = folder.join("yardstick");
-    let measured = append_all(&path).context("measuring the disk");
-    fs::remove_file(&path).context("removing what was measured with")?;
+    let path = folder.join("fdatasync-probe");
+    let measured = append_all(&path).context("cannot measure the disk's sync rate");
+    fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))?;
     Ok(f64::from(RECORDS) / measured?.as_secs_f64())
 }
 
@@ -34,10 +35,10 @@ fn append_all(path: &Path) -> Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// The machine in one line, and its disk.
+/// Returns a one-line description of the CPU, the kernel and the disk's sync rate.
 ///
 /// # Errors
-/// When the disk can't be measured.
+/// If the disk cannot be measured.
 pub(crate) fn describe(folder: &Path) -> Result<String> {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
@@ -45,40 +46,44 @@ pub(crate) fn describe(folder: &Path) -> Result<String> {
     let cpu =
         cpu.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": ")).map(|(_, name)| name);
     Ok(format!(
-        "{cores} cores ({}), Linux {}; the disk does {:.0} appends of 256 bytes with fdatasync a second",
+        "{cores} cores ({}), Linux {}; the disk sustains {:.0} appends of 256 bytes per second, each with fdatasync",
         cpu.unwrap_or("unknown"),
         kernel.trim().split('-').next().unwrap_or_default(),
         fdatasyncs_per_s(folder)?,
     ))
 }
 
-/// CPU time that a process has taken, user and system.
+/// Returns the user and system CPU time that a process has used.
 ///
 /// # Errors
-/// When it is gone.
+/// If the process has exited, or its entry in /proc cannot be parsed.
 pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
     let path = format!("/proc/{pid}/stat");
-    let stat = fs::read_to_string(&path).with_context(|| format!("{path} can't be read"))?;
-    // Field 2, the name, may hold spaces; what comes behind its parenthesis does not. Fields 14 and 15 are utime and stime, in ticks.
-    let (_, rest) = stat.rsplit_once(')').with_context(|| format!("{path} is not understood"))?;
+    let stat = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+    // Field 2, the name, may contain spaces, so count from its closing parenthesis. Fields 14 and 15 are utime and stime, in ticks.
+    let (_, rest) = stat.rsplit_once(')').with_context(|| format!("cannot parse {path}"))?;
     let numbers = rest.split_whitespace().skip(14 - 3).take(2);
     let ticks: u64 = numbers.filter_map(|number| number.parse::<u64>().ok()).sum();
     Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }
 
-/// CPU time that the calling thread has taken.
+/// Returns the CPU time that the calling thread has used.
 pub(crate) fn cpu_time_of_thread() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
 }
 
-/// Resident memory of a process, in bytes.
+/// Returns the resident memory of a process, in bytes.
 ///
 /// # Errors
-/// When it is gone.
+/// If the process has exited, or its entry in /proc cannot be parsed.
 pub(crate) fn resident_bytes(pid: u32) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).context("a process is gone")?;
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("it tells no VmRSS")?;
+    let path = format!("/proc/{pid}/status");
+    let status = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+    let kib = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))
+        .with_context(|| format!("{path} has no VmRSS line"))?;
     Ok(kib.trim().trim_end_matches(" kB").parse::<u64>()? << 10)
 }
 
@@ -87,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_cpu_time_and_memory_are_found() {
+    fn reads_own_cpu_time_and_memory() {
         let began = Instant::now();
         while cpu_time_of_thread() < Duration::from_millis(60) {
             assert!(began.elapsed() < Duration::from_secs(60), "the thread's CPU time does not advance");
@@ -98,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_syncs_something() {
+    fn sync_rate_is_positive() {
         let folder = std::env::temp_dir();
         assert!(fdatasyncs_per_s(&folder).unwrap() > 0.0);
     }

@@ -1,15 +1,15 @@
 //! The benchmarks behind `scripts/bench.sh writes|reads|failover|tls|steady|scale`. They run three control nodes of the built
 //! binary on loopback, and etcd in the same run under the same load generator.
 //!
-//! Each benchmark prints a table of medians over its rounds. No process is left behind, however
-//! the run ends.
+//! Each benchmark prints its results as a Markdown table. All child processes are stopped when the run ends, even after an
+//! error or an interrupt.
 
 mod client;
+mod clusters;
 mod failover;
 mod figures;
 mod load;
 mod machine;
-mod peers;
 mod reads;
 mod scale;
 mod steady;
@@ -24,33 +24,33 @@ use clap::{Args, Parser, Subcommand};
 use ruvector_cluster_local::interruption::run_and_stop;
 use ruvector_cluster_local::processes::{Processes, Setup};
 
-/// Runs one part on a binary that is built already. `scripts/bench.sh` builds it and calls this.
+/// Runs one benchmark with a prebuilt binary. `scripts/bench.sh` builds the binary and calls this program.
 #[derive(Debug, Parser)]
 struct Options {
     #[command(subcommand)]
-    part: Part,
+    benchmark: Benchmark,
 }
 
-/// Where things are, and how long to measure.
+/// The options that all benchmarks accept.
 #[derive(Clone, Debug, Args)]
 struct Common {
-    /// Where `ruvector-cluster` is.
+    /// The directory that contains the `ruvector-cluster` binary.
     #[arg(long)]
     bin_dir: PathBuf,
-    /// Where the nodes keep their files and logs.
+    /// The directory for the nodes' data and logs.
     #[arg(long)]
     work_dir: PathBuf,
-    /// How often each figure is measured; the median is told.
+    /// The number of rounds of `writes`, `reads` and `tls`. The median over the rounds is reported.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// How long each load lasts, in seconds.
+    /// The duration of each timed load, in seconds.
     #[arg(long, default_value_t = 4)]
     seconds: u64,
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum Part {
-    /// Changes the labels of 1,000 data nodes, beside etcd's puts.
+enum Benchmark {
+    /// Measures label updates on 1,000 data nodes, compared with etcd's puts.
     Writes {
         #[command(flatten)]
         common: Common,
@@ -58,35 +58,35 @@ enum Part {
         #[arg(long, value_name = "FILE")]
         compare: Vec<PathBuf>,
     },
-    /// A shard is asked for, beside etcd's ranges and a bare axum handler.
+    /// Measures reads of a shard's metadata, compared with etcd's range requests and a bare axum handler.
     Reads(Common),
-    /// Leaders are killed, and asked to hand over.
+    /// Measures how long writes are unavailable after a leader is killed, and during a leadership transfer.
     Failover(Common),
-    /// Writes, reads and killed leaders, with and without TLS and tokens.
+    /// Measures writes, reads and leader failover, with and without TLS and tokens.
     Tls(Common),
-    /// Full load for minutes: is there an election?
+    /// Sustains full write load, and fails if there is an election or a failed request.
     Steady {
         #[command(flatten)]
         common: Common,
-        /// How long.
+        /// The duration of the load, in minutes.
         #[arg(long, default_value_t = 10)]
         minutes: u64,
     },
-    /// A state of 10,000 shards, ten and a hundred times as many.
+    /// Measures memory use, recovery time, snapshots and request latency as the number of shards grows.
     Scale {
         #[command(flatten)]
         common: Common,
-        /// How many.
+        /// The shard counts to measure, separated by commas.
         #[arg(long, value_delimiter = ',', default_values_t = [10_000, 100_000, 1_000_000])]
         shards: Vec<usize>,
     },
-    /// Serves a file's bytes and nothing else: the yardstick of reads.
+    /// Serves a file as a constant response. This is the baseline of the read benchmark.
     #[command(hide = true)]
     Bare {
-        /// Where it listens.
+        /// The address to listen on.
         #[arg(long)]
         listen: String,
-        /// What it answers.
+        /// The file that contains the response body.
         #[arg(long)]
         body: PathBuf,
     },
@@ -94,34 +94,44 @@ enum Part {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let ended = match Options::parse().part {
-        Part::Bare { listen, body } => reads::serve_bare(&listen, &body).await.map(|()| ExitCode::SUCCESS),
-        Part::Writes { common, compare } => {
-            part(&common, async |at, all| writes::run(at, &compare, all).await).await
+    let result = match Options::parse().benchmark {
+        Benchmark::Bare { listen, body } => {
+            reads::serve_bare(&listen, &body).await.map(|()| ExitCode::SUCCESS)
         }
-        Part::Reads(common) => part(&common, async |at, all| reads::run(at, all).await).await,
-        Part::Failover(common) => part(&common, async |at, all| failover::run(at, all).await).await,
-        Part::Tls(common) => part(&common, async |at, all| tls::run(at, all).await).await,
-        Part::Scale { common, shards } => {
-            part(&common, async |at, all| scale::run(at, &shards, all).await).await
+        Benchmark::Writes { common, compare } => {
+            run_benchmark(&common, async |common, processes| writes::run(common, &compare, processes).await)
+                .await
         }
-        Part::Steady { common, minutes } => {
-            part(&common, async |_, all| steady::run(minutes, all).await).await
+        Benchmark::Reads(common) => {
+            run_benchmark(&common, async |common, processes| reads::run(common, processes).await).await
+        }
+        Benchmark::Failover(common) => {
+            run_benchmark(&common, async |common, processes| failover::run(common, processes).await).await
+        }
+        Benchmark::Tls(common) => {
+            run_benchmark(&common, async |common, processes| tls::run(common, processes).await).await
+        }
+        Benchmark::Scale { common, shards } => {
+            run_benchmark(&common, async |common, processes| scale::run(common, &shards, processes).await)
+                .await
+        }
+        Benchmark::Steady { common, minutes } => {
+            run_benchmark(&common, async |_, processes| steady::run(minutes, processes).await).await
         }
     };
-    ended.unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         eprintln!("error: {error:#}");
         ExitCode::FAILURE
     })
 }
 
-/// Runs a part until it ends or is interrupted, and ends every process.
-async fn part(
+/// Runs a benchmark until it finishes or is interrupted, then stops all child processes.
+async fn run_benchmark(
     common: &Common,
     run: impl AsyncFnOnce(&Common, &mut Processes) -> Result<()>,
 ) -> Result<ExitCode> {
     let setup =
-        Setup { vector_nodes: 0, dimensions: 0, control_args: peers::control_args_for(peers::SHARDS) };
+        Setup { vector_nodes: 0, dimensions: 0, control_args: clusters::control_args_for(clusters::SHARDS) };
     let processes = Processes::new(&common.bin_dir, &common.work_dir, setup)?;
     println!("{}\n", machine::describe(&common.work_dir)?);
     run_and_stop(processes, async |processes| run(common, processes).await, |()| ExitCode::SUCCESS).await

@@ -16,189 +16,210 @@ use ruvector_cluster_local::processes::Processes;
 
 use crate::Common;
 use crate::client::{Client, until};
-use crate::figures::{median, ms, print_ratio, table, whole};
+use crate::clusters::{self, Cluster, DATA_NODES, SHARDS};
+use crate::figures::{median, ms, print_ratio, rounded, table};
 use crate::load::{self, Measured, Requests, grpc, http_request};
-use crate::peers::{self, DATA_NODES, Peer, SHARDS};
 use crate::writes;
 
 const CLIENTS: usize = 64;
-/// Of the writes beside which reads are measured.
+/// The number of writing clients, when reads are measured under write load.
 const WRITERS: usize = 64;
-/// HTTP/2 connections that etcd's clients share: a read costs it a third less CPU time than with one for each.
+/// The number of HTTP/2 connections that etcd's clients share. Sharing one costs etcd a third less CPU time per read than a
+/// connection per client.
 const ETCD_CONNECTIONS: usize = 1;
 
-/// What both clusters are asked, and of which node.
-struct Way {
+/// A kind of read that is measured on both clusters.
+struct ReadMode {
     title: &'static str,
-    /// 0 is the leader.
+    /// The index of the node that is read from. 0 is the leader.
     node: usize,
-    /// etcd calls it serializable.
+    /// Whether the read may be stale, which etcd calls serializable.
     is_stale: bool,
-    is_beside_writes: bool,
+    has_write_load: bool,
 }
 
-const WAYS: [Way; 4] = [
-    Way { title: "stale", node: 0, is_stale: true, is_beside_writes: false },
-    Way { title: "linearizable, leader", node: 0, is_stale: false, is_beside_writes: false },
-    Way { title: "linearizable, follower", node: 1, is_stale: false, is_beside_writes: false },
-    Way { title: "stale, beside writes", node: 0, is_stale: true, is_beside_writes: true },
+const MODES: [ReadMode; 4] = [
+    ReadMode { title: "stale", node: 0, is_stale: true, has_write_load: false },
+    ReadMode { title: "linearizable, leader", node: 0, is_stale: false, has_write_load: false },
+    ReadMode { title: "linearizable, follower", node: 1, is_stale: false, has_write_load: false },
+    ReadMode { title: "stale, under write load", node: 0, is_stale: true, has_write_load: true },
 ];
 
-/// One load of reads.
+/// The result of one read load.
 struct Cost {
     measured: Measured,
-    /// CPU time of all nodes; a load of writes beside it is in it.
+    /// The CPU time of all nodes, including that for any concurrent writes.
     cpu: Duration,
-    /// The writes beside it.
+    /// The result of the concurrent write load, if there is one.
     written: Option<Measured>,
 }
 
-pub(crate) fn of_shards(is_stale: bool) -> Requests {
+pub(crate) fn shard_reads(is_stale: bool) -> Requests {
     let query = if is_stale { "?consistency=stale" } else { "" };
     Requests::Http(Box::new(move |n, into| {
         http_request(into, "GET", &format!("/v1/shards/{}{query}", n % SHARDS), "");
     }))
 }
 
-fn of_keys(is_serializable: bool) -> Requests {
+fn etcd_ranges(is_serializable: bool) -> Requests {
     let message = move |n, into: &mut Vec<u8>| {
         grpc::write_range(into, format!("shards/{}", n % SHARDS).as_bytes(), is_serializable);
     };
     Requests::Grpc { method: grpc::RANGE, connections: ETCD_CONNECTIONS, message: Box::new(message) }
 }
 
-/// Measures and prints.
+/// Runs the benchmark and prints the results.
 ///
 /// # Errors
-/// When a cluster fails, or answers an error.
-pub(crate) async fn run(common: &Common, all: &mut Processes) -> Result<()> {
+/// If a cluster or a request fails.
+pub(crate) async fn run(common: &Common, processes: &mut Processes) -> Result<()> {
     let client = Client::new()?;
     let mut bare = Vec::new();
-    let mut costs: [[Vec<Cost>; 2]; WAYS.len()] = Default::default();
+    let mut costs: [[Vec<Cost>; 2]; MODES.len()] = Default::default();
     for round in 0..common.rounds {
-        let both = peers::start_both(&client, all).await?;
+        let both = clusters::start_both(&client, processes).await?;
         let shard = wait_for_shards(&client, &both[0]).await?;
         for n in 0..SHARDS {
-            peers::etcd_put(&client, &both[1].urls[0], &format!("shards/{n}"), &shard).await?;
+            clusters::etcd_put(&client, &both[1].urls[0], &format!("shards/{n}"), &shard).await?;
         }
-        let handler = start_bare(common, &client, all, &both[0]).await?;
-        bare.push(measure(common, all, &handler, &WAYS[0], peers::OURS).await?);
-        handler.end(all)?;
-        for (n, way) in WAYS.iter().enumerate() {
-            for which in peers::in_turn(round + n, both.len()) {
-                costs[n][which].push(measure(common, all, &both[which], way, which).await?);
+        let handler = start_bare(common, &client, processes, &both[0]).await?;
+        bare.push(measure(common, processes, &handler, &MODES[0], clusters::CONTROL).await?);
+        handler.kill(processes)?;
+        for (n, mode) in MODES.iter().enumerate() {
+            for which in clusters::alternating_order(round + n, both.len()) {
+                costs[n][which].push(measure(common, processes, &both[which], mode, which).await?);
             }
         }
-        both.iter().try_for_each(|peer| peer.end(all))?;
+        both.iter().try_for_each(|cluster| cluster.kill(processes))?;
         eprintln!("round {} of {} done", round + 1, common.rounds);
     }
     print(&bare, &costs);
     Ok(())
 }
 
-async fn measure(common: &Common, all: &Processes, peer: &Peer, way: &Way, which: usize) -> Result<Cost> {
-    let (reads, writes) = if which == peers::OURS {
-        (of_shards(way.is_stale), writes::of_labels(DATA_NODES))
+async fn measure(
+    common: &Common,
+    processes: &Processes,
+    cluster: &Cluster,
+    mode: &ReadMode,
+    which: usize,
+) -> Result<Cost> {
+    let (reads, writes) = if which == clusters::CONTROL {
+        (shard_reads(mode.is_stale), writes::label_updates(DATA_NODES))
     } else {
-        (of_keys(way.is_stale), writes::of_keys(ETCD_CONNECTIONS))
+        (etcd_ranges(mode.is_stale), writes::etcd_puts(ETCD_CONNECTIONS))
     };
-    tokio::time::sleep(peers::REST).await;
-    let cpu = || anyhow::Ok(peer.cpu_times(all)?.iter().sum::<Duration>());
+    tokio::time::sleep(clusters::PAUSE).await;
+    let cpu = || anyhow::Ok(cluster.cpu_times(processes)?.iter().sum::<Duration>());
     let before = cpu()?;
     let time = Duration::from_secs(common.seconds);
-    let read = load::run(&peer.urls[way.node], reads, CLIENTS, time);
-    let (measured, written) = if way.is_beside_writes {
-        let (read, written) = tokio::join!(read, load::run(&peer.urls[0], writes, WRITERS, time));
+    let read = load::run(&cluster.urls[mode.node], reads, CLIENTS, time);
+    let (measured, written) = if mode.has_write_load {
+        let (read, written) = tokio::join!(read, load::run(&cluster.urls[0], writes, WRITERS, time));
         (read?, Some(written?))
     } else {
         (read.await?, None)
     };
     let errors = measured.errors + written.map_or(0, |written| written.errors);
-    ensure!(errors == 0, "{}, {}: {errors} requests failed", peer.title, way.title);
+    ensure!(errors == 0, "{}, {}: failed requests: {errors}", cluster.title, mode.title);
     Ok(Cost { measured, cpu: cpu()?.saturating_sub(before), written })
 }
 
-/// Waits until shards have copies; answers one of them.
-pub(crate) async fn wait_for_shards(client: &Client, ours: &Peer) -> Result<String> {
-    let url = format!("{}/v1/shards/{}?consistency=stale", ours.urls[0], SHARDS - 1);
-    until("shards that are assigned", async || {
-        let shard = client.ask(Method::GET, &url, None).await?;
-        ensure!(shard["primary"].is_string(), "it has no primary yet: {shard}");
+/// Waits until the last shard has a primary, and returns that shard as JSON.
+pub(crate) async fn wait_for_shards(client: &Client, control: &Cluster) -> Result<String> {
+    let url = format!("{}/v1/shards/{}?consistency=stale", control.urls[0], SHARDS - 1);
+    until("the shards to be assigned", async || {
+        let shard = client.call(Method::GET, &url, None).await?;
+        ensure!(shard["primary"].is_string(), "the last shard has no primary yet: {shard}");
         Ok(shard.to_string())
     })
     .await
 }
 
-/// Starts this program as the bare handler, which answers what the leader answers.
-async fn start_bare(common: &Common, client: &Client, all: &mut Processes, ours: &Peer) -> Result<Peer> {
-    let body = client.text(&format!("{}/v1/shards/1?consistency=stale", ours.urls[0])).await?;
+/// Starts this program as the bare handler, which serves a copy of the leader's response.
+async fn start_bare(
+    common: &Common,
+    client: &Client,
+    processes: &mut Processes,
+    control: &Cluster,
+) -> Result<Cluster> {
+    let body = client.text(&format!("{}/v1/shards/1?consistency=stale", control.urls[0])).await?;
     let file = common.work_dir.join("bare.json");
     std::fs::write(&file, body)?;
     let addr = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
     let file = file.to_string_lossy().into_owned();
     let args = ["bare", "--listen", &addr, "--body", &file].map(str::to_owned).to_vec();
-    all.start_program("bare", &addr, &std::env::current_exe()?, args)?;
+    processes.start_program("bare", &addr, &std::env::current_exe()?, args)?;
     let url = format!("http://{addr}");
-    until("the bare handler", async || client.text(&format!("{url}/v1/shards/1")).await).await?;
-    Ok(Peer { title: "bare axum handler", names: vec!["bare".to_owned()], urls: vec![url] })
+    until("the bare handler to start", async || client.text(&format!("{url}/v1/shards/1")).await).await?;
+    Ok(Cluster { title: "bare axum handler", names: vec!["bare".to_owned()], urls: vec![url] })
 }
 
-/// The bare handler: the same router, the same path, a body and headers made before.
+/// Serves the bare handler: an axum router with the shard route, which returns a precomputed body and headers.
 ///
 /// # Errors
-/// When it can't serve.
+/// If the body cannot be read, or the server cannot listen or fails.
 pub(crate) async fn serve_bare(listen: &str, body: &Path) -> Result<()> {
-    let body = Bytes::from(std::fs::read(body).context("can't read the body")?);
+    let body = Bytes::from(std::fs::read(body).context("cannot read the file given by --body")?);
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert(header::ETAG, HeaderValue::from_static("\"1001\""));
     headers.insert(HeaderName::from_static("x-cluster-revision"), HeaderValue::from_static("1001"));
     headers.insert(HeaderName::from_static("x-request-id"), HeaderValue::from_static("5f1c3a77-1a2b"));
     let shared = Arc::new((headers, body));
-    let answer = async |State(shared): State<Arc<(HeaderMap, Bytes)>>| (shared.0.clone(), shared.1.clone());
-    let router = Router::new().route("/v1/shards/{id}", get(answer)).with_state(shared);
+    let handler = async |State(shared): State<Arc<(HeaderMap, Bytes)>>| (shared.0.clone(), shared.1.clone());
+    let router = Router::new().route("/v1/shards/{id}", get(handler)).with_state(shared);
     let listener =
-        tokio::net::TcpListener::bind(listen).await.with_context(|| format!("can't bind {listen}"))?;
-    axum::serve(listener, router).await.context("the bare handler ended")
+        tokio::net::TcpListener::bind(listen).await.with_context(|| format!("cannot listen on {listen}"))?;
+    axum::serve(listener, router).await.context("the bare handler failed")
 }
 
-/// The median of a figure over the rounds.
-fn over(costs: &[Cost], of: impl Fn(&Cost) -> f64) -> f64 {
+/// Returns the median of a figure over the rounds.
+fn median_of(costs: &[Cost], of: impl Fn(&Cost) -> f64) -> f64 {
     median(&costs.iter().map(of).collect::<Vec<f64>>())
 }
 
-fn row(way: &str, title: &str, costs: &[Cost]) -> Vec<String> {
+fn row(mode: &str, title: &str, costs: &[Cost]) -> Vec<String> {
     let time = |of: &dyn Fn(&Measured) -> Duration| {
-        ms(Duration::from_secs_f64(over(costs, |cost| of(&cost.measured).as_secs_f64())))
+        ms(Duration::from_secs_f64(median_of(costs, |cost| of(&cost.measured).as_secs_f64())))
     };
     let micros = |cpu: &dyn Fn(&Cost) -> Duration| {
-        whole(over(costs, |cost| cpu(cost).as_secs_f64() * 1e6 / cost.measured.requests))
+        rounded(median_of(costs, |cost| cpu(cost).as_secs_f64() * 1e6 / cost.measured.requests))
     };
-    let is_alone = costs.iter().all(|cost| cost.written.is_none());
-    let written = over(costs, |cost| cost.written.map_or(0.0, |written| written.per_s()));
+    let is_read_only = costs.iter().all(|cost| cost.written.is_none());
+    let written = median_of(costs, |cost| cost.written.map_or(0.0, |written| written.per_s()));
     vec![
-        way.to_owned(),
+        mode.to_owned(),
         title.to_owned(),
-        whole(over(costs, |cost| cost.measured.per_s())),
+        rounded(median_of(costs, |cost| cost.measured.per_s())),
         time(&|measured| measured.p50),
         time(&|measured| measured.p99),
-        if is_alone { micros(&|cost| cost.cpu) } else { String::new() },
+        if is_read_only { micros(&|cost| cost.cpu) } else { String::new() },
         micros(&|cost| cost.measured.cpu),
-        if is_alone { String::new() } else { whole(written) },
+        if is_read_only { String::new() } else { rounded(written) },
     ]
 }
 
-fn print(bare: &[Cost], costs: &[[Vec<Cost>; 2]; WAYS.len()]) {
-    let mut rows = vec![row("a fixed answer", "bare axum handler", bare)];
-    for (way, pair) in WAYS.iter().zip(costs) {
-        rows.extend(peers::TITLES.iter().zip(pair).map(|(title, costs)| row(way.title, title, costs)));
+fn print(bare: &[Cost], costs: &[[Vec<Cost>; 2]; MODES.len()]) {
+    let mut rows = vec![row("constant", "bare axum handler", bare)];
+    for (mode, pair) in MODES.iter().zip(costs) {
+        rows.extend(clusters::TITLES.iter().zip(pair).map(|(title, costs)| row(mode.title, title, costs)));
     }
-    let head = ["read", "of", "answers/s", "p50", "p99", "CPU us an answer: nodes", "generator", "writes/s"];
+    let head = [
+        "read",
+        "system",
+        "reads/s",
+        "p50",
+        "p99",
+        "node CPU us/read",
+        "generator CPU us/read",
+        "concurrent writes/s",
+    ];
     table(&format!("Reads of a shard by {CLIENTS} clients"), &head, &rows);
-    let per_s = |costs: &[Cost]| over(costs, |cost| cost.measured.per_s());
+    let per_s = |costs: &[Cost]| median_of(costs, |cost| cost.measured.per_s());
     println!();
     print_ratio("stale reads, ratio to the bare handler", per_s(&costs[0][0]) / per_s(bare));
-    for (way, [ours, etcd]) in WAYS.iter().zip(costs).filter(|(way, _)| !way.is_beside_writes) {
-        print_ratio(&format!("{}, ratio to etcd", way.title), per_s(ours) / per_s(etcd));
+    for (mode, [control, etcd]) in MODES.iter().zip(costs).filter(|(mode, _)| !mode.has_write_load) {
+        print_ratio(&format!("{}, ratio to etcd", mode.title), per_s(control) / per_s(etcd));
     }
 }

@@ -1,8 +1,8 @@
 //! The scale benchmark: measures memory and time with 10,000 shards on 100 data nodes, then at ten and a hundred times that size.
 
-mod asked;
 mod follower;
 mod report;
+mod requests;
 mod snapshots;
 
 use std::time::Duration;
@@ -14,20 +14,20 @@ use tokio::time::Instant;
 
 use crate::Common;
 use crate::client::Client;
-use crate::figures::whole;
+use crate::clusters::{self, Cluster};
+use crate::figures::rounded;
 use crate::load;
 use crate::machine;
-use crate::peers::{self, Peer};
 use crate::writes;
-use asked::Map;
 use follower::Installed;
-use snapshots::Beside;
+use requests::Map;
+use snapshots::SnapshotCost;
 
-/// Shards a data node.
-const SHARDS_A_NODE: usize = 100;
+/// The number of shards per data node.
+const SHARDS_PER_NODE: usize = 100;
 const CLIENTS: usize = 64;
 /// How long the assignment of all shards may take.
-const ASSIGN_PATIENCE: Duration = Duration::from_secs(600);
+const ASSIGN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Resident memory of the leader and of a follower, in bytes.
 #[derive(Clone, Copy)]
@@ -36,102 +36,104 @@ struct Memory {
     follower: u64,
 }
 
-/// One size, measured.
+/// The results for one shard count.
 struct Size {
     shards: usize,
-    /// From the first data node's registration until each shard has its copies.
+    /// The time from the first data node's registration until all shards are assigned.
     assigned: Duration,
-    /// Once they have, before any load.
+    /// The memory use after the assignment, before any load.
     memory: Memory,
     map: Map,
-    beats: load::Measured,
-    beat_cpu: Duration,
+    heartbeats: load::Measured,
+    heartbeat_cpu: Duration,
     writes: load::Measured,
-    beside: Beside,
-    told: Vec<Duration>,
+    snapshot_cost: SnapshotCost,
+    watch_latencies: Vec<Duration>,
     restarted: Duration,
     restarted_bytes: u64,
     installed: Installed,
 }
 
-/// Measures and prints.
+/// Runs the benchmark for each shard count and prints the results.
 ///
 /// # Errors
-/// When a cluster fails, or answers an error.
-pub(crate) async fn run(common: &Common, shards: &[usize], all: &mut Processes) -> Result<()> {
+/// If a cluster or a request fails, or there is an election.
+pub(crate) async fn run(common: &Common, shards: &[usize], processes: &mut Processes) -> Result<()> {
     let client = Client::new()?;
-    let empty = memory_of_nothing(&client, all).await?;
+    let empty = memory_of_empty_cluster(&client, processes).await?;
     let mut sizes = Vec::new();
     for shards in shards {
-        let size =
-            measure(common, &client, *shards, all).await.with_context(|| format!("with {shards} shards"))?;
-        eprintln!("{} shards done", whole(*shards as f64));
+        let size = measure(common, &client, *shards, processes)
+            .await
+            .with_context(|| format!("the run with {shards} shards failed"))?;
+        eprintln!("{} shards done", rounded(*shards as f64));
         sizes.push(size);
     }
     report::print(empty, &sizes);
     Ok(())
 }
 
-/// Of a cluster that was founded a moment ago, and has no data node.
-async fn memory_of_nothing(client: &Client, all: &mut Processes) -> Result<Memory> {
-    all.set_control_args(peers::control_args_for(1));
-    let ours = peers::start_ours(client, all).await?;
-    let memory = memory(all, &ours)?;
-    ours.end(all)?;
+/// Measures the memory of a newly bootstrapped cluster without data nodes.
+async fn memory_of_empty_cluster(client: &Client, processes: &mut Processes) -> Result<Memory> {
+    processes.set_control_args(clusters::control_args_for(1));
+    let control = clusters::start_control_cluster(client, processes).await?;
+    let memory = memory(processes, &control)?;
+    control.kill(processes)?;
     Ok(memory)
 }
 
-fn memory(all: &Processes, ours: &Peer) -> Result<Memory> {
-    let resident = |n: usize| machine::resident_bytes(all.pid(&ours.names[n])?);
+fn memory(processes: &Processes, control: &Cluster) -> Result<Memory> {
+    let resident = |n: usize| machine::resident_bytes(processes.pid(&control.names[n])?);
     Ok(Memory { leader: resident(0)?, follower: resident(1)? })
 }
 
-async fn measure(common: &Common, client: &Client, shards: usize, all: &mut Processes) -> Result<Size> {
-    let nodes = shards / SHARDS_A_NODE;
-    all.set_control_args(peers::control_args_for(shards));
-    let ours = peers::start_ours(client, all).await?;
-    let term = peers::term(client, &ours).await?;
+async fn measure(common: &Common, client: &Client, shards: usize, processes: &mut Processes) -> Result<Size> {
+    let nodes = shards / SHARDS_PER_NODE;
+    processes.set_control_args(clusters::control_args_for(shards));
+    let control = clusters::start_control_cluster(client, processes).await?;
+    let term = clusters::term(client, &control).await?;
     let began = Instant::now();
-    peers::register(client, &ours, nodes).await?;
-    let revision = wait_until_assigned(client, &ours, shards).await?;
+    clusters::register(client, &control, nodes).await?;
+    let revision = wait_until_assigned(client, &control, shards).await?;
     let assigned = began.elapsed();
-    step("all shards are assigned");
-    let memory = memory(all, &ours)?;
-    let map = asked::measure_map(client, &ours).await?;
-    let (beats, beat_cpu) = asked::measure_beats(common, all, &ours, nodes, revision).await?;
-    step("the map was read, heartbeats were sent");
+    step("assigned all shards");
+    let memory = memory(processes, &control)?;
+    let map = requests::measure_map(client, &control).await?;
+    let (heartbeats, heartbeat_cpu) =
+        requests::measure_heartbeats(common, processes, &control, nodes, revision).await?;
+    step("measured the shard map and heartbeats");
     let time = Duration::from_secs(common.seconds);
-    let writes = load::run(&ours.urls[0], writes::of_labels(nodes), CLIENTS, time).await?;
-    let beside = snapshots::measure(client, all, &ours, nodes).await?;
-    step("snapshots were made");
-    let told = asked::tell_watchers(client, &ours).await?;
+    let writes = load::run(&control.urls[0], writes::label_updates(nodes), CLIENTS, time).await?;
+    let snapshot_cost = snapshots::measure(client, processes, &control, nodes).await?;
+    step("measured writes and snapshots");
+    let watch_latencies = requests::measure_watchers(client, &control).await?;
     ensure!(
-        peers::term(client, &ours).await? == term,
-        "there was an election, though nobody was dead: under load a leader was not heard in time"
+        clusters::term(client, &control).await? == term,
+        "an election took place although no node failed: a follower timed out waiting for the leader under load"
     );
-    let (restarted, restarted_bytes) = follower::restart(client, all, &ours).await?;
-    step("a follower was restarted");
-    let installed = follower::install(client, all, &ours).await?;
-    ours.end(all)?;
-    all.kill(follower::NEW)?;
-    let failed = beats.errors + writes.errors + beside.errors;
+    let (restarted, restarted_bytes) = follower::restart(client, processes, &control).await?;
+    step("restarted a follower");
+    let installed = follower::install(client, processes, &control).await?;
+    control.kill(processes)?;
+    processes.kill(follower::NEW)?;
+    let failed = heartbeats.errors + writes.errors + snapshot_cost.errors;
     ensure!(
         failed == 0,
-        "{} heartbeats, {} and {} writes failed",
-        beats.errors,
+        "requests failed: {} in the heartbeat load, {} in the write load, {} in the snapshot load",
+        heartbeats.errors,
         writes.errors,
-        beside.errors
+        snapshot_cost.errors
     );
     Ok(Size {
         shards,
         assigned,
         memory,
         map,
-        beats,
-        beat_cpu,
+        heartbeats,
+        heartbeat_cpu,
         writes,
-        beside,
-        told,
+        snapshot_cost,
+        watch_latencies,
         restarted,
         restarted_bytes,
         installed,
@@ -142,20 +144,23 @@ fn step(what: &str) {
     eprintln!("  {what}");
 }
 
-/// Waits until each shard has copies; answers the revision of then.
-async fn wait_until_assigned(client: &Client, ours: &Peer, shards: usize) -> Result<u64> {
-    let health = format!("{}/v1/health", ours.urls[0]);
+/// Waits until the last shard has a primary and two replicas, and returns the revision at that time.
+async fn wait_until_assigned(client: &Client, control: &Cluster, shards: usize) -> Result<u64> {
+    let health = format!("{}/v1/health", control.urls[0]);
     let began = Instant::now();
     loop {
-        let view = client.ask(Method::GET, &health, None).await?;
-        let told = &view["shards"];
-        // Nobody sends in-sync sets here, so that they stay unassigned as their status; a shard row tells more.
-        let last = format!("{}/v1/shards/{}?consistency=stale", ours.urls[0], shards - 1);
-        let shard = client.ask(Method::GET, &last, None).await?;
+        let view = client.call(Method::GET, &health, None).await?;
+        let counts = &view["shards"];
+        // No data node reports an in-sync set here, so health keeps counting the shards as unassigned. Check the last shard instead.
+        let last = format!("{}/v1/shards/{}?consistency=stale", control.urls[0], shards - 1);
+        let shard = client.call(Method::GET, &last, None).await?;
         if shard["primary"].is_string() && shard["replicas"].as_array().is_some_and(|r| r.len() == 2) {
-            return peers::revision(client, ours).await;
+            return clusters::revision(client, control).await;
         }
-        ensure!(began.elapsed() < ASSIGN_PATIENCE, "not all shards are assigned: {told}");
+        ensure!(
+            began.elapsed() < ASSIGN_TIMEOUT,
+            "timed out waiting for all shards to be assigned; health reports {counts}"
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -1,5 +1,5 @@
 //! The write benchmark: updates the labels of 1,000 data nodes. The baseline is etcd's put, with keys and values of the same
-//! length. Other builds of the control node can run beside them.
+//! length. Other builds of the control node can be measured in the same run.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use ruvector_cluster_local::processes::Processes;
 
 use crate::Common;
 use crate::client::Client;
-use crate::figures::{median, ms, table, whole};
+use crate::clusters::{self, Cluster, DATA_NODES};
+use crate::figures::{median, ms, rounded, table};
 use crate::load::{self, Measured, Requests, grpc, http_request};
 use crate::machine;
-use crate::peers::{self, DATA_NODES, Peer};
 
 /// The numbers of concurrent clients.
 const CLIENTS: [usize; 3] = [1, 64, 256];
@@ -23,10 +23,10 @@ const IDLE: Duration = Duration::from_secs(10);
 struct Contender {
     title: String,
     /// The index of its cluster in a round.
-    peer: usize,
+    cluster: usize,
     requests: fn() -> Requests,
     /// Whether it differs from another contender only with several clients.
-    needs_clients: bool,
+    needs_several_clients: bool,
 }
 
 /// The result of one load.
@@ -38,15 +38,15 @@ struct Cost {
     syncs: f64,
 }
 
-/// Returns requests that change the labels of so many data nodes.
-pub(crate) fn of_labels(nodes: usize) -> Requests {
+/// Returns requests that update the labels of `nodes` data nodes in turn.
+pub(crate) fn label_updates(nodes: usize) -> Requests {
     Requests::Http(Box::new(move |n, into| {
         http_request(into, "PATCH", &format!("/v1/nodes/d{}", n % nodes), &labels(n));
     }))
 }
 
-/// Returns puts to etcd with keys and values of the same length. The clients share so many HTTP/2 connections.
-pub(crate) fn of_keys(connections: usize) -> Requests {
+/// Returns puts to etcd with keys and values of the same length. The clients share `connections` HTTP/2 connections.
+pub(crate) fn etcd_puts(connections: usize) -> Requests {
     let message = |n, into: &mut Vec<u8>| {
         grpc::write_put(into, format!("nodes/d{}", n % DATA_NODES).as_bytes(), labels(n).as_bytes());
     };
@@ -59,71 +59,75 @@ fn labels(n: usize) -> String {
 
 /// Returns this build, etcd with both kinds of connection, and then the other builds.
 fn contenders(others: &[PathBuf]) -> Vec<Contender> {
-    let contender = |title: &str, peer, requests| Contender {
+    let contender = |title: &str, cluster, requests| Contender {
         title: title.to_owned(),
-        peer,
+        cluster,
         requests,
-        needs_clients: false,
+        needs_several_clients: false,
     };
-    let labels: fn() -> Requests = || of_labels(DATA_NODES);
-    let mut all = vec![
-        contender(peers::TITLES[peers::OURS], peers::OURS, labels),
-        contender("etcd, one connection", 1, || of_keys(1)),
+    let labels: fn() -> Requests = || label_updates(DATA_NODES);
+    let mut list = vec![
+        contender(clusters::TITLES[clusters::CONTROL], clusters::CONTROL, labels),
+        contender("etcd, one connection", 1, || etcd_puts(1)),
         Contender {
-            needs_clients: true,
-            ..contender("etcd, a connection per client", 1, || of_keys(usize::MAX))
+            needs_several_clients: true,
+            ..contender("etcd, a connection per client", 1, || etcd_puts(usize::MAX))
         },
     ];
-    all.extend(
-        others.iter().zip(2..).map(|(program, peer)| contender(&program.display().to_string(), peer, labels)),
+    list.extend(
+        others
+            .iter()
+            .zip(2..)
+            .map(|(program, cluster)| contender(&program.display().to_string(), cluster, labels)),
     );
-    all
+    list
 }
 
 /// Measures this build, etcd and the control node binaries in `others`, and prints the results.
 ///
 /// # Errors
 /// If a cluster or a request fails.
-pub(crate) async fn run(common: &Common, others: &[PathBuf], all: &mut Processes) -> Result<()> {
+pub(crate) async fn run(common: &Common, others: &[PathBuf], processes: &mut Processes) -> Result<()> {
     let (client, contenders) = (Client::new()?, contenders(others));
     let mut costs = CLIENTS.map(|_| contenders.iter().map(|_| Vec::new()).collect::<Vec<Vec<Cost>>>());
     for round in 0..common.rounds {
-        let mut clusters = Vec::from(peers::start_both(&client, all).await?);
+        let mut running = Vec::from(clusters::start_both(&client, processes).await?);
         for (n, program) in others.iter().enumerate() {
-            let other = peers::start_other_build(&client, all, n, program).await?;
-            peers::register(&client, &other, DATA_NODES).await?;
-            clusters.push(other);
+            let other = clusters::start_other_build(&client, processes, n, program).await?;
+            clusters::register(&client, &other, DATA_NODES).await?;
+            running.push(other);
         }
         for (n, clients) in CLIENTS.into_iter().enumerate() {
-            for which in peers::in_turn(round + n, contenders.len()) {
-                let Contender { peer, requests, needs_clients, .. } = &contenders[which];
-                if clients > 1 || !needs_clients {
-                    let cost = measure(common, &client, all, &clusters[*peer], requests(), clients).await?;
+            for which in clusters::alternating_order(round + n, contenders.len()) {
+                let Contender { cluster, requests, needs_several_clients, .. } = &contenders[which];
+                if clients > 1 || !needs_several_clients {
+                    let cost =
+                        measure(common, &client, processes, &running[*cluster], requests(), clients).await?;
                     costs[n][which].push(cost);
                 }
             }
         }
-        clusters.iter().try_for_each(|peer| peer.end(all))?;
+        running.iter().try_for_each(|cluster| cluster.kill(processes))?;
         eprintln!("round {} of {} done", round + 1, common.rounds);
     }
     print(&contenders, &costs);
-    print_idle(&client, all).await
+    print_idle(&client, processes).await
 }
 
 async fn measure(
     common: &Common,
     client: &Client,
-    all: &Processes,
-    peer: &Peer,
+    processes: &Processes,
+    cluster: &Cluster,
     requests: Requests,
     clients: usize,
 ) -> Result<Cost> {
-    tokio::time::sleep(peers::REST).await;
-    let before = (peer.cpu_times(all)?, log_syncs(client, peer).await?);
+    tokio::time::sleep(clusters::PAUSE).await;
+    let before = (cluster.cpu_times(processes)?, log_syncs(client, cluster).await?);
     let time = Duration::from_secs(common.seconds);
-    let measured = load::run(&peer.urls[0], requests, clients, time).await?;
-    let after = (peer.cpu_times(all)?, log_syncs(client, peer).await?);
-    ensure!(measured.errors == 0, "{} requests failed at {}", measured.errors, peer.urls[0]);
+    let measured = load::run(&cluster.urls[0], requests, clients, time).await?;
+    let after = (cluster.cpu_times(processes)?, log_syncs(client, cluster).await?);
+    ensure!(measured.errors == 0, "failed requests to {}: {}", cluster.urls[0], measured.errors);
     Ok(Cost {
         measured,
         cpu: after.0.iter().zip(&before.0).map(|(after, before)| after.saturating_sub(*before)).collect(),
@@ -132,41 +136,41 @@ async fn measure(
 }
 
 /// Returns the number of syncs of the leader's log so far, from its metrics.
-async fn log_syncs(client: &Client, peer: &Peer) -> Result<f64> {
-    let text = client.text(&format!("{}/metrics", peer.urls[0])).await?;
+async fn log_syncs(client: &Client, cluster: &Cluster) -> Result<f64> {
+    let text = client.text(&format!("{}/metrics", cluster.urls[0])).await?;
     let number = |name: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.and_then(|number| number.parse::<f64>().ok())
     };
-    let ours = number("ruvector_cluster_raft_log_syncs_total");
-    ours.or_else(|| number("etcd_disk_wal_fsync_duration_seconds_count"))
+    number("ruvector_cluster_raft_log_syncs_total")
+        .or_else(|| number("etcd_disk_wal_fsync_duration_seconds_count"))
         .context("the metrics have no count of log syncs")
 }
 
 /// Returns the median of a figure over the rounds.
-fn over(costs: &[Cost], of: impl Fn(&Cost) -> f64) -> f64 {
+fn median_of(costs: &[Cost], of: impl Fn(&Cost) -> f64) -> f64 {
     median(&costs.iter().map(of).collect::<Vec<f64>>())
 }
 
-fn row(clients: usize, title: &str, costs: &[Cost], ours: &[Cost]) -> Vec<String> {
+fn row(clients: usize, title: &str, costs: &[Cost], this_build: &[Cost]) -> Vec<String> {
     let micros = |cpu: &dyn Fn(&Cost) -> Duration| {
-        whole(over(costs, |cost| cpu(cost).as_secs_f64() * 1e6 / cost.measured.requests))
+        rounded(median_of(costs, |cost| cpu(cost).as_secs_f64() * 1e6 / cost.measured.requests))
     };
     let time = |of: &dyn Fn(&Cost) -> Duration| {
-        ms(Duration::from_secs_f64(over(costs, |cost| of(cost).as_secs_f64())))
+        ms(Duration::from_secs_f64(median_of(costs, |cost| of(cost).as_secs_f64())))
     };
-    let per_s = |costs: &[Cost]| over(costs, |cost| cost.measured.per_s());
+    let per_s = |costs: &[Cost]| median_of(costs, |cost| cost.measured.per_s());
     vec![
         clients.to_string(),
         title.to_owned(),
-        whole(per_s(costs)),
-        format!("{:.2}", per_s(ours) / per_s(costs)),
+        rounded(per_s(costs)),
+        format!("{:.2}", per_s(this_build) / per_s(costs)),
         time(&|cost| cost.measured.p50),
         time(&|cost| cost.measured.p99),
         micros(&|cost| cost.cpu[0]),
         format!("{}, {}", micros(&|cost| cost.cpu[1]), micros(&|cost| cost.cpu[2])),
         micros(&|cost| cost.measured.cpu),
-        format!("{:.1}", over(costs, |cost| cost.measured.requests / cost.syncs)),
+        format!("{:.1}", median_of(costs, |cost| cost.measured.requests / cost.syncs)),
     ]
 }
 
@@ -178,35 +182,41 @@ fn print(contenders: &[Contender], costs: &[Vec<Vec<Cost>>]) {
     }
     let head = [
         "clients",
-        "cluster",
+        "system",
         "writes/s",
-        "this build's ratio",
+        "this build / system",
         "p50",
         "p99",
-        "CPU us per write: leader",
-        "followers",
-        "generator",
+        "leader CPU us/write",
+        "follower CPU us/write",
+        "generator CPU us/write",
         "writes per sync",
     ];
     table("Writes", &head, &rows);
 }
 
 /// Measures and prints the CPU use of both clusters without any client.
-async fn print_idle(client: &Client, all: &mut Processes) -> Result<()> {
-    let clusters = [peers::start_ours(client, all).await?, peers::start_etcd(client, all).await?];
-    tokio::time::sleep(peers::REST).await;
-    let before = [clusters[0].cpu_times(all)?, clusters[1].cpu_times(all)?];
+async fn print_idle(client: &Client, processes: &mut Processes) -> Result<()> {
+    let running = [
+        clusters::start_control_cluster(client, processes).await?,
+        clusters::start_etcd(client, processes).await?,
+    ];
+    tokio::time::sleep(clusters::PAUSE).await;
+    let before = [running[0].cpu_times(processes)?, running[1].cpu_times(processes)?];
     tokio::time::sleep(IDLE).await;
     let mut rows = Vec::new();
-    for (peer, before) in clusters.iter().zip(before) {
-        let used =
-            peer.cpu_times(all)?.into_iter().zip(before).map(|(after, before)| after.saturating_sub(before));
+    for (cluster, before) in running.iter().zip(before) {
+        let used = cluster
+            .cpu_times(processes)?
+            .into_iter()
+            .zip(before)
+            .map(|(after, before)| after.saturating_sub(before));
         let percents = used.map(|cpu| format!("{:.1} %", cpu.as_secs_f64() * 100.0 / IDLE.as_secs_f64()));
-        rows.push([peer.title.to_owned()].into_iter().chain(percents).collect());
+        rows.push([cluster.title.to_owned()].into_iter().chain(percents).collect());
     }
     table(
         "CPU use of an idle cluster, as a share of one core",
-        &["cluster", "leader", "follower", "follower"],
+        &["system", "leader", "follower", "follower"],
         &rows,
     );
     Ok(())

@@ -10,61 +10,80 @@ use ruvector_cluster_local::processes::Processes;
 use tokio::time::Instant;
 
 use crate::client::Client;
+use crate::clusters::{self, Cluster};
 use crate::machine;
-use crate::peers::{self, Peer};
 
-/// The new one.
+/// The name of the new follower.
 pub(super) const NEW: &str = "n4";
-/// How long it may take.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// How long a follower may take to catch up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How a new follower came to its state.
+/// The cost of bringing a new follower up to date.
 pub(super) struct Installed {
-    /// From its start.
+    /// The time from its start until it serves an up-to-date read.
     pub(super) took: Duration,
-    /// Of the snapshot that it was sent.
+    /// The size of the snapshot that it received.
     pub(super) snapshot_bytes: u64,
 }
 
-/// Kills a follower and starts it again; its memory then, too.
-pub(super) async fn restart(client: &Client, all: &mut Processes, ours: &Peer) -> Result<(Duration, u64)> {
-    all.kill(&ours.names[2])?;
+/// Kills and restarts a follower. Returns the time it takes to catch up, and its resident memory in bytes afterwards.
+pub(super) async fn restart(
+    client: &Client,
+    processes: &mut Processes,
+    control: &Cluster,
+) -> Result<(Duration, u64)> {
+    processes.kill(&control.names[2])?;
     let began = Instant::now();
-    all.restart(&ours.names[2])?;
-    let revision = peers::revision(client, ours).await?;
-    answers_at(client, all, &ours.urls[2], revision).await?;
-    Ok((began.elapsed(), machine::resident_bytes(all.pid(&ours.names[2])?)?))
+    processes.restart(&control.names[2])?;
+    let revision = clusters::revision(client, control).await?;
+    wait_for_revision(client, processes, &control.urls[2], revision).await?;
+    Ok((began.elapsed(), machine::resident_bytes(processes.pid(&control.names[2])?)?))
 }
 
-/// Starts a fourth control node on an empty folder. The log that the others have does not reach back to its beginning, so that it
-/// is sent a snapshot.
-pub(super) async fn install(client: &Client, all: &mut Processes, ours: &Peer) -> Result<Installed> {
-    let folder = all.folder(NEW);
+/// Starts a fourth control node on an empty directory. The other nodes have compacted their logs, so the leader sends it a
+/// snapshot.
+pub(super) async fn install(
+    client: &Client,
+    processes: &mut Processes,
+    control: &Cluster,
+) -> Result<Installed> {
+    let folder = processes.folder(NEW);
     if Path::new(&folder).exists() {
-        fs::remove_dir_all(&folder).with_context(|| format!("can't empty {folder}"))?;
+        fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {folder}"))?;
     }
-    let revision = peers::revision(client, ours).await?;
+    let revision = clusters::revision(client, control).await?;
     let began = Instant::now();
-    all.start_control(4)?;
-    let url = format!("http://{}", all.control_addr(4));
-    answers_at(client, all, &url, revision).await?;
+    processes.start_control(4)?;
+    let url = format!("http://{}", processes.control_addr(4));
+    wait_for_revision(client, processes, &url, revision).await?;
     let took = began.elapsed();
     let snapshot = super::snapshots::newest(Path::new(&folder))?;
     let snapshot = snapshot.context("the new follower was not sent a snapshot")?;
     Ok(Installed { took, snapshot_bytes: fs::metadata(snapshot)?.len() })
 }
 
-/// Waits until a control node answers a linearizable read of its own at `revision` or above.
-async fn answers_at(client: &Client, all: &mut Processes, url: &str, revision: u64) -> Result<()> {
+/// Waits until the control node at `url` serves a linearizable read at `revision` or later.
+async fn wait_for_revision(
+    client: &Client,
+    processes: &mut Processes,
+    url: &str,
+    revision: u64,
+) -> Result<()> {
     let began = Instant::now();
     let route = format!("{url}/v1/route?key=k");
     loop {
-        match client.ask(Method::GET, &route, None).await {
-            Ok(answer) if answer["revision"].as_u64() >= Some(revision) => return Ok(()),
-            Ok(answer) => bail!("a linearizable answer at {}, older than {revision}", answer["revision"]),
-            Err(error) => ensure!(began.elapsed() < PATIENCE, "{error:#}"),
+        match client.call(Method::GET, &route, None).await {
+            Ok(response) if response["revision"].as_u64() >= Some(revision) => return Ok(()),
+            Ok(response) => bail!(
+                "a linearizable read returned revision {}, expected at least {revision}",
+                response["revision"]
+            ),
+            Err(error) => ensure!(
+                began.elapsed() < CATCH_UP_TIMEOUT,
+                "timed out waiting for the follower to catch up: {error:#}"
+            ),
         }
-        all.check()?;
+        processes.check()?;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
-use super::asked::WATCHERS;
+use super::requests::WATCHERS;
 use super::{Memory, Size};
-use crate::figures::{ms, percentile, print_ratio, table, whole};
+use crate::figures::{ms, percentile, print_ratio, rounded, table};
 
-/// The rate that the share of a core is told for: a heartbeat a second of 10,000 data nodes.
-const BEATS_PER_S: f64 = 10_000.0;
+/// The heartbeat rate for which the leader's CPU use is reported: 10,000 data nodes, each sending one per second.
+const HEARTBEATS_PER_S: f64 = 10_000.0;
 
-/// What a size is told by: its name, how it is written, and what grows with the number of shards, if anything.
+/// A row of the table. Both functions take the memory of an empty cluster and the results for one shard count.
 struct Row {
-    what: &'static str,
-    told: fn(Memory, &Size) -> String,
-    a_shard: Option<fn(Memory, &Size) -> f64>,
+    label: &'static str,
+    cell: fn(Memory, &Size) -> String,
+    /// The cost to divide by the shard count, if it is expected to grow with that count.
+    cost: Option<fn(Memory, &Size) -> f64>,
 }
 
 fn mib(bytes: f64) -> String {
@@ -24,7 +25,7 @@ fn s(time: Duration) -> String {
     format!("{:.2} s", time.as_secs_f64())
 }
 
-fn beyond(of: u64, empty: u64) -> f64 {
+fn excess(of: u64, empty: u64) -> f64 {
     of.saturating_sub(empty) as f64
 }
 
@@ -33,103 +34,111 @@ fn longest(times: &[Duration]) -> Duration {
 }
 
 fn ratio(size: &Size) -> f64 {
-    size.beside.p99_beside.as_secs_f64() / size.beside.p99_alone.as_secs_f64()
+    size.snapshot_cost.p99_during.as_secs_f64() / size.snapshot_cost.p99_without.as_secs_f64()
 }
 
-/// What grows with the number of shards.
+/// The measurements that grow with the number of shards.
 const GROWING: &[Row] = &[
     Row {
-        what: "data nodes registered and all shards assigned after",
-        told: |_, size| s(size.assigned),
-        a_shard: Some(|_, size| size.assigned.as_secs_f64()),
+        label: "register all nodes, assign all shards",
+        cell: |_, size| s(size.assigned),
+        cost: Some(|_, size| size.assigned.as_secs_f64()),
     },
     Row {
-        what: "memory of the leader then, beyond an empty cluster's",
-        told: |empty, size| {
-            let bytes = beyond(size.memory.leader, empty.leader);
-            format!("{}, {} bytes a shard", mib(bytes), whole(bytes / size.shards as f64))
+        label: "leader memory after assignment",
+        cell: |empty, size| {
+            let bytes = excess(size.memory.leader, empty.leader);
+            format!("{}, {} bytes per shard", mib(bytes), rounded(bytes / size.shards as f64))
         },
-        a_shard: Some(|empty, size| beyond(size.memory.leader, empty.leader)),
+        cost: Some(|empty, size| excess(size.memory.leader, empty.leader)),
     },
     Row {
-        what: "memory of a follower then, beyond an empty cluster's",
-        told: |empty, size| {
-            let bytes = beyond(size.memory.follower, empty.follower);
-            format!("{}, {} bytes a shard", mib(bytes), whole(bytes / size.shards as f64))
+        label: "follower memory after assignment",
+        cell: |empty, size| {
+            let bytes = excess(size.memory.follower, empty.follower);
+            format!("{}, {} bytes per shard", mib(bytes), rounded(bytes / size.shards as f64))
         },
-        a_shard: Some(|empty, size| beyond(size.memory.follower, empty.follower)),
+        cost: Some(|empty, size| excess(size.memory.follower, empty.follower)),
     },
     Row {
-        what: "a killed follower answers up to date after",
-        told: |_, size| s(size.restarted),
-        a_shard: Some(|_, size| size.restarted.as_secs_f64()),
+        label: "killed follower catches up",
+        cell: |_, size| s(size.restarted),
+        cost: Some(|_, size| size.restarted.as_secs_f64()),
     },
     Row {
-        what: "its memory then, beyond an empty cluster's",
-        told: |empty, size| mib(beyond(size.restarted_bytes, empty.follower)),
-        a_shard: Some(|empty, size| beyond(size.restarted_bytes, empty.follower)),
+        label: "follower memory after restart",
+        cell: |empty, size| mib(excess(size.restarted_bytes, empty.follower)),
+        cost: Some(|empty, size| excess(size.restarted_bytes, empty.follower)),
     },
     Row {
-        what: "a new follower answers up to date after",
-        told: |_, size| {
-            format!("{}, by {}", s(size.installed.took), mib(size.installed.snapshot_bytes as f64))
+        label: "new follower catches up",
+        cell: |_, size| {
+            format!(
+                "{}, from a snapshot of {}",
+                s(size.installed.took),
+                mib(size.installed.snapshot_bytes as f64)
+            )
         },
-        a_shard: Some(|_, size| size.installed.took.as_secs_f64()),
+        cost: Some(|_, size| size.installed.took.as_secs_f64()),
     },
     Row {
-        what: "a snapshot takes",
-        told: |_, size| format!("{}, {}", s(longest(&size.beside.took)), mib(size.beside.bytes as f64)),
-        a_shard: Some(|_, size| longest(&size.beside.took).as_secs_f64()),
+        label: "snapshot: max duration, size",
+        cell: |_, size| {
+            format!("{}, {}", s(longest(&size.snapshot_cost.took)), mib(size.snapshot_cost.bytes as f64))
+        },
+        cost: Some(|_, size| longest(&size.snapshot_cost.took).as_secs_f64()),
     },
     Row {
-        what: "GET /v1/map, first of a revision, packed",
-        told: |_, size| format!("{}, {}", ms(size.map.first), mib(size.map.bytes as f64)),
-        a_shard: Some(|_, size| size.map.first.as_secs_f64()),
+        label: "GET /v1/map, gzipped, first at a revision",
+        cell: |_, size| format!("{}, {}", ms(size.map.first), mib(size.map.bytes as f64)),
+        cost: Some(|_, size| size.map.first.as_secs_f64()),
     },
     Row {
-        what: "again",
-        told: |_, size| ms(size.map.again),
-        a_shard: Some(|_, size| size.map.again.as_secs_f64()),
+        label: "GET /v1/map, gzipped, cached",
+        cell: |_, size| ms(size.map.cached),
+        cost: Some(|_, size| size.map.cached.as_secs_f64()),
     },
     Row {
-        what: "as it is",
-        told: |_, size| format!("{}, {}", ms(size.map.plain), mib(size.map.plain_bytes as f64)),
-        a_shard: Some(|_, size| size.map.plain.as_secs_f64()),
+        label: "GET /v1/map, uncompressed",
+        cell: |_, size| format!("{}, {}", ms(size.map.plain), mib(size.map.plain_bytes as f64)),
+        cost: Some(|_, size| size.map.plain.as_secs_f64()),
     },
 ];
 
-/// What should not.
-const STEADY: &[Row] = &[
-    Row { what: "heartbeats a second at most", told: |_, size| whole(size.beats.per_s()), a_shard: None },
+/// The measurements that should not depend on the number of shards.
+const CONSTANT: &[Row] = &[
+    Row { label: "peak heartbeats/s", cell: |_, size| rounded(size.heartbeats.per_s()), cost: None },
     Row {
-        what: "the leader's CPU at 10,000 heartbeats a second",
-        told: |_, size| format!("{:.0} % of a core", size.beat_cpu.as_secs_f64() * BEATS_PER_S * 100.0),
-        a_shard: None,
-    },
-    Row {
-        what: "writes a second at 64 connections",
-        told: |_, size| whole(size.writes.per_s()),
-        a_shard: None,
-    },
-    Row { what: "their p99", told: |_, size| ms(size.writes.p99), a_shard: None },
-    Row { what: "p99 of writes, no snapshot", told: |_, size| ms(size.beside.p99_alone), a_shard: None },
-    Row {
-        what: "p99 of writes beside a snapshot",
-        told: |_, size| {
-            let count = whole(size.beside.writes_beside as f64);
-            format!("{} ({} times, {count} writes)", ms(size.beside.p99_beside), round(ratio(size)))
+        label: "leader CPU at 10,000 heartbeats/s",
+        cell: |_, size| {
+            format!("{:.0} % of a core", size.heartbeat_cpu.as_secs_f64() * HEARTBEATS_PER_S * 100.0)
         },
-        a_shard: None,
+        cost: None,
+    },
+    Row { label: "writes/s, 64 clients", cell: |_, size| rounded(size.writes.per_s()), cost: None },
+    Row { label: "write p99, 64 clients", cell: |_, size| ms(size.writes.p99), cost: None },
+    Row {
+        label: "write p99 without a snapshot",
+        cell: |_, size| ms(size.snapshot_cost.p99_without),
+        cost: None,
     },
     Row {
-        what: "watchers told of a change: p50",
-        told: |_, size| ms(percentile(&size.told, 50)),
-        a_shard: None,
+        label: "write p99 during a snapshot",
+        cell: |_, size| {
+            let count = rounded(size.snapshot_cost.writes_during as f64);
+            format!("{} (ratio {}, {count} writes)", ms(size.snapshot_cost.p99_during), round(ratio(size)))
+        },
+        cost: None,
     },
     Row {
-        what: "watchers told of a change: p99",
-        told: |_, size| ms(percentile(&size.told, 99)),
-        a_shard: None,
+        label: "watch latency, p50",
+        cell: |_, size| ms(percentile(&size.watch_latencies, 50)),
+        cost: None,
+    },
+    Row {
+        label: "watch latency, p99",
+        cell: |_, size| ms(percentile(&size.watch_latencies, 99)),
+        cost: None,
     },
 ];
 
@@ -140,30 +149,30 @@ fn round(ratio: f64) -> String {
 /// Prints the table, with the growth per shard.
 pub(super) fn print(empty: Memory, sizes: &[Size]) {
     let shards: Vec<String> =
-        sizes.iter().map(|size| format!("{} shards", whole(size.shards as f64))).collect();
+        sizes.iter().map(|size| format!("{} shards", rounded(size.shards as f64))).collect();
     let mut head = vec![""];
     head.extend(shards.iter().map(String::as_str));
-    // Of each two neighbours: what a shard costs in the larger one over what it costs in the smaller.
+    // For each pair of adjacent sizes: the cost per shard in the larger one, divided by that in the smaller one.
     let growth = sizes.windows(2);
     let growths: Vec<String> =
-        (1..sizes.len()).map(|n| format!("a shard's, {} over {}", shards[n], shards[n - 1])).collect();
+        (1..sizes.len()).map(|n| format!("cost per shard, {} / {}", shards[n], shards[n - 1])).collect();
     head.extend(growths.iter().map(String::as_str));
     let row = |row: &Row| {
-        let told = sizes.iter().map(|size| (row.told)(empty, size));
-        let grown = growth.clone().map(|pair| match row.a_shard {
+        let cells = sizes.iter().map(|size| (row.cell)(empty, size));
+        let grown = growth.clone().map(|pair| match row.cost {
             Some(cost) => {
                 let each = |size: &Size| cost(empty, size) / size.shards as f64;
                 round(each(&pair[1]) / each(&pair[0]))
             }
             None => String::new(),
         });
-        [row.what.to_owned()].into_iter().chain(told).chain(grown).collect::<Vec<String>>()
+        [row.label.to_owned()].into_iter().chain(cells).chain(grown).collect::<Vec<String>>()
     };
-    let rows: Vec<Vec<String>> = GROWING.iter().chain(STEADY).map(row).collect();
+    let rows: Vec<Vec<String>> = GROWING.iter().chain(CONSTANT).map(row).collect();
     table(
         &format!(
-            "A state that grows, 100 shards a data node, 3 copies each, {} watchers; an empty cluster's leader has {}, its followers {}",
-            whole(WATCHERS as f64),
+            "Scaling with 100 shards per data node, 3 copies and {} watchers. Memory is in addition to an empty cluster's: {} on the leader, {} on a follower",
+            rounded(WATCHERS as f64),
             mib(empty.leader as f64),
             mib(empty.follower as f64)
         ),
@@ -172,6 +181,6 @@ pub(super) fn print(empty: Memory, sizes: &[Size]) {
     );
     println!();
     for (size, name) in sizes.iter().zip(&shards) {
-        print_ratio(&format!("p99 of writes during a snapshot, ratio to that without, {name}"), ratio(size));
+        print_ratio(&format!("write p99, during / without a snapshot, {name}"), ratio(size));
     }
 }

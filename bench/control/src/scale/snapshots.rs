@@ -18,74 +18,82 @@ use tokio::time::Instant;
 
 use super::CLIENTS;
 use crate::client::Client;
+use crate::clusters::Cluster;
 use crate::figures::percentile;
-use crate::peers::Peer;
 
-/// Snapshots of the leader that are waited for.
-const SNAPSHOTS: usize = 2;
-/// And as long as this without one, to compare with.
-const CALM: Duration = Duration::from_secs(1);
-/// Unless so many were made: under full writes those of a large state follow each other without a pause.
-const MOST_SNAPSHOTS: usize = 4;
-/// How long all of that is waited for.
-const PATIENCE: Duration = Duration::from_secs(600);
-/// How often it is looked for one.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+/// The minimum number of snapshots to wait for on the leader.
+const MIN_SNAPSHOTS: usize = 2;
+/// How long writes must then run without a snapshot, as the baseline.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
+/// Stop after this many snapshots even without such a period. Under full write load, the snapshots of a large state run back
+/// to back.
+const MAX_SNAPSHOTS: usize = 4;
+/// The time limit of the whole measurement.
+const TIMEOUT: Duration = Duration::from_secs(600);
+/// How often the data directories are checked for a snapshot in progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// What was measured.
-pub(super) struct Beside {
-    /// The leader's, from the first byte until it counts.
+/// The cost of snapshots, and their effect on writes.
+pub(super) struct SnapshotCost {
+    /// The duration of each of the leader's snapshots.
     pub(super) took: Vec<Duration>,
     pub(super) bytes: u64,
-    /// Of writes while none was made.
-    pub(super) p99_alone: Duration,
-    /// Of writes while one was.
-    pub(super) p99_beside: Duration,
-    /// How many those were.
-    pub(super) writes_beside: usize,
-    /// Writes that were answered by no success.
+    /// The p99 latency of the writes that overlapped no snapshot.
+    pub(super) p99_without: Duration,
+    /// The p99 latency of the writes that overlapped a snapshot.
+    pub(super) p99_during: Duration,
+    /// The number of writes that overlapped a snapshot.
+    pub(super) writes_during: usize,
+    /// The number of failed writes.
     pub(super) errors: u64,
 }
 
-/// From when to when something was.
+/// The start and end of a write or a snapshot.
 type Span = (Instant, Instant);
 
-/// What is known of snapshots while they are watched.
+/// The counters that the tasks watching for snapshots share.
 #[derive(Default)]
-struct Seen {
-    /// Those that the leader has made.
-    made: AtomicUsize,
-    /// Control nodes that are making one.
-    making: AtomicUsize,
+struct Progress {
+    /// The number of snapshots that the leader has completed.
+    completed: AtomicUsize,
+    /// The number of control nodes with a snapshot in progress.
+    in_progress: AtomicUsize,
 }
 
-/// Writes without a pause until the leader has made some snapshots, and none was made for a while.
-pub(super) async fn measure(client: &Client, all: &Processes, ours: &Peer, nodes: usize) -> Result<Beside> {
+/// Writes continuously until the leader has taken enough snapshots, and a quiet period has followed.
+pub(super) async fn measure(
+    client: &Client,
+    processes: &Processes,
+    control: &Cluster,
+    nodes: usize,
+) -> Result<SnapshotCost> {
     let is_over = Arc::new(AtomicBool::new(false));
-    let seen = Arc::<Seen>::default();
-    let watches: Vec<_> = ours
+    let progress = Arc::<Progress>::default();
+    let watches: Vec<_> = control
         .names
         .iter()
         .enumerate()
-        .map(|(n, name)| tokio::spawn(watch(all.folder(name).into(), n == 0, is_over.clone(), seen.clone())))
+        .map(|(n, name)| {
+            tokio::spawn(watch(processes.folder(name).into(), n == 0, is_over.clone(), progress.clone()))
+        })
         .collect();
     let next = Arc::new(AtomicUsize::new(0));
     let writers: Vec<JoinHandle<(Vec<Span>, u64)>> = (0..CLIENTS)
         .map(|_| {
-            tokio::spawn(write(client.clone(), ours.urls[0].clone(), nodes, next.clone(), is_over.clone()))
+            tokio::spawn(write(client.clone(), control.urls[0].clone(), nodes, next.clone(), is_over.clone()))
         })
         .collect();
     let began = Instant::now();
-    let mut calm_since = began;
-    let is_enough = |calm: Duration| match seen.made.load(Ordering::Relaxed) {
-        0..SNAPSHOTS => false,
-        SNAPSHOTS..MOST_SNAPSHOTS => calm >= CALM,
-        MOST_SNAPSHOTS.. => true,
+    let mut quiet_since = began;
+    let is_enough = |quiet: Duration| match progress.completed.load(Ordering::Relaxed) {
+        0..MIN_SNAPSHOTS => false,
+        MIN_SNAPSHOTS..MAX_SNAPSHOTS => quiet >= QUIET_PERIOD,
+        MAX_SNAPSHOTS.. => true,
     };
-    while began.elapsed() < PATIENCE && !is_enough(calm_since.elapsed()) {
+    while began.elapsed() < TIMEOUT && !is_enough(quiet_since.elapsed()) {
         tokio::time::sleep(Duration::from_millis(50)).await;
-        if seen.making.load(Ordering::Relaxed) > 0 {
-            calm_since = Instant::now();
+        if progress.in_progress.load(Ordering::Relaxed) > 0 {
+            quiet_since = Instant::now();
         }
     }
     is_over.store(true, Ordering::Relaxed);
@@ -99,27 +107,30 @@ pub(super) async fn measure(client: &Client, all: &Processes, ours: &Peer, nodes
     for watch in watches {
         snapshots.push(watch.await??);
     }
-    let Some(newest) = newest(Path::new(&all.folder(&ours.names[0])))? else {
-        bail!("the leader made no snapshot within {} s", PATIENCE.as_secs());
+    let Some(newest) = newest(Path::new(&processes.folder(&control.names[0])))? else {
+        bail!("the leader took no snapshot within {} s", TIMEOUT.as_secs());
     };
     let any: Vec<Span> = snapshots.iter().flatten().copied().collect();
-    let (beside, alone): (Vec<Span>, Vec<Span>) =
+    let (during, without): (Vec<Span>, Vec<Span>) =
         writes.into_iter().partition(|write| any.iter().any(|span| write.0 <= span.1 && span.0 <= write.1));
-    ensure!(!beside.is_empty(), "no snapshot was seen");
-    ensure!(!alone.is_empty(), "snapshots were made all the time");
+    ensure!(!during.is_empty(), "no write overlapped a snapshot, so there is no latency to compare");
+    ensure!(
+        !without.is_empty(),
+        "every write overlapped a snapshot, so there is no baseline to compare with"
+    );
     let p99 =
         |writes: &[Span]| percentile(&writes.iter().map(|(from, to)| *to - *from).collect::<Vec<_>>(), 99);
-    Ok(Beside {
+    Ok(SnapshotCost {
         took: snapshots[0].iter().map(|(from, to)| *to - *from).collect(),
         bytes: fs::metadata(newest)?.len(),
-        p99_alone: p99(&alone),
-        p99_beside: p99(&beside),
-        writes_beside: beside.len(),
+        p99_without: p99(&without),
+        p99_during: p99(&during),
+        writes_during: during.len(),
         errors,
     })
 }
 
-/// One connection's writes.
+/// Runs one writing client. Returns the spans of its successful writes, and the number of failed ones.
 async fn write(
     client: Client,
     url: String,
@@ -132,7 +143,7 @@ async fn write(
         let n = next.fetch_add(1, Ordering::Relaxed);
         let body = serde_json::json!({"labels": {"version": (20_000_000 + n).to_string()}});
         let began = Instant::now();
-        match client.ask(Method::PATCH, &format!("{url}/v1/nodes/d{}", n % nodes), Some(&body)).await {
+        match client.call(Method::PATCH, &format!("{url}/v1/nodes/d{}", n % nodes), Some(&body)).await {
             Ok(_) => done.push((began, Instant::now())),
             Err(_) => errors += 1,
         }
@@ -140,25 +151,30 @@ async fn write(
     (done, errors)
 }
 
-/// The snapshots that a control node makes in its folder.
-async fn watch(folder: PathBuf, leads: bool, is_over: Arc<AtomicBool>, seen: Arc<Seen>) -> Result<Vec<Span>> {
+/// Polls a control node's data directory, and returns the spans of its snapshots.
+async fn watch(
+    folder: PathBuf,
+    is_leader: bool,
+    is_over: Arc<AtomicBool>,
+    progress: Arc<Progress>,
+) -> Result<Vec<Span>> {
     let (mut spans, mut since) = (Vec::new(), None);
     while !is_over.load(Ordering::Relaxed) {
-        let is_made = names(&folder)?.iter().any(|name| name.ends_with(".tmp"));
+        let is_in_progress = names(&folder)?.iter().any(|name| name.ends_with(".tmp"));
         match since {
-            None if is_made => {
+            None if is_in_progress => {
                 since = Some(Instant::now());
-                seen.making.fetch_add(1, Ordering::Relaxed);
+                progress.in_progress.fetch_add(1, Ordering::Relaxed);
             }
-            Some(from) if !is_made => {
+            Some(from) if !is_in_progress => {
                 spans.push((from, Instant::now()));
                 since = None;
-                seen.making.fetch_sub(1, Ordering::Relaxed);
-                seen.made.fetch_add(usize::from(leads), Ordering::Relaxed);
+                progress.in_progress.fetch_sub(1, Ordering::Relaxed);
+                progress.completed.fetch_add(usize::from(is_leader), Ordering::Relaxed);
             }
             _ => {}
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     spans.extend(since.map(|from| (from, Instant::now())));
     Ok(spans)
@@ -170,8 +186,8 @@ fn names(folder: &Path) -> Result<Vec<String>> {
     Ok(names.filter(|name| name.starts_with("snapshot-")).collect())
 }
 
-/// The newest whole snapshot in a folder.
+/// Returns the newest complete snapshot in a directory.
 pub(super) fn newest(folder: &Path) -> Result<Option<PathBuf>> {
-    let whole = names(folder)?.into_iter().filter(|name| name.ends_with(".snap"));
-    Ok(whole.max().map(|name| folder.join(name)))
+    let complete = names(folder)?.into_iter().filter(|name| name.ends_with(".snap"));
+    Ok(complete.max().map(|name| folder.join(name)))
 }
