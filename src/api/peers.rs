@@ -102,7 +102,7 @@ impl<'a> Peers<'a> {
 
     /// `GET /v1/members` on the leader. Returns `None` if this node is the leader, and 503 for any failure.
     pub(crate) async fn members(self) -> Result<Option<Vec<Member>>, ApiError> {
-        let response = self.get_from_leader("/v1/members").await.map_err(|_| ApiError::no_leader())?;
+        let response = self.get_from_leader("/v1/members").await.map_err(as_no_leader)?;
         let Some(response) = response else { return Ok(None) };
         let list: MemberList = serde_json::from_slice(response.body()).map_err(|_| ApiError::no_leader())?;
         Ok(Some(list.members))
@@ -111,7 +111,7 @@ impl<'a> Peers<'a> {
     /// `GET /v1/troubles` on the leader. Returns `None` if this node is the leader, and 503 for any failure. The report is empty
     /// if the leader's build lacks the endpoint.
     pub(crate) async fn leader_report(self) -> Result<Option<LeaderReport>, ApiError> {
-        let response = self.get_from_leader("/v1/troubles").await.map_err(|_| ApiError::no_leader())?;
+        let response = self.get_from_leader("/v1/troubles").await.map_err(as_no_leader)?;
         let Some(response) = response else { return Ok(None) };
         if response.status() == StatusCode::NOT_FOUND {
             return Ok(Some(LeaderReport::default()));
@@ -204,7 +204,7 @@ impl<'a> Peers<'a> {
     /// Encodes a request under this control node's identity.
     fn encode(self, method: &Method, uri: &str, body: &[u8]) -> Result<Bytes, ApiError> {
         let proof = self.app.security.get().map(|_| Proof::of_control(self.app.node.name()));
-        codec::encode_internal(method, uri, proof, body)
+        codec::encode_internal(method, uri, self.app.next_request_id(), proof, body)
     }
 }
 
@@ -248,4 +248,10 @@ fn batch_error(problem: &[u8]) -> Option<ApiError> {
         _ => return None,
     };
     Some(ApiError::new(code, problem.detail))
+}
+
+/// Logs why a call to the leader failed, and returns the error that the client gets for it.
+fn as_no_leader(cause: ApiError) -> ApiError {
+    tracing::debug!(detail = cause.detail, "a request to the leader failed");
+    ApiError::no_leader()
 }

@@ -108,11 +108,13 @@ pub(super) fn encode_forwarded(request: &Incoming<'_>) -> Result<Bytes, ApiError
 pub(super) fn encode_internal(
     method: &Method,
     uri: &str,
+    request_id: String,
     proof: Option<Proof>,
     body: &[u8],
 ) -> Result<Bytes, ApiError> {
     let (method, uri) = (method.as_str().to_owned(), uri.to_owned());
-    frame(&RequestHead { method, uri, proof, from: None, headers: Vec::new() }, body)
+    let headers = vec![(REQUEST_ID.as_str().to_owned(), request_id)];
+    frame(&RequestHead { method, uri, proof, from: None, headers }, body)
 }
 
 fn frame(head: &impl Serialize, body: &[u8]) -> Result<Bytes, ApiError> {
@@ -181,7 +183,7 @@ mod tests {
     use super::*;
 
     fn message(uri: &str, body_bytes: usize) -> Bytes {
-        encode_internal(&Method::POST, uri, None, &vec![b' '; body_bytes]).unwrap()
+        encode_internal(&Method::POST, uri, "1".to_owned(), None, &vec![b' '; body_bytes]).unwrap()
     }
 
     #[test]

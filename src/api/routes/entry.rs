@@ -41,7 +41,7 @@ pub struct Route {
 impl Route {
     /// Returns whether requests have a JSON body.
     pub(crate) fn has_body(&self) -> bool {
-        (self.body)() != "()"
+        (self.body)() != std::any::type_name::<()>()
     }
 
     /// Returns whether the route reads or changes security settings. Such a route is protected even before security is enforced.
