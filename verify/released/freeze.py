@@ -4,6 +4,7 @@
     verify/released/freeze.py FOLDER [KNOWN.api ...] > verify/released/api/COMMIT.api
 
 FOLDER has rustdoc's JSON of the release's crates (CONTRIBUTING.md, "Release"). Lines that a KNOWN file has are left out.
+The JSON must include hidden items, and the crates that the client re-exports. Their items are frozen under the client's paths.
 
 Each line of the output uses one item as a program could: it imports a path, matches an exhaustive type without a wildcard, reads
 a field as its type, calls a function with its signature, implements a trait, or requires an implementation.
@@ -21,6 +22,9 @@ from typing import Any
 
 Json = Any
 
+CLIENT = "ruvector_cluster_client"
+# Programs reach these crates only through the client's re-exports.
+BEHIND_CLIENT = {"ruvector_cluster_data_node", "ruvector_cluster_protocol"}
 AUTO_TRAITS = {"Send", "Sync", "Unpin"}
 # Implemented for the compiler or by a feature's derive, and not named by programs.
 UNNAMED_TRAITS = {"StructuralPartialEq", "TrivialClone", "Drop"}
@@ -65,8 +69,13 @@ class Release:
                 if summary["crate_id"] == 0 and key in crate["index"]:
                     self.defined[self.key(crate, key)] = (crate, crate["index"][key])
         self.paths: dict[str, list[str]] = {}
+        self.deprecated_modules: list[str] = []
         for name, crate in self.crates.items():
-            self.walk(crate, crate["index"][str(crate["root"])], name)
+            # Without a crate's JSON, its re-exported modules would silently go unchecked.
+            if missing := (BEHIND_CLIENT - self.crates.keys()) & {each["name"] for each in crate["external_crates"].values()}:
+                sys.exit(f"{folder} lacks the JSON of {', '.join(sorted(missing))}, which {name} depends on")
+            if name not in BEHIND_CLIENT:
+                self.walk(crate, crate["index"][str(crate["root"])], name)
 
     @staticmethod
     def key(crate: Json, item_id: object) -> str:
@@ -90,12 +99,17 @@ class Release:
                 self.paths.setdefault(key, []).append(inner)
             # The contents of a re-exported crate are checked under that crate's name.
             if key.startswith("module ") and "::" in key and key in self.defined:
+                if self.defined[key][1]["deprecation"]:
+                    self.deprecated_modules.append(f"{inner}::")
                 self.walk(*self.defined[key], inner)
 
     def public_path(self, key: str) -> str:
         path = key.split()[1]
         if key in self.paths:
-            return min(self.paths[key], key=lambda each: (each.split("::")[0] != path.split("::")[0], len(each), each))
+            owner = path.split("::")[0]
+            owner = CLIENT if owner in BEHIND_CLIENT else owner
+            deprecated = tuple(self.deprecated_modules)
+            return min(self.paths[key], key=lambda each: (each.split("::")[0] != owner, each.startswith(deprecated), len(each), each))
         if path.startswith(("ruvector", "vector_node")):
             raise Unnameable(path)
         for pattern, exported in EXPORTED:
