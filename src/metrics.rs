@@ -1,5 +1,5 @@
-//! A control node's accumulated metrics. `api/scrape.rs` adds those for health and for each data node. They are exposed as
-//! OpenMetrics text, whose encoder appends `_total` and the units.
+//! A control node's accumulated metrics. `api/handlers/scrape.rs` adds those for health and for each data node. They are
+//! exposed as OpenMetrics text, whose encoder appends `_total` and the units.
 //!
 //! Names are `ruvector_cluster_<what>_<unit>`. Label values come from closed sets (routes, methods, statuses) and never from node
 //! or shard ids, so the number of series is bounded. Gauges are read from the published state at scrape time.

@@ -1,5 +1,5 @@
-//! Maintains the offset between log time and wall-clock time (`metadata/daytime.rs`). Each control node tracks log time, and the
-//! leader commits a changed offset.
+//! Maintains the offset between log time and wall-clock time (`metadata/wall_clock.rs`). Each control node tracks log time, and
+//! the leader commits a changed offset.
 
 use std::sync::Arc;
 use std::time::Duration;
