@@ -57,10 +57,10 @@ async fn a_drain_that_cannot_finish_names_who_could_help(served: &Served) {
         assert_eq!(refused.body["code"], "invalid");
         let detail = refused.body["detail"].as_str().unwrap();
         for part in [
-            "draining d3 could not finish",
-            "are being emptied: d4",
-            "have a copy already: d1",
-            "what would stay is of shard ",
+            "cannot drain d3",
+            "are draining or drained: d4",
+            "already have a copy: d1",
+            "affected shards: ",
             "`nodes undrain d4`",
             "add a data node",
         ] {
@@ -74,7 +74,7 @@ async fn a_drain_that_cannot_finish_names_who_could_help(served: &Served) {
     let refused = call(api, "POST", "/v1/nodes/d3/drain", dry_run(), 422).await;
     let detail = refused.body["detail"].as_str().unwrap();
     assert!(
-        detail.contains("have capacity 0: d4") && detail.contains("`nodes set d4 --capacity 1`"),
+        detail.contains("with capacity 0: d4") && detail.contains("`nodes set d4 --capacity 1`"),
         "{detail}"
     );
     call(api, "PATCH", "/v1/nodes/d4", Some(json!({"capacity": 1})), 200).await;
@@ -89,7 +89,7 @@ async fn not_all_nodes_can_be_drained(served: &Served) {
             200 => drained.push(node),
             422 => {
                 let detail = answer.body["detail"].as_str().unwrap();
-                let emptied = format!("are being emptied: {}", drained.join(", "));
+                let emptied = format!("are draining or drained: {}", drained.join(", "));
                 assert!(detail.contains(&emptied), "{detail}");
             }
             other => panic!("{node}: {other} {}", answer.body),

@@ -73,8 +73,8 @@ async fn nothing_to_do(served: &Served) {
     assert_eq!(roles, ["primary", "replica", "replica"]);
     for copy in told["copies"].as_array().unwrap() {
         assert_eq!((&copy["code"], &copy["in_sync"]), (&json!("even"), &json!(true)), "{copy}");
-        assert_says(&copy["detail"], &["it holds 6 copies, and its share is 6: nothing to level"]);
-        assert_says(&copy["origin"]["detail"], &["since the shard was assigned first"]);
+        assert_says(&copy["detail"], &["it holds 6 copies, and its share is 6: nothing to balance"]);
+        assert_says(&copy["origin"]["detail"], &["from the shard's initial assignment"]);
     }
     let nodes: Vec<&Value> = told["nodes"].as_array().unwrap().iter().map(|node| &node["node"]).collect();
     assert_eq!(nodes, ["d1", "d2", "d3", "d4"]);
@@ -104,7 +104,7 @@ async fn a_paused_drain(served: &Served) {
     );
     assert_says(
         &told["summary"],
-        &["The plan moves a copy from d3 to d4", "What waits: automatic migrations are paused"],
+        &["The plan moves a copy from d3 to d4", "Waiting: automatic migrations are paused"],
     );
     call(api, "DELETE", "/v1/nodes/d3/drain", None, 200).await;
 }
@@ -168,16 +168,13 @@ async fn a_rack_that_has_its_copy(served: &Served) {
     let d4 = item(&told, "nodes", "node", "d4");
     assert_eq!(d4["in_place_of"], json!(["d3"]), "{d4}");
     if d4["code"] != "takes_next" {
-        assert_says(
-            &d4["detail"],
-            &["no copy but that of d3", "rack r3 has the 1 copy that it may have, on d3"],
-        );
+        assert_says(&d4["detail"], &["only the copy on d3", "rack r3 is at its limit of 1 copy, on d3"]);
     }
     call(api, "POST", "/v1/nodes/d3/maintenance", Some(json!({"duration_ms": 600_000})), 200).await;
     let told = explain(api, shard).await;
     let d4 = item(&told, "nodes", "node", "d4");
     assert_eq!((&d4["code"], &d4["may_take"]), (&json!("rack_taken"), &json!(false)), "{d4}");
-    assert_says(&d4["detail"], &["rack r3 has the 1 copy that it may have, on d3"]);
+    assert_says(&d4["detail"], &["rack r3 is at its limit of 1 copy, on d3"]);
     call(api, "DELETE", "/v1/nodes/d3/maintenance", None, 200).await;
     call(api, "PATCH", "/v1/nodes/d4", Some(json!({"rack": "r4"})), 200).await;
 }
@@ -188,7 +185,7 @@ async fn a_drain_without_a_way_out(served: &Served) {
     call(api, "PATCH", "/v1/nodes/d4", Some(json!({"capacity": 0})), 200).await;
     call(api, "POST", "/v1/nodes/d4/maintenance", Some(json!({"duration_ms": 600_000})), 200).await;
     let refused = call(api, "POST", "/v1/nodes/d3/drain", None, 422).await;
-    assert_says(&refused.body["detail"], &["have nowhere to go", "what helps: `nodes "]);
+    assert_says(&refused.body["detail"], &["there is no eligible target", "to fix this: `nodes "]);
     // What a dry run says of the whole cluster: nothing is infeasible as it is, and figures go with it.
     let plan = call(api, "POST", "/v1/rebalance", Some(json!({"dry_run": true})), 200).await.body;
     assert_eq!((&plan["infeasible"], &plan["lower_bound_moves"]), (&json!([]), &json!(0)), "{plan}");
@@ -231,23 +228,23 @@ async fn what_a_migration_brought(served: &Served) {
     if told["pending"]["id"] == id {
         assert_eq!((&told["pending"]["from"], &told["pending"]["to"]), (&json!("d3"), &json!("d4")));
         assert_eq!(item(&told, "copies", "node", "d3")["code"], "moving");
-        assert_says(&told["summary"], &["moves a copy from d3 to d4: asked for by an operator."]);
+        assert_says(&told["summary"], &["moves a copy from d3 to d4: requested by an operator."]);
     }
     let ended = call(api, "GET", &format!("/v1/migrations/{id}?wait_ms=20000"), None, 200).await;
     assert_eq!(ended.body["phase"], "done", "{}", ended.body);
     let told = explain(api, shard).await;
     let origin = &item(&told, "copies", "node", "d4")["origin"];
     assert_eq!(origin["migration"], id);
-    assert_says(&origin["detail"], &["brought it from d3 at ", "asked for by an operator"]);
+    assert_says(&origin["detail"], &["transferred it from d3 at ", "requested by an operator"]);
 }
 
 async fn bad_input(served: &Served) {
     let api = &served.api;
     let unknown = call(api, "GET", "/v1/shards/8/explain", None, 404).await;
-    assert_says(&unknown.body["detail"], &["shard 8: there are 8, from 0"]);
+    assert_says(&unknown.body["detail"], &["shard 8: the cluster has 8, numbered from 0"]);
     for bad in ["-1", "x", "1.5", "4294967296"] {
         let answer = call(api, "GET", &format!("/v1/shards/{bad}/explain"), None, 400).await;
-        assert_says(&answer.body["detail"], &["a shard is an integer from 0"]);
+        assert_says(&answer.body["detail"], &["a shard id must be a non-negative integer"]);
     }
     let answer = call(api, "GET", "/v1/shards/0/explain?colour=1", None, 400).await;
     assert_says(&answer.body["detail"], &["`colour`"]);
@@ -283,6 +280,6 @@ async fn any_control_node_explains_and_a_stale_answer_says_what_it_does_not_know
     // Where the leadership went over meanwhile, it knows.
     if cluster.leader().await == Ok(leader) {
         assert_eq!(stale.body["from_leader"], false, "{}", stale.body);
-        assert_says(&stale.body["summary"], &["This control node does not lead"]);
+        assert_says(&stale.body["summary"], &["This control node is not the leader"]);
     }
 }

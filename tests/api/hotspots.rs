@@ -48,11 +48,11 @@ async fn a_skewed_load_is_shown_and_spread() {
         // The long window rises to 150 slowly.
         assert!((1.0..151.0).contains(&spot["load"].as_f64().unwrap()), "{spot}");
     }
-    // One of the two is more than any node's share of 135; balancing is paused, and an operator may ask.
+    // One of the two is more load than any node's share of 135; balancing is paused, and an operator may ask.
     let advice = hot["shards"][0]["advice"].as_str().unwrap();
-    assert!(advice.contains("more than any node's share"), "{advice}");
+    assert!(advice.contains("more load than any node's share"), "{advice}");
     let advice = hot["nodes"][0]["advice"].as_str().unwrap();
-    assert!(advice.contains("go to other nodes") && advice.contains("`rebalance resume`"), "{advice}");
+    assert!(advice.contains("will move to other nodes") && advice.contains("`rebalance resume`"), "{advice}");
 
     let dry = call(api, "POST", "/v1/rebalance", Some(json!({"dry_run": true})), 200).await.body;
     let plan = call(api, "POST", "/v1/rebalance", None, 202).await.body;

@@ -164,7 +164,7 @@ async fn each_phase_names_its_report_and_a_move_ends_without_a_list_of_copies() 
     }
     world.done("b", "preparing").await;
     assert_eq!(world.awaited(migration).await, ["b done"]);
-    assert_says(&world.done("a", "copying").await["detail"], "the primary reports no `done`");
+    assert_says(&world.done("a", "copying").await["detail"], "the primary is not expected to report `done`");
     world.done("b", "copying").await;
     assert_says(&world.propose(&["a"]).await["detail"], "the set lacks b");
     assert_eq!(world.awaited(migration).await, ["a in_sync_set"]);

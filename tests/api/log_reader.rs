@@ -16,7 +16,7 @@ use crate::support::process::program;
 use crate::support::{ControlCluster, DEADLINE, Options, wait_for};
 
 /// What the log says once it is read again.
-const NOTICE: &str = "lines of this log were dropped";
+const NOTICE: &str = "dropped log lines";
 
 /// A pipe takes 64 KiB, less what is left of its last page.
 const FULL_BYTES: u64 = 56 << 10;

@@ -62,10 +62,10 @@ fn the_limit_of_open_files_is_raised_and_a_low_one_is_told() {
     let files = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
     let soft_and_hard: Vec<&str> = files.split_whitespace().skip(3).take(2).collect();
     assert_eq!(soft_and_hard, ["5000", "5000"]);
-    assert!(!log.contains("few files"), "{log}");
+    assert!(!log.contains("limit of open files is low"), "{log}");
     drop(running);
     let (_running, log) = dev_under("ulimit -Sn 1024 && ulimit -Hn 1024", &ports);
-    assert!(log.contains("few files may be open at once") && log.contains("limit=1024"), "{log}");
+    assert!(log.contains("the limit of open files is low") && log.contains("limit=1024"), "{log}");
 }
 
 /// Most that an idle node may have of its own, in KiB. An unoptimised one takes 30 MiB, one in release 8; huge pages and openraft's tables of
@@ -103,14 +103,14 @@ fn a_bad_flag_environment_or_file_exits_2_and_names_the_key() {
         (&["--listen", "10.1.2.3:7000"], &[], "--insecure-listen"),
         (&[], &[("RUVECTOR_CLUSTER_FAILURE_TIMEOUT", "soon")], "RUVECTOR_CLUSTER_FAILURE_TIMEOUT"),
         (&["--config", file], &[], "num_shards in "),
-        (&["--log", "inof"], &[], "--log: \"inof\" is neither a level nor a part of the program (`info`?)"),
+        (&["--log", "inof"], &[], "--log: \"inof\" is not a log level or a known log target (`info`?)"),
         (&[], &[("RUVECTOR_CLUSTER_LOG", "inof")], "RUVECTOR_CLUSTER_LOG: "),
         (&[], &[("RUVECTOR_CLUSTER_NUM_SHARD", "12")], "RUVECTOR_CLUSTER_NUM_SHARD: "),
         (&[], &[("RUVECTOR_CLUSTER_NUM_SHARD", "12")], "did you mean RUVECTOR_CLUSTER_NUM_SHARDS?"),
         (&["--config", mistyped.to_str().unwrap()], &[], "did you mean num_shards?"),
         (&["--num-shard", "12"], &[], "'--num-shards'"),
-        (&["--advertise", "0.0.0.0:7000"], &[], "--advertise: 0.0.0.0:7000 is where to listen"),
-        (&["--seeds", "127.0.0.1:7001,[::]:7002"], &[], "--seeds: [::]:7002 is where to listen"),
+        (&["--advertise", "0.0.0.0:7000"], &[], "--advertise: 0.0.0.0:7000 is a wildcard"),
+        (&["--seeds", "127.0.0.1:7001,[::]:7002"], &[], "--seeds: [::]:7002 is a wildcard"),
     ];
     for (flags, env, named) in cases {
         let output = run(&[&base, flags].concat(), env);

@@ -90,7 +90,7 @@ async fn unknown_or_useless(asked: &Move<'_>) {
 async fn nodes_that_take_nothing(asked: &Move<'_>) {
     let (free, path) = (asked.free.as_str(), format!("/v1/nodes/{}", asked.free));
     for (wish, body, says) in [
-        ("drain", None, "is being emptied"),
+        ("drain", None, "is draining or drained"),
         ("maintenance", Some(json!({"duration_ms": 600_000})), "is in maintenance"),
     ] {
         asked.post(wish, body).await;
@@ -110,7 +110,7 @@ async fn a_full_node(asked: &Move<'_>) {
     let held = json!({"incarnation": run, "installed_revision": 0, "partial": false,
         "shards": [{"id": 7, "epoch": 0, "position": 0, "size_bytes": 950, "vectors": 1, "reads_per_s": 0, "writes_per_s": 0}]});
     call(api, "POST", "/v1/nodes/full/heartbeat", Some(held), 200).await;
-    let could = format!("what could take it: {}", asked.free);
+    let could = format!("possible targets: {}", asked.free);
     let says = ["full is at 95% of 1000 B capacity_bytes", "disk_watermark", &could];
     asked.is_refused("full", 422, "invalid", &says).await;
     wait_for("the full node to go", DEADLINE, async || {
@@ -130,12 +130,12 @@ async fn a_rack_that_has_its_copy(asked: &Move<'_>) {
     let rack = format!("r{}", replica.trim_start_matches('d'));
     let body = json!({"addr": "y.invalid:1", "store_id": "s-same", "rack": rack});
     let run = call(api, "PUT", "/v1/nodes/same", Some(body), 200).await.body["incarnation"].clone();
-    let taken = format!("rack {rack} has the 1 copy that it may have, on {replica}");
-    let could = format!("what could take it: {}", asked.free);
+    let taken = format!("rack {rack} is at its limit of 1 copy, on {replica}");
+    let could = format!("possible targets: {}", asked.free);
     asked.is_refused("same", 422, "invalid", &[&taken, &could]).await;
     // What is wrong with the node itself is told first.
     call(api, "POST", "/v1/nodes/same/drain", None, 200).await;
-    asked.is_refused("same", 422, "invalid", &["same is being emptied"]).await;
+    asked.is_refused("same", 422, "invalid", &["same is draining or drained"]).await;
     call(api, "DELETE", "/v1/nodes/same/drain", None, 200).await;
     // In the place of that replica it keeps the rule.
     let instead = json!({"shard": asked.shard, "from": replica, "to": "same"});

@@ -16,7 +16,7 @@ async fn a_node_goes_on_after_a_hangup_and_a_broken_pipe() {
         let log = node.read_log();
         node.signal(Signal::PIPE);
         node.signal(Signal::HUP);
-        log.find("SIGHUP does nothing");
+        log.find("ignoring SIGHUP");
         assert_eq!(node.api().get(path).await.unwrap().status, 200);
         node.signal(Signal::TERM);
         log.find("stopping");

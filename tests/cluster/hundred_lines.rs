@@ -122,7 +122,7 @@ async fn both_data_nodes_log_in_plain_text_that_no_control_node_answers() {
     let (short, reference) = (Node::start(&cluster, "d1"), DataNode::start(&cluster, "d2", None));
     for process in [short.process.as_ref().unwrap(), reference.process()] {
         let log = wait_for("a line about the control nodes", DEADLINE, async || {
-            Some(process.log()).filter(|log| log.contains("registering failed")).ok_or("none yet")
+            Some(process.log()).filter(|log| log.contains("registration failed")).ok_or("none yet")
         })
         .await;
         assert!(!log.contains('\x1b'), "colour codes in a file: {log:?}");

@@ -127,7 +127,7 @@ async fn mistaken_additions(api: &Api, cluster: &ControlCluster) {
     }
     for is_learner in [false, true] {
         let alone = fifth(&|body| body["learner_only"] = json!(is_learner));
-        refused(api, path, &alone, (422, "invalid"), &["n5", "has not found", "--seeds"]).await;
+        refused(api, path, &alone, (422, "invalid"), &["n5", "has not discovered", "--seeds"]).await;
     }
     refused(api, path, &fifth(&|body| body["replaces"] = json!("n9")), (404, "not_found"), &["n9"]).await;
 }
@@ -156,7 +156,7 @@ async fn what_cannot_be_is_refused_and_changes_no_member() {
     let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.kill(dead);
     let (dead, other) = (format!("n{}", dead + 1), format!("n{}", other + 1));
-    refused(&api, transfer, &json!({"to": dead}), (422, "invalid"), &[dead.as_str(), "does not answer"])
+    refused(&api, transfer, &json!({"to": dead}), (422, "invalid"), &[dead.as_str(), "does not respond"])
         .await;
     let removed = wait_for("an answer", DEADLINE, async || {
         let answer = api.send("DELETE", &format!("/v1/members/{other}"), &[], None).await?;

@@ -146,7 +146,10 @@ async fn a_dead_voter_is_replaced_by_one_at_its_address() {
     })
     .await;
     let detail = refused.body["detail"].as_str().unwrap();
-    assert!(detail.contains("is that of the control node") && detail.contains("\"replaces\""), "{detail}");
+    assert!(
+        detail.contains("is already used by control node") && detail.contains("\"replaces\""),
+        "{detail}"
+    );
     ask["replaces"] = json!(format!("n{}", dead + 1));
     api.post_as::<Value>("/v1/members", &ask).await.unwrap();
     let mut voters = [format!("n{}", leader + 1), format!("n{}", (leader + 2) % 3 + 1), "n4".to_owned()];

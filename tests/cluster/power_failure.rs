@@ -33,7 +33,7 @@ async fn control_nodes_start_at_once_from_what_a_power_failure_left_of_their_row
         let registered = async || api.get_as::<Value>("/v1/nodes?limit=1000").await;
         let registered = wait_for("the nodes", DEADLINE, registered).await;
         assert_eq!(registered["nodes"].as_array().unwrap().len(), NODES);
-        cluster.process(node).wait_for_log("the rows are built anew from snapshot and log").await;
+        cluster.process(node).wait_for_log("rebuilding the stored state from the snapshot and the log").await;
         let log = cluster.process(node).log();
         assert!(!log.contains("panicked"), "{log}");
     }

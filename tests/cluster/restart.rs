@@ -78,7 +78,7 @@ async fn a_control_node_that_finds_no_room_to_open_its_rows_serves_without_them(
     cluster.wait_for_leader().await;
     wait_until_applied(&cluster, 0, first).await;
     let second = register(&cluster.any(), "d2").await;
-    cluster.process(0).wait_for_log("there is no room to open the rows").await;
+    cluster.process(0).wait_for_log("the disk is too full to open the stored state").await;
     assert!(cluster.process(0).terminate(DEADLINE).await.success());
     cluster.forget(0);
     std::fs::rename(&kept, &conf).unwrap();

@@ -92,7 +92,7 @@ async fn a_node_that_returns_first_with_an_older_disk_waits_for_the_others() {
     copy_directory(&snapshot, nodes[0].folder());
     cluster.spawn(0);
     nodes[0].spawn();
-    wait_for_advice(&cluster, "serves again by itself").await;
+    wait_for_advice(&cluster, "recovers automatically").await;
     nodes[1..].iter_mut().for_each(DataNode::spawn);
     assert_nothing_is_lost(&cluster, &nodes).await;
 }

@@ -52,10 +52,10 @@ async fn a_node_whose_disk_is_full_leads_nothing_and_is_named_until_there_is_roo
     trouble.failing = nodes[0].assigned().into_keys().map(copy).collect();
     nodes[0].tell_trouble(trouble);
     wait_until_it_leads_nothing(&cluster, "d1").await;
-    wait_until_named(&cluster, "copies_failing", &["d1", "no space left", "make room"]).await;
+    wait_until_named(&cluster, "copies_failing", &["d1", "no space left", "free disk space"]).await;
     for node in cluster.running() {
         let told: Explanation = cluster.api(node).get_as("/v1/shards/0/explain").await.unwrap();
-        assert!(told.summary.contains("d1 has no room on its disk"), "{}", told.summary);
+        assert!(told.summary.contains("d1 has a full disk"), "{}", told.summary);
     }
     nodes[0].tell_trouble(Trouble::default());
     let healthy: Health = cluster.any().get_as("/v1/health?wait_for=healthy&wait_ms=30000").await.unwrap();
@@ -142,7 +142,7 @@ async fn a_data_node_for_other_vectors_gets_no_copy_and_harms_none() {
     let refused =
         wait_for("an answer", DEADLINE, async || other.api().post("/v1/vectors", &long).await).await;
     assert!(refused.status >= 500, "{}", refused.body);
-    let parts = ["d4", "holds vectors of 8 dimensions, and others vectors of 4 dimensions"];
+    let parts = ["d4", "holds vectors of 8 dimensions, but other nodes hold vectors of 4 dimensions"];
     wait_until_named(&cluster, "nodes_unreachable", &parts).await;
     wait_for("no copy on it", DEADLINE, async || {
         let node: Node = cluster.any().get_as("/v1/nodes/d4").await?;

@@ -30,13 +30,13 @@ async fn each_bad_field_is_named_with_what_would_be_right() {
     };
     let any: SocketAddr = format!("0.0.0.0:{}", places.addr(0).port()).parse().unwrap();
     let cases: Vec<(ClusterConfig, &str, &str)> = vec![
-        (with(&|c| c.replication_factor = 0), "replication_factor", "from 1 to 7"),
-        (with(&|c| c.replication_factor = 8), "replication_factor", "from 1 to 7"),
-        (with(&|c| c.num_shards = 0), "num_shards", "from 1 to 1048576"),
-        (with(&|c| c.num_shards = 1_048_577), "num_shards", "from 1 to 1048576"),
+        (with(&|c| c.replication_factor = 0), "replication_factor", "between 1 and 7"),
+        (with(&|c| c.replication_factor = 8), "replication_factor", "between 1 and 7"),
+        (with(&|c| c.num_shards = 0), "num_shards", "between 1 and 1048576"),
+        (with(&|c| c.num_shards = 1_048_577), "num_shards", "between 1 and 1048576"),
         (with(&|c| c.node_id = String::new()), "node_id", "1 to 64 characters"),
         (with(&|c| c.node_id = "a/b".to_owned()), "node_id", "1 to 64 characters"),
-        (with(&|c| c.node_id = "..".to_owned()), "node_id", "dots"),
+        (with(&|c| c.node_id = "..".to_owned()), "node_id", "must not be `.` or `..`"),
         (with(&|c| c.listen_addr = any), "advertise_addr", "host:port"),
         (with(&|c| c.advertise_addr = Some("nowhere".to_owned())), "advertise_addr", "HOST:PORT"),
         (with(&|c| c.advertise_addr = Some("0.0.0.0:7000".to_owned())), "advertise_addr", "others reach it"),
@@ -47,10 +47,10 @@ async fn each_bad_field_is_named_with_what_would_be_right() {
         (with(&|c| c.failure_timeout = Duration::from_millis(400)), "failure_timeout", "500 ms"),
         (with(&|c| c.failure_timeout = Duration::from_millis(399)), "failure_timeout", "heartbeat_interval"),
         (with(&|c| c.heartbeat_interval = Duration::ZERO), "heartbeat_interval", "10 ms"),
-        (with(&|c| c.seeds = vec!["10.0.0.1:0".parse().unwrap()]), "seeds", "reached"),
+        (with(&|c| c.seeds = vec!["10.0.0.1:0".parse().unwrap()]), "seeds", "not a reachable address"),
         (with(&|c| c.seed_names = vec!["name".to_owned()]), "seed_names", "HOST:PORT"),
-        (with(&|c| c.max_voters = 0), "max_voters", "from 1 to 9"),
-        (with(&|c| c.bootstrap_expect = Some(0)), "bootstrap_expect", "from 1 to 99"),
+        (with(&|c| c.max_voters = 0), "max_voters", "between 1 and 9"),
+        (with(&|c| c.bootstrap_expect = Some(0)), "bootstrap_expect", "between 1 and 99"),
     ];
     for (config, field, remedy) in cases {
         let told = refusal(&places, config).await;

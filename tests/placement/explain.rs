@@ -104,13 +104,16 @@ fn a_rack_that_has_its_copy_takes_another_only_in_its_place() {
     let told = World::of(&cluster).later(0);
     let d = of(&told, "d");
     assert_eq!((d.may_take, d.code.as_str(), &d.in_place_of[..]), (true, "enough_copies", &[id("c")][..]));
-    assert_says(&d.detail, &["no copy but that of c", "rack r3 has the 1 copy that it may have, on c"]);
-    assert_says(&d.detail, &["it holds 1 copy, and its share is 1: it needs none"]);
+    assert_says(&d.detail, &["only the copy on c", "rack r3 is at its limit of 1 copy, on c"]);
+    assert_says(&d.detail, &["it holds 1 copy, and its share is 1, so it needs no more"]);
     assert_eq!((copy(&told, "c").code.as_str(), copy(&told, "c").role), ("even", Role::Replica));
-    assert_says(&copy(&told, "c").detail, &["it holds 1 copy, and its share is 1: nothing to level"]);
-    assert_says(&copy(&told, "a").detail, &["it leads 1 shard, and its share is 0 to 1"]);
+    assert_says(&copy(&told, "c").detail, &["it holds 1 copy, and its share is 1: nothing to balance"]);
+    assert_says(&copy(&told, "a").detail, &["it is the primary of 1 shard, and its share is 0 to 1"]);
     assert_eq!(of(&told, "a").code, "holds_copy");
-    assert_says(&told.summary, &["Shard 0 has 3 of 3 copies in sync and alive: a leads, b and c follow."]);
+    assert_says(
+        &told.summary,
+        &["Shard 0 has 3 of 3 copies in sync and alive: a is the primary, b and c are replicas."],
+    );
 
     cluster.set_condition(2, Condition::Maintenance);
     let told = World::of(&cluster).at(NOW_MS + 1, 0);
@@ -134,7 +137,7 @@ fn a_zone_that_has_its_copy_is_named() {
     cluster.set_condition(1, Condition::Maintenance);
     let told = World::of(&cluster).at(NOW_MS + 1, 0);
     assert_eq!(of(&told, "c").code, "zone_taken");
-    assert_says(&of(&told, "c").detail, &["zone z2 has the 1 copy that it may have, on b"]);
+    assert_says(&of(&told, "c").detail, &["zone z2 is at its limit of 1 copy, on b"]);
 }
 
 #[test]
@@ -152,9 +155,9 @@ fn a_drain_without_a_way_out_names_what_each_other_node_lacks() {
     assert_eq!(c.code, "stuck");
     assert_says(
         &c.detail,
-        &["c is being drained, but the copy has no other place", "f is in maintenance until"],
+        &["c is being drained, but no other node can take the copy", "f is in maintenance until"],
     );
-    assert_says(&c.detail, &["d has 90 B left and the copy needs 500 B", "e has capacity 0"]);
+    assert_says(&c.detail, &["d has 90 B available and the copy needs 500 B", "e has capacity 0"]);
     assert_eq!(wait(&told, "no_room"), c.detail);
     let codes: Vec<_> = told.nodes.iter().map(|node| node.code.as_str()).collect();
     assert_eq!(codes, ["holds_copy", "holds_copy", "holds_copy", "no_room", "no_capacity", "away"]);
@@ -173,7 +176,7 @@ fn a_full_node_says_how_full_it_is() {
     assert_eq!(of(&told, "b").code, "full");
     assert_says(
         &of(&told, "b").detail,
-        &["b is at 95% of 1000 B capacity_bytes", "from 90% on", "disk_watermark"],
+        &["b is at 95% of 1000 B capacity_bytes", "at 90% or above", "disk_watermark"],
     );
     assert_says(wait(&told, "no_room"), &["b is at 95% of 1000 B capacity_bytes"]);
 }
@@ -194,15 +197,15 @@ fn what_a_plan_can_not_place_is_told_with_what_is_missing() {
         World::of(&cluster).at(NOW_MS + 1, 0)
     };
     let text = wait(&crowded, "spread_rule");
-    assert_says(text, &["b could take the copy, but rack r1 has the 1 copy that it may have, on a"]);
-    assert_says(text, &["Elsewhere d is in maintenance until"]);
+    assert_says(text, &["b could take the copy, but rack r1 is at its limit of 1 copy, on a"]);
+    assert_says(text, &["In other racks, d is in maintenance until"]);
     let gone = {
         let mut cluster = cluster(&["r1", "r2"], &[&[0]]);
         cluster.set_condition(0, Condition::Down);
         World::of(&cluster).later(0)
     };
-    assert_says(wait(&gone, "unavailable"), &["no copy in sync answers", "a is down since"]);
-    assert_says(&gone.summary, &["Shard 0 is unavailable: a led"]);
+    assert_says(wait(&gone, "unavailable"), &["no in-sync copy is reachable", "a has been down since"]);
+    assert_says(&gone.summary, &["Shard 0 is unavailable: a was the primary"]);
 }
 
 #[test]
@@ -218,20 +221,23 @@ fn a_planned_move_tells_why_it_does_not_start() {
     assert_says(&told.summary, &["The plan moves a copy from a to", "its node is being drained."]);
 
     world.policy(|policy| policy.max_migrations = 1);
-    assert_says(wait(&world.later(1), "moves_first"), &["1 planned moves come before it"]);
+    assert_says(wait(&world.later(1), "moves_first"), &["earlier moves of the plan (1 ahead of it)"]);
     world.queue_next(0);
-    assert_says(wait(&world.later(1), "no_free_slot"), &["1 migrations", "max_migrations"]);
+    assert_says(
+        wait(&world.later(1), "no_free_slot"),
+        &["the limit of 1 on running and queued migrations", "max_migrations"],
+    );
     let told = world.later(0);
     let pending = told.pending.as_ref().unwrap();
     assert_eq!((pending.from.as_ref(), pending.id.0), (Some(&id("a")), 1));
     assert_says(&copy(&told, "a").detail, &["migration 1 (queued) moves it to"]);
     assert_eq!(of(&told, pending.to.as_ref().unwrap().as_str()).code, "being_filled");
     world.policy(|policy| (policy.max_migrations, policy.max_out_per_node) = (16, 1));
-    assert_says(wait(&world.later(1), "giver_busy"), &["a gives 1 copies already"]);
+    assert_says(wait(&world.later(1), "giver_busy"), &["a has reached its limit of 1 on outgoing transfers"]);
     world.policy(|policy| policy.max_out_per_node = 16);
     world.apply(Command::SetPaused { paused: true });
     assert_says(wait(&world.later(1), "paused"), &["`rebalance resume`"]);
-    assert_says(&world.later(1).summary, &["What waits: automatic migrations are paused"]);
+    assert_says(&world.later(1).summary, &["Waiting: automatic migrations are paused"]);
 }
 
 #[test]
@@ -250,11 +256,11 @@ fn a_copy_that_waits_for_the_throttle_says_until_about_when() {
     world.queue_next(1);
     let told = world.at(NOW_MS, 1);
     assert_says(wait(&told, "throttled"), &["1000 B/s", "at about 1970-01-12T13:46:49Z"]);
-    assert_says(&told.summary, &["What waits: copies begin at 1000 B/s"]);
+    assert_says(&told.summary, &["Waiting: transfers are limited to 1000 B/s"]);
     let told = world.at(NOW_MS, 2);
     assert_says(wait(&told, "throttled"), &["max_bytes_per_s", "at about 1970-01-12T13:46:59Z"]);
     world.soft = LeaderView::default();
-    assert_says(wait(&world.at(NOW_MS, 1), "throttled"), &["the sizes", "are waited for"]);
+    assert_says(wait(&world.at(NOW_MS, 1), "throttled"), &["waits until", "reported the sizes"]);
 }
 
 #[test]
@@ -268,7 +274,10 @@ fn a_shard_whose_migration_failed_is_left_alone_until_a_time() {
     let change = Change::Step { migration: row.id, if_epoch: row.epoch, if_phase: row.phase, step };
     world.apply(Command::Coordinate { changes: vec![change] });
     let told = world.at(NOW_MS, 0);
-    assert_says(wait(&told, "failed_lately"), &["until 1970-01-12T13:46:41Z", "no progress for 60000 ms"]);
+    assert_says(
+        wait(&told, "failed_lately"),
+        &["not retried before 1970-01-12T13:46:41Z", "no progress for 60000 ms"],
+    );
     assert_eq!(world.later(0).waits, []);
 }
 
@@ -281,11 +290,13 @@ fn nodes_that_are_down_say_from_when_on_they_are_replaced() {
     let text = wait(&told, "down");
     assert_says(
         text,
-        &["b is down since 1970-01-12T13:46:40Z; its copies are rebuilt from 1970-01-12T13:47:10Z on"],
+        &[
+            "b has been down since 1970-01-12T13:46:40Z; its copies will be rebuilt after 1970-01-12T13:47:10Z",
+        ],
     );
     let told = World::of(&cluster).later(0);
     assert_eq!(copy(&told, "b").code, "moves_next");
-    assert_says(&told.summary, &["its node is down for good."]);
+    assert_says(&told.summary, &["its node has been down for longer than the grace period."]);
 
     cluster.set_condition(2, Condition::Down);
     cluster.set_condition(3, Condition::Down);
@@ -303,8 +314,11 @@ fn a_rebuild_is_not_promised_while_rebalancing_is_paused() {
     world.apply(Command::SetPaused { paused: true });
     for explained in [world.at(NOW_MS + 1, 0), world.later(0)] {
         assert_eq!(explained.waits[0].code, "paused");
-        assert_says(&explained.summary, &["a leads, c follows, b is down.", "`rebalance resume`"]);
-        assert!(!explained.summary.contains("are rebuilt"), "{}", explained.summary);
+        assert_says(
+            &explained.summary,
+            &["a is the primary, c is a replica, b is down.", "`rebalance resume`"],
+        );
+        assert!(!explained.summary.contains("will be rebuilt"), "{}", explained.summary);
     }
 }
 
@@ -320,7 +334,7 @@ fn a_rebuild_is_promised_only_if_a_node_will_take_the_copy() {
             "2 of 4 nodes can hold one",
         ),
         (|cluster| cluster.nodes[3].capacity = Thousandths(0), "too_few_nodes", "d has capacity 0"),
-        (|cluster| cluster.nodes[3].capacity_bytes = Some(100), "no_room", "d has 90 B left"),
+        (|cluster| cluster.nodes[3].capacity_bytes = Some(100), "no_room", "d has 90 B available"),
     ];
     for (edit, code, cause) in cases {
         let mut cluster = cluster(&["", "", "", ""], &[&[0, 1, 2]]);
@@ -331,7 +345,8 @@ fn a_rebuild_is_promised_only_if_a_node_will_take_the_copy() {
         assert_says(&copy(&explained, "b").detail, &["no other node can take its copy"]);
         assert_says(wait(&explained, code), &[cause]);
         assert!(
-            !explained.summary.contains("rebuilt") && !explained.summary.contains("for good"),
+            !explained.summary.contains("rebuilt")
+                && !explained.summary.contains("longer than the grace period"),
             "{}",
             explained.summary
         );
@@ -344,7 +359,7 @@ fn a_rebuild_is_promised_where_it_needs_a_shared_rack_or_balancing_is_off() {
     cluster.set_condition(1, Condition::Down);
     let mut world = World::of(&cluster);
     world.policy(|policy| policy.enabled = false);
-    assert_says(&world.at(NOW_MS + 1, 0).summary, &["are rebuilt from"]);
+    assert_says(&world.at(NOW_MS + 1, 0).summary, &["will be rebuilt after"]);
     assert_eq!(world.later(0).next[0].to, Some(id("d")));
 }
 
@@ -355,10 +370,13 @@ fn a_node_that_is_down_while_others_hear_it_says_that_it_is_waited_for_and_what_
     cluster.nodes[1].heard = true;
     let told = World::of(&cluster).later(0);
     assert_eq!((&told.next[..], copy(&told, "b").code.as_str()), (&[][..], "heard_by_others"));
-    let text = "b is down since 1970-01-12T13:46:40Z, but other nodes hear it: its copies are not rebuilt while that lasts; \
-                drain or delete it to rebuild them";
+    let text = "b has been down since 1970-01-12T13:46:40Z, but other nodes still see it by gossip: its copies are not rebuilt \
+                while they do; drain or delete it to rebuild them";
     assert_eq!(wait(&told, "heard_by_others"), text);
-    assert_says(&told.summary, &["Nothing moves: b is down since", "but other nodes hear it"]);
+    assert_says(
+        &told.summary,
+        &["Nothing moves: b has been down since", "but other nodes still see it by gossip"],
+    );
 
     cluster.set_condition(1, Condition::DownAndDraining);
     let told = World::of(&cluster).later(0);
@@ -379,7 +397,7 @@ fn an_uneven_node_says_what_keeps_its_copies() {
     let text = wait(&told, "within_thresholds");
     assert_says(
         text,
-        &["a: it holds 21 copies, and its share is 20; up to 22 are left alone", "start_imbalance"],
+        &["a: it holds 21 copies, and its share is 20; the tolerance allows up to 22", "start_imbalance"],
     );
     let mut world = uneven(30, 10);
     let codes: Vec<String> = (0..30).map(|shard| world.later(shard).copies[0].code.clone()).collect();
@@ -393,7 +411,7 @@ fn an_uneven_node_says_what_keeps_its_copies() {
     world.policy(|policy| policy.enabled = false);
     assert_says(
         wait(&world.later(0), "levelling_off"),
-        &["it holds 30 copies, and its share is 20, but levelling is off"],
+        &["it holds 30 copies, and its share is 20, but balancing is off"],
     );
     world.policy(|policy| (policy.enabled, policy.strategy) = (true, Strategy::Jump));
     let ordered = (0..40).filter(|shard| world.later(*shard).copies[0].code == "ordered").count();
@@ -425,7 +443,7 @@ fn a_shard_without_copies_says_where_they_will_be() {
     assert_eq!(world.later(0).waits, []);
     assert!(explain(&world.metadata, None, now(NOW_MS), ShardId(1)).is_none(), "there is no such shard");
     let deaf = explain(&world.metadata, None, now(NOW_MS), ShardId(0)).unwrap();
-    assert!(!deaf.from_leader && deaf.summary.contains("knows nothing of sizes"), "{}", deaf.summary);
+    assert!(!deaf.from_leader && deaf.summary.contains("does not know the sizes"), "{}", deaf.summary);
 }
 
 /// Told as "stays; the plan hands its primaryship over" once: the hand-over comes first, and the copy goes after it.
@@ -440,7 +458,7 @@ fn a_primary_that_leaves_is_not_said_to_stay_because_it_hands_over_first() {
     assert_eq!(copy(&told, "a").code, "moves_next");
     assert_says(
         &told.summary,
-        &["The plan hands primaryship from a to b", "The plan moves a copy from a to c"],
+        &["The plan hands over the primary role from a to b", "The plan moves a copy from a to c"],
     );
 }
 
@@ -451,7 +469,10 @@ fn a_move_to_a_node_that_takes_enough_already_waits_for_it() {
     let mut world = World::of(&cluster);
     world.policy(|policy| (policy.max_in_per_node, policy.max_out_per_node) = (1, 16));
     world.queue_next(0);
-    assert_says(wait(&world.later(1), "taker_busy"), &["b takes 1 copies already", "max_in_per_node"]);
+    assert_says(
+        wait(&world.later(1), "taker_busy"),
+        &["b has reached its limit of 1 on incoming transfers", "max_in_per_node"],
+    );
 }
 
 #[test]
@@ -475,7 +496,7 @@ fn a_shard_whose_primary_is_down_moves_only_once_another_leads() {
     cluster.nodes[0].condition = Condition::Down;
     let told = World::of(&cluster).later(0);
     assert_eq!((copy(&told, "b").code.as_str(), &told.next[..]), ("pinned", &[][..]));
-    assert_says(wait(&told, "pinned"), &["the primary's node is down: another copy takes over"]);
+    assert_says(wait(&told, "pinned"), &["the primary's node is down: another copy must become the primary"]);
 }
 
 #[test]
@@ -492,7 +513,7 @@ fn a_node_that_nobody_may_relieve_says_so() {
     assert_eq!((copy(&told, "a").code.as_str(), &told.next[..]), ("no_taker", &[][..]));
     assert_says(
         wait(&told, "no_taker"),
-        &["it holds 3 copies, and its share is 2", "no node that has too few"],
+        &["it holds 3 copies, and its share is 2", "no node below its share"],
     );
 }
 
@@ -504,7 +525,7 @@ fn primaries_are_evened_out_after_copies() {
     let is_promote =
         |told: &&Explanation| told.next.first().is_some_and(|step| step.kind == MigrationKind::Promote);
     let waiting = told.iter().find(is_promote).unwrap();
-    assert_says(wait(waiting, "copies_first"), &["once no copy is on its way"]);
+    assert_says(wait(waiting, "copies_first"), &["only after all transfers of copies have finished"]);
     assert!(told.iter().any(|told| told.next.first().is_some_and(|step| step.kind == MigrationKind::Move)));
 }
 
@@ -522,7 +543,10 @@ fn a_copy_waits_for_the_room_that_others_leave() {
     world.apply(Command::Coordinate { changes: vec![retire] });
     let told = world.later(8);
     assert_eq!(told.next[0].to, Some(id("a")));
-    assert_says(wait(&told, "room_first"), &["a has no room for its 350 B before other copies have left"]);
+    assert_says(
+        wait(&told, "room_first"),
+        &["a has no space for its 350 B until other copies have moved away"],
+    );
     assert!((0..8).any(|shard| !world.later(shard).next.is_empty() && world.later(shard).waits.is_empty()));
 }
 
@@ -537,5 +561,5 @@ fn what_is_on_its_way_to_a_node_takes_its_room() {
     world.queue_next(0);
     let told = world.later(1);
     assert_eq!((copy(&told, "a").code.as_str(), &told.next[..]), ("stuck", &[][..]));
-    assert_says(wait(&told, "no_room"), &["b has 400 B left and the copy needs 500 B"]);
+    assert_says(wait(&told, "no_room"), &["b has 400 B available and the copy needs 500 B"]);
 }

@@ -16,7 +16,9 @@ async fn a_control_node_does_not_start_on_bad_files() {
     server("--security-dir nowhere").await.fails(2, &["nowhere/trust: can't be read"]);
     server("--tls-cert a --tls-key b").await.fails(2, &["--tls-cert", "needs --security-dir"]);
     let swapped = "--security-dir control --tls-cert control/ca.key --tls-key control/ca.pem";
-    server(swapped).await.fails(2, &["control/ca.key: holds a key in place of a certificate", "--tls-cert"]);
+    server(swapped)
+        .await
+        .fails(2, &["control/ca.key: contains a key instead of a certificate", "--tls-cert"]);
     fs::set_permissions(world.file("control/ca.key"), Permissions::from_mode(0o644)).unwrap();
     server("--security-dir control").await.fails(2, &["control/ca.key", "mode 644", "chmod"]);
     assert!(!world.cluster.data_dir(0).exists());
@@ -26,7 +28,7 @@ async fn a_control_node_does_not_start_on_bad_files() {
 async fn each_mistake_of_a_command_has_its_exit_code() {
     let mut world = World::start(1, 0).await;
     let (addr, admin) = (world.cluster.addr(0), fs::read(world.file("admin.json")).unwrap());
-    world.run("security init --out .").await.fails(1, &["control: exists"]);
+    world.run("security init --out .").await.fails(1, &["control: already exists"]);
     assert_eq!(fs::read(world.file("admin.json")).unwrap(), admin);
     world.run("security init --out other --url nonsense").await.fails(2, &["--url", "nonsense"]);
     world.run("tokens create a --role king").await.fails(2, &["join, reader"]);
@@ -40,7 +42,7 @@ async fn each_mistake_of_a_command_has_its_exit_code() {
     world
         .run("tokens list --access cut.json")
         .await
-        .fails(5, &["cut.json: is no JSON", "copy the access file"]);
+        .fails(5, &["cut.json: is not valid JSON", "copy the access file"]);
 
     world.run(&format!("security init --out other --url {addr}")).await.ok();
     let says = ["other/", &addr, "control node n1", "another cluster", "security init"];

@@ -22,7 +22,10 @@ async fn expired_early_foreign_and_removed_certificates_count_on_no_port() {
         let foreign =
             Authority::generate(now_ms()).unwrap().issue(kind, "x", key.public_pem(), now_ms()).unwrap();
         for (issued, says) in [
-            (world.issue(kind, "x", &key, now_ms() - 90 * DAY_MS), ["node x", "expired at", "renewed"]),
+            (
+                world.issue(kind, "x", &key, now_ms() - 90 * DAY_MS),
+                ["node x", "expired at", "renew the certificate"],
+            ),
             (
                 world.issue(kind, "x", &key, now_ms() + 2 * DAY_MS),
                 ["node x", "not valid before", "set the clock"],
@@ -34,7 +37,7 @@ async fn expired_early_foreign_and_removed_certificates_count_on_no_port() {
             assert_refused_everywhere(&world, &who, &says).await;
         }
     }
-    world.wait_for_page("/v1/security", &["data node x has a signed key, and is not registered"]).await;
+    world.wait_for_page("/v1/security", &["data node x has a signed key but is not registered"]).await;
     let message = json!({"from": "d1", "request": {"type": "adopt", "epoch": 9, "marks": []}});
     let posed = wait_for("the data node to learn of the key", DEADLINE, async || {
         let posed = world.data(0, &valid).post("/peer/v1/shards/0/messages", &message).await?;
@@ -44,7 +47,7 @@ async fn expired_early_foreign_and_removed_certificates_count_on_no_port() {
     assert!(posed.status == 403 && posed.body.to_string().contains("names d1 as its sender"), "{posed:?}");
     let mistaken =
         api(&world.nodes[0].addr(), NodeKind::Control, Some(&world.holder("admin"))).get("/livez").await;
-    assert!(mistaken.unwrap_err().contains("node:d1, and a control node is wanted"));
+    assert!(mistaken.unwrap_err().contains("node:d1, but a control node was expected"));
 
     // Without capacity it gets no copy, which would keep it from being removed.
     let registration = json!({"addr": "x.invalid:1", "store_id": "s", "capacity": 0});
@@ -120,7 +123,7 @@ async fn an_own_certificate_is_shown_for_other_names_and_replaced_while_it_serve
     world.ask_as("admin");
     world.wait_for_page("/v1/health", &["certificate_ends", "control node n1", "--tls-cert"]).await;
     std::fs::write(&pem, &std::fs::read(&pem).unwrap()[..200]).unwrap();
-    world.wait_for_page("/v1/health", &["security_files", "own.pem: holds a truncated"]).await;
+    world.wait_for_page("/v1/health", &["security_files", "own.pem: contains a truncated"]).await;
     wait_for_status(&world.control(0, &first), "/v1/map", 200).await;
     wait_for_status(&world.control(0, &write_own(&world, 0)), "/v1/map", 200).await;
     world.wait_for_all("no fault", |report| report.fault.is_none()).await;

@@ -65,7 +65,7 @@ async fn restore_keeps_later_revocations_and_waits_for_a_refused_node() {
     lose_and_restore(&mut world).await;
     let refusal = wait_for("d2 to be named", DEADLINE, async || {
         let ran = world.run("cluster resume --dry-run --security-dir control").await;
-        if ran.stdout.contains("are refused: d2") { Ok(ran.stdout) } else { Err(format!("{ran:?}")) }
+        if ran.stdout.contains("are rejected: d2") { Ok(ran.stdout) } else { Err(format!("{ran:?}")) }
     })
     .await;
     world.run("cluster resume --security-dir control").await.fails(1, &["d2", "--role join"]);
@@ -103,7 +103,7 @@ async fn another_security_directory_is_taken_in_only_on_request() {
     world.cluster.kill(0);
     world.spawn_control(0, &[]);
     world.ask_as("new/admin");
-    world.wait_for_log("n1", &["give the cluster's own directory"]).await;
+    world.wait_for_log("n1", &["use the cluster's own directory"]).await;
     wait_for_status(&world.cluster.any(), "/v1/tokens", 401).await;
     world.run("security enforce --off --security-dir control").await.ok();
     wait_for_status(&world.cluster.any(), "/v1/tokens", 200).await;

@@ -101,7 +101,7 @@ async fn after_a_missed_rotation_a_data_node_needs_its_access_file_refreshed_and
     world.wait_for_page("/v1/events", &["ca_retired"]).await;
     world.cluster.kill(0);
     world.cluster.spawn_with(0, &["--security-dir", world.file("old").to_str().unwrap()]);
-    world.wait_for_log("n1", &["has CA 1, which a rotation has replaced by CA 2"]).await;
+    world.wait_for_log("n1", &["has CA 1, which a rotation has replaced with CA 2"]).await;
     assert_eq!(world.run("tokens list --security-dir old").await.code, 4);
 }
 
@@ -128,7 +128,7 @@ async fn a_data_node_with_a_certificate_of_an_abandoned_ca_returns_with_a_refres
     world.copy_directory("live");
     world.wait_for_log("n1", &["a new certificate", "ca=2"]).await;
     world.spawn_data(0, "join");
-    world.wait_for_log("d1", &["different CAs of one name", "security refresh"]).await;
+    world.wait_for_log("d1", &["different CAs with the same name", "security refresh"]).await;
     world.run("security refresh join.json --security-dir control").await.ok();
     world.wait_until_served().await;
 }

@@ -27,7 +27,7 @@ test("a healthy cluster shows its leader, its load, and each copy by zone and ra
   });
   await shows(page, "#load", /busiest nodes .*Writes\/s d\d+ 0 [1-9]/);
   await shows(page, "#health", /^Healthy .*12 of 12 healthy/);
-  await shows(page, "#control", /3 of 3 answer · 1 may fail.* leader /);
+  await shows(page, "#control", /3 of 3 responding · 1 may fail.* leader /);
   await shows(page, "#nodes", /Zone eu-a.*Rack r1 d1 .*Rack r2 d3 .*Zone eu-c.*d9 .*d10 .*disk \d+% full/);
   await until(async () => {
     const { shards } = await cluster.ask("GET", "map");
@@ -72,18 +72,18 @@ test("the leader is killed, then the quorum is lost, then both come back", async
   // A loaded machine may have had an election meanwhile.
   await until(async () => (await cluster.ask("GET", "health")).leader === leader || cluster.ask("POST", "leader/transfer", { to: leader }));
   await cluster.kill(leader);
-  await shows(orphan, "#banner", new RegExp(`${leader} does not answer.* since .*UTC \\(.* ago\\)`));
+  await shows(orphan, "#banner", new RegExp(`${leader} is not responding.* since .*UTC \\(.* ago\\)`));
   await shows(orphan, "#node-count", /^last known: /);
   await shows(orphan, card("d3"), /down/);
   assert.equal(await orphan.locator("#banner").getByRole("link", { name: survivor }).getAttribute("href"), `${cluster.url(survivor)}/ui/`);
   await fits(orphan, "disconnected");
-  await shows(page, "#control", new RegExp(`2 of 3 answer · none may fail.*${leader} does not answer`));
+  await shows(page, "#control", new RegExp(`2 of 3 responding · none may fail.*${leader} not responding`));
   await shows(page, "#health", /control nodes gone/);
 
   await cluster.kill(third);
-  await shows(page, "#banner", /No leader answers.*last confirmed it at .* ago/);
+  await shows(page, "#banner", /No leader is reachable.*last confirmed it at .* ago/);
   await page.reload();
-  await shows(page, "#banner", /No leader answers.*last change is from .* ago/);
+  await shows(page, "#banner", /No leader is reachable.*last change is from .* ago/);
   await shows(page, "#health", /^Unavailable .*no leader.*ruvector-cluster /);
   await shows(page, "#events", /node down/);
   await shows(page, card("d3"), /down/);

@@ -79,7 +79,7 @@ test(`${NODES} nodes and ${SHARDS} shards stay usable`, async (t) => {
     await shows(page, "dialog", /more nodes: type a name/);
   });
   await page.getByLabel("Why not on").fill("d6");
-  await shows(page, ".others", /^d6 may/);
+  await shows(page, ".others", /^d6 (not )?eligible/);
 
   const requests = (path) => paths.filter((asked) => asked === `/v1/${path}`).length;
   const seconds = (Date.now() - began) / 1_000;

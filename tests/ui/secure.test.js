@@ -26,7 +26,7 @@ test("a missing token, a wrong one and too low a role each get their own message
   await signIn(page, "wrong");
   await shows(page, "#sign-in", /does not accept this token/);
   await signIn(page, createToken("joiner", "join"));
-  await shows(page, "#sign-in", /role is too low/);
+  await shows(page, "#sign-in", /role is not sufficient/);
   await readsWell(page, "sign-in");
   assert.equal(await page.evaluate(() => sessionStorage.length), 0);
 });
@@ -38,7 +38,7 @@ test("a reader's token stays in its tab until it signs out or is revoked", async
   page.on("request", (request) => urls.push(request.url()));
   await Promise.all([page.waitForResponse((answer) => answer.url().includes("/v1/watch") && answer.ok()), signIn(page, ` ${token} `)]);
   await page.reload();
-  await shows(page, "#control", /ends in \d+ days/);
+  await shows(page, "#control", /expires in \d+ days/);
   await shows(page, "#events", /viewer.* token:admin/);
   await shows(page, "#nodes", /No data node has registered/);
   assert.deepEqual(await page.context().storageState(), { cookies: [], origins: [] });
@@ -72,7 +72,7 @@ test("a copied command works with each way to name the access file", async (t) =
   await shows(page, "#control", /--access FILE.*export RUVECTOR_CLUSTER_ACCESS=/);
   const line = await page.locator("#health .command code").first().innerText();
   const [aimed] = /^ruvector-cluster --url \S+/.exec(line);
-  assert.throws(() => cluster.paste(`${aimed} members list`), /give --access/);
+  assert.throws(() => cluster.paste(`${aimed} members list`), /pass --access/);
   assert.match(cluster.paste(`${aimed} members list --access sec/admin.json`), /n1/);
   assert.match(cluster.paste(`${aimed} members list`, { RUVECTOR_CLUSTER_ACCESS: "sec/admin.json" }), /n1/);
   cluster.shell("mkdir -p .config/ruvector-cluster && cp -p sec/admin.json .config/ruvector-cluster/access.json");

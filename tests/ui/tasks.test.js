@@ -39,7 +39,7 @@ test("the keyboard alone finds out why shard 7 is not on a node", async (t) => {
     return page.evaluate(() => document.activeElement.id === "why-not");
   });
   await page.keyboard.type(node);
-  await shows(page, ".others", new RegExp(`^${node} may take a copy .*share.* migrations start 7 --from d. --to ${node}`));
+  await shows(page, ".others", new RegExp(`^${node} eligible for a copy .*share.* migrations start 7 --from d. --to ${node}`));
   await readsWell(page, "explain");
   for (const line of await page.locator(".command code").allTextContents()) cluster.shell(`${line} --help`);
   await page.keyboard.press("Escape");

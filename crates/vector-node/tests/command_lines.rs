@@ -40,7 +40,7 @@ fn vector_node_rejects_bad_values_and_ignores_unrelated_variables() {
     for (output, named) in [
         (
             run(&[], "RUST_LOG", b"inof"),
-            "RUST_LOG: \"inof\" is neither a level nor a part of the program (`info`?)",
+            "RUST_LOG: \"inof\" is not a log level or a known log target (`info`?)",
         ),
         (run(&[], "RUST_LOG", b"\xff"), "RUST_LOG: is not UTF-8"),
         (run(&[b"--zone", b"J\xfcrgen"], "RUST_LOG", b"info"), "--zone: is not UTF-8"),

@@ -169,9 +169,9 @@ fn malformed_rows_are_rejected_by_name() {
     for (key, value, wanted) in [
         ("head", &b"\x02{}"[..], "row head has format Some(2)"),
         ("head", b"", "row head has format None"),
-        ("head", b"\x01{", "row head can't be read"),
-        ("z/1", b"\x01{}", "row z/1 is of no kind"),
-        ("k/1", b"\x01{}", "row k/1 is of no kind"),
+        ("head", b"\x01{", "row head can't be decoded"),
+        ("z/1", b"\x01{}", "row z/1 has a key that this version does not know"),
+        ("k/1", b"\x01{}", "row k/1 has a key that this version does not know"),
     ] {
         let refused = Metadata::from_rows(rows(key, value)).unwrap_err().to_string();
         assert!(refused.starts_with(wanted), "{refused}");

@@ -39,17 +39,17 @@ async fn events_say_who_changed_the_policy_through_any_control_node() {
 async fn each_command_answers_and_mistakes_are_named() {
     let world = World::start(1, 3).await;
     world.run("rebalance policy set enabled=false", 0, &["true", "false"]).await;
-    world.until("status", 0, &["Moving: nothing"]).await;
+    world.until("status", 0, &["Migrations: none"]).await;
     let to = world.json("shards show 7").await["replicas"][0].as_str().unwrap().to_owned();
     world.until(&format!("migrations start 7 --to {to} --wait"), 0, &["done"]).await;
     world.run(&format!("migrations start 7 --to {to} --wait"), 0, &["already"]).await;
     world.run(&format!("migrations start 7 --to {to} --from d9"), 1, &["d9 has no copy"]).await;
     for (line, exit, part) in [
-        ("migrations list --shard 7", 0, "asked for by an operator"),
+        ("migrations list --shard 7", 0, "requested by an operator"),
         ("migrations show 1", 0, "phase:"),
         ("migrations cancel 999", 1, "999"),
         ("route a 'b c'", 0, "b c"),
-        ("hotspots", 0, "No shard"),
+        ("hotspots", 0, "No hotspots"),
         ("rebalance plan", 0, "move"),
         ("rebalance run --max-moves 1", 0, "move"),
         ("rebalance policy", 0, "concurrent migrations in the cluster"),
@@ -67,9 +67,9 @@ async fn each_command_answers_and_mistakes_are_named() {
         ("events --since yesterday", 2, "such as 1h"),
         ("shards explain 7 --node d9", 1, "no data node d9"),
         ("shards force-primary 7 --node d1 --accept-data-loss", 2, "needs --yes"),
-        ("shards force-primary 7 --node d1 --accept-data-loss --yes", 1, "nothing needs to be given up"),
+        ("shards force-primary 7 --node d1 --accept-data-loss --yes", 1, "no need to force a primary"),
         ("members remove n1", 1, "last voter"),
-        ("snapshot save .", 2, "no plain file"),
+        ("snapshot save .", 2, "not a regular file"),
         ("snapshot save no/such/file", 1, "no/such/file"),
         ("completion fish", 0, "force-primary"),
     ] {

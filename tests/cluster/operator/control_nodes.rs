@@ -8,7 +8,7 @@ async fn a_dead_former_leader_is_a_row_and_is_replaced_by_one_command() {
     let leader = world.cluster.wait_for_leader().await;
     let name = format!("n{}", leader + 1);
     world.cluster.kill(leader);
-    world.until("status", 3, &[&format!("do not answer: {name}"), "silent", "may still fail: 0"]).await;
+    world.until("status", 3, &[&format!("do not respond: {name}"), "silent", "may still fail: 0"]).await;
     let new = world.cluster.add();
     world.cluster.spawn(new);
     world.until("members list", 0, &["n4"]).await;
@@ -25,14 +25,14 @@ async fn a_dead_former_leader_is_a_row_and_is_replaced_by_one_command() {
 async fn a_survivor_shows_what_it_has_and_its_backup_brings_the_cluster_back() {
     let mut world = World::start(3, 3).await;
     wait_for("a write", DEADLINE, async || world.nodes[0].write("a", [1.0; 4]).await).await;
-    world.until("snapshot save daily", 0, &["Saved and checked"]).await;
+    world.until("snapshot save daily", 0, &["Saved and verified"]).await;
     world.until("status", 0, &["Last backup: 2"]).await;
     world.cluster.kill(0);
     world.cluster.kill(1);
-    world.until("status", 4, &["no_leader", "n1 at", "n2 at", "d3", "what n3 knew last"]).await;
+    world.until("status", 4, &["no_leader", "n1 at", "n2 at", "d3", "the last state known to n3"]).await;
     world.run("snapshot save daily", 4, &["nothing was done"]).await;
     world.run("snapshot inspect daily", 0, &["data_nodes: 3"]).await;
-    world.run("debug bundle bundle.json", 0, &["lacks parts of n1, n2"]).await;
+    world.run("debug bundle bundle.json", 0, &["incomplete for n1, n2"]).await;
     let bundle: Value =
         serde_json::from_slice(&std::fs::read(world.cluster.folder().join("bundle.json")).unwrap()).unwrap();
     assert!(bundle["control_nodes"]["n3"]["debug"]["log"].to_string().contains("listening"));
@@ -47,7 +47,7 @@ async fn a_survivor_shows_what_it_has_and_its_backup_brings_the_cluster_back() {
     world.cluster.spawn(0);
     world.mend("suspended").await;
     world.run("cluster resume --without d1", 2, &["will be lost: d1", "--yes"]).await;
-    world.until("cluster resume", 0, &["The cluster serves"]).await;
+    world.until("cluster resume", 0, &["The cluster is serving"]).await;
     assert_eq!(wait_for("a read", DEADLINE, async || world.nodes[1].read("a").await).await, [1.0; 4]);
 }
 

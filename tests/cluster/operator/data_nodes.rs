@@ -42,22 +42,26 @@ async fn a_drain_that_stands_still_says_why_outlasts_ctrl_c_and_ends_with_its_re
     let world = World::start(3, 4).await;
     world.until("rebalance pause", 0, &[]).await;
     world
-        .until("status", 0, &["HEALTHY", "rebalancing_paused", "by client from 127.0.0.1", "Moving: nothing"])
+        .until(
+            "status",
+            0,
+            &["HEALTHY", "rebalancing_paused", "by client from 127.0.0.1", "Migrations: none"],
+        )
         .await;
     let name = world.json("shards show 0").await["primary"].as_str().unwrap().to_owned();
     world.until(&format!("nodes drain {name} --dry-run"), 0, &["Nothing was started"]).await;
     let mut waiting = world.spawn(&format!("nodes drain {name} --wait"));
     let mut said = BufReader::new(waiting.stderr.take().unwrap());
-    read_until(&mut said, "stands still: automatic migrations are paused").await;
+    read_until(&mut said, "is stalled: automatic migrations are paused").await;
     kill_process(Pid::from_raw(waiting.id().unwrap().try_into().unwrap()).unwrap(), Signal::INT).unwrap();
-    read_until(&mut said, "the drain goes on").await;
+    read_until(&mut said, "the drain continues").await;
     assert_eq!(waiting.wait().await.unwrap().code(), Some(3));
     for node in world.cluster.running() {
         world
             .until(
                 &format!("nodes show {name} --url {}", world.cluster.addr(node)),
                 0,
-                &[": 0 of ", "stands still"],
+                &[": 0 of ", "stalled"],
             )
             .await;
     }
@@ -120,7 +124,13 @@ async fn a_data_node_is_ready_only_while_it_has_a_lease() {
         .await;
     };
     answers(200).await;
-    world.until(&format!("status --url {}", world.nodes[0].addr()), 4, &["is no control node"]).await;
+    world
+        .until(
+            &format!("status --url {}", world.nodes[0].addr()),
+            4,
+            &["not the client port of a control node"],
+        )
+        .await;
     world.cluster.kill(0);
     answers(503).await;
     assert!(api.get("/metrics").await.unwrap().body.to_string().contains("node_has_lease 0"));

@@ -17,7 +17,7 @@ async fn changes_of_control_nodes_are_events_and_notices_and_can_be_repeated() {
     let cluster =
         ControlCluster::start_with(Options::default().shards(1).flags(&["--max-voters", "4"])).await;
     let mut world = World { cluster, nodes: Vec::new() };
-    world.until("events --kind leader", 0, &["leads in term"]).await;
+    world.until("events --kind leader", 0, &["is the leader in term"]).await;
     for to in ["n1", "n2"] {
         world.until(&format!("leader transfer --to {to}"), 0, &[]).await;
     }
@@ -30,9 +30,9 @@ async fn changes_of_control_nodes_are_events_and_notices_and_can_be_repeated() {
     world.reason("even_voters", true).await;
     let n5 = world.cluster.add();
     world.cluster.spawn(n5);
-    world.until("members add n5", 3, &["does not vote", "--max-voters"]).await;
-    world.until("members add n5 --learner-only", 0, &["does not vote"]).await;
-    world.until("members add n4 --learner-only", 0, &["does not vote"]).await;
+    world.until("members add n5", 3, &["is still a learner", "--max-voters"]).await;
+    world.until("members add n5 --learner-only", 0, &["has joined as a learner"]).await;
+    world.until("members add n4 --learner-only", 0, &["has joined as a learner"]).await;
     world.last_event("member_demoted", "n4", "client").await;
     world.reason("even_voters", false).await;
     world.reason("no_spare_voter", false).await;

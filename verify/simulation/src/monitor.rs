@@ -28,7 +28,7 @@ const MOMENT_LOOKS: u32 = 3;
 const DECIDED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The `reason` of a migration that an operator requested.
-const BY_OPERATOR: &str = "asked for by an operator";
+const BY_OPERATOR: &str = "requested by an operator";
 
 /// The monitor's state between polls.
 pub struct Monitor {

@@ -51,7 +51,7 @@ async fn any_backup_is_restored_any_number_of_times() {
             world.nodes[1].spawn();
         }
         let printed = world.paste(&printed, "Missing data nodes: none").await;
-        world.paste(&printed, "The cluster serves").await;
+        world.paste(&printed, "The cluster is serving").await;
         world.write_and_read(round).await;
         let now = world.cluster.view(0).await.unwrap().generation;
         assert!(now > std::mem::replace(&mut generation, now));
@@ -83,7 +83,7 @@ async fn resume_waits_for_a_stopped_node_that_joined_after_the_backup() {
     world.nodes[3].wipe();
     std::fs::rename(disk.with_extension("current"), &disk).unwrap();
     world.nodes[3].spawn();
-    world.until("cluster resume", 0, &["The cluster serves"]).await;
+    world.until("cluster resume", 0, &["The cluster is serving"]).await;
     world.write_and_read(1).await;
 }
 
@@ -109,7 +109,7 @@ async fn resume_accepts_a_late_joiner_whose_own_disk_has_no_copies() {
         world.nodes.iter_mut().for_each(DataNode::kill);
     }
     world.nodes.iter_mut().for_each(DataNode::spawn);
-    world.until("cluster resume", 0, &["The cluster serves"]).await;
+    world.until("cluster resume", 0, &["The cluster is serving"]).await;
     world.write_and_read(2).await;
 }
 
@@ -146,7 +146,7 @@ async fn resume_waits_for_a_node_that_is_back_with_an_empty_or_an_older_disk() {
         world.cluster.spawn(0);
     }
     world.nodes[2].spawn();
-    world.until("cluster resume", 0, &["The cluster serves"]).await;
+    world.until("cluster resume", 0, &["The cluster is serving"]).await;
     world.write_and_read(8).await;
 }
 

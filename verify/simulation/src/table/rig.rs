@@ -361,7 +361,7 @@ impl Rig {
         from: Option<NodeId>,
         to: Option<NodeId>,
     ) -> Step<Result<MigrationId, Rejection>> {
-        let reason = "asked for by an operator".to_owned();
+        let reason = "requested by an operator".to_owned();
         let asked = NewMigration { shard, kind: Some(kind.asked()), from, to, if_epoch: None, reason };
         let command = Command::Migrate { migrations: vec![asked], plan: None };
         let envelope = Envelope::new("client", None, command);
