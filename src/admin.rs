@@ -1,7 +1,8 @@
-//! The admin commands of the command line. Each is a thin wrapper around the HTTP API or the security directory.
+//! The admin commands of the `ruvector-cluster` command line. Each is a thin wrapper around the HTTP API, or around the security
+//! directory, which holds the cluster's CA files.
 //!
-//! They share the connection options (`target.rs`), the output modes (`output.rs`) and the exit codes (`failure.rs`). Results go
-//! to stdout, and everything else to stderr.
+//! The commands share the connection options (`target.rs`), the output modes (`output.rs`) and the exit codes (`failure.rs`).
+//! Results go to stdout, and everything else goes to stderr.
 
 mod cluster;
 mod connected;

@@ -1,13 +1,13 @@
-//! The HTTP client API (docs/reference/api.md).
+//! The HTTP API of a control node (docs/reference/api.md).
 //!
 //! - `routes` is the table of endpoints. The router and the OpenAPI document are derived from it.
 //! - `middleware` runs the steps that all requests share: request ids, authorization, forwarding to the leader and metrics.
-//! - `handlers` has one module per resource. A handler validates its input, then reads the published state or proposes a
-//!   command.
+//! - `handlers` has one module per resource. A handler validates its input, and then proposes a command or reads the published
+//!   state, which is an immutable copy of the replicated state as this node has applied it.
 //! - `peers` is the client for calls to other control nodes.
 //!
 //! Handlers are stateless and make no decisions. The state machine decides what is allowed, and the coordinator decides what
-//! should happen. Only `error` maps errors to HTTP statuses.
+//! should happen. Only the module `error` maps errors to HTTP statuses.
 
 mod app;
 mod caller;

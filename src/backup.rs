@@ -1,8 +1,10 @@
-//! The backup file. It holds the whole replicated state, is written by a running control node, and is validated before use.
+//! Writes and reads the backup file, which holds the whole replicated state. A running control node writes the file, and a reader
+//! validates it before use.
 //!
-//! It uses the snapshot file format: a length and checksum per chunk and totals at the end, so that errors can locate corruption.
-//! The backup adds a header that identifies the cluster, and a trailer with the row count and a hash over all rows in order. Each
-//! row is a key and a value, each prefixed by its length (u32, little-endian).
+//! The file has the format of a Raft snapshot file: each chunk has a length and a checksum, and totals follow at the end, so that
+//! an error can say where the file is corrupt. The chunks hold the state as *rows*. A row is a key and a value, each prefixed by
+//! its length (u32, little-endian). The backup adds a header that identifies the cluster, and a trailer with the row count and a
+//! hash over all rows in order.
 //!
 //! A backup that was read successfully is complete, has a supported format, and satisfies every invariant of the state.
 

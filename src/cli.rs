@@ -1,4 +1,4 @@
-//! The command line parser and help, generated from the option table.
+//! The command line parser and its help text, generated from the table of options in `config/options.rs`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

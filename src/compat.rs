@@ -1,4 +1,5 @@
-//! Released names of modules that have been renamed. The project itself does not use them.
+//! Deprecated aliases that keep renamed modules reachable under the names of earlier releases. The project itself does not use
+//! them.
 
 /// The former name of [`crate::leader_view`].
 #[deprecated(note = "use `leader_view`")]

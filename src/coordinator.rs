@@ -1,9 +1,11 @@
-//! The leader's decisions, and the single task that carries them out.
+//! The coordinator: decides on failovers and migrations while this control node is the leader, and proposes them as commands.
 //!
-//! `decide` is a pure function from the replicated state, the leader's soft state ([`LeaderView`]) and the time to a list of
-//! commands. The driver runs it while this control node leads, and proposes the commands. Each proposal is fenced by the
-//! leadership under which it was decided. Only the [`LeaderView`] persists between decisions, so a new leader continues from
-//! committed state alone.
+//! `decide` is a pure function. It takes the replicated state, the [`LeaderView`] and the time, and returns a list of commands. A
+//! single task, the *driver*, calls `decide` and proposes the commands. Each proposal is fenced: it is appended only if this node
+//! still leads in the term in which the command was decided.
+//!
+//! The coordinator carries nothing but the [`LeaderView`] from one decision to the next, so a new leader continues from committed
+//! state alone.
 
 mod checkpoints;
 mod compat;

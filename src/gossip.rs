@@ -1,8 +1,13 @@
-//! Runs a control node's gossip, and passes what it learns to Raft and the coordinator.
+//! Runs the gossip protocol on a control node, and passes what it learns about other nodes to Raft and the coordinator
+//! (docs/internals/gossip.md).
 //!
-//! Gossip uses the peer listener's port. Until this node has joined a cluster, it uses the control nodes that gossip finds as
-//! additional seeds. The coordinator learns which data nodes gossip still sees, although they are declared down
-//! (docs/internals/gossip.md). Neither Raft nor the coordinator depends on gossip itself.
+//! Gossip uses the same port number as the connections between Raft peers. It has two uses:
+//!
+//! - Until this node has joined a cluster, it uses the control nodes that gossip finds as additional seed addresses.
+//! - The coordinator learns which data nodes gossip still sees although they are declared down, and delays rebuilding their
+//!   copies.
+//!
+//! This module is the only link: neither the Raft code nor the coordinator depends on the gossip implementation.
 //!
 //! Invariant: nothing learned from gossip is proposed to Raft. It serves only as a hint, or to delay a decision.
 

@@ -1,7 +1,8 @@
-//! The leader's soft state: heartbeats, sizes and progress. It is lost with the leadership, and rebuilt within a few heartbeats.
+//! The leader view: what the leader knows about data nodes' heartbeats, the sizes of copies and the progress of migrations.
 //!
-//! Nothing here is replicated. No safety-critical decision depends on it except leases, which have their own rules
-//! ([`crate::liveness`]). Cloning is cheap, because the nodes' copy lists are shared.
+//! The view is not replicated. It is lost with the leadership, and a new leader rebuilds it within a few heartbeats. The only
+//! safety-critical decisions that depend on it concern leases, which have their own rules ([`crate::liveness`]). Cloning the view
+//! is cheap, because clones share each node's list of copies.
 
 mod compat;
 mod fitness;

@@ -47,29 +47,30 @@
 //!
 //! - **Key and shard.** A key is a string. Anyone can compute its shard, which never changes ([`Cluster::get_shard_for_key`]).
 //!   The number of shards is fixed at bootstrap. The nodes that hold a shard are *not* computed, but looked up in the map.
-//! - **Map.** It has a row for each shard and each node, is replicated by Raft, and changes only through committed commands. A
-//!   planner spreads copies evenly across zones and racks, with the fewest moves. Anyone may cache the map, since epochs protect
-//!   against a stale one.
+//! - **Map.** The map has an entry for each shard and each node, is replicated by Raft, and changes only through committed
+//!   commands. A planner spreads copies evenly across zones and racks, with the fewest moves. Anyone may cache the map, since
+//!   epochs protect against a stale one.
 //! - **Copies.** A shard has one *primary*, which takes its writes, and *replicas*. The *in-sync* copies have every acknowledged
 //!   write, and only they are ever promoted. A *learner copy* is still being filled.
 //! - **Epoch.** A shard's epoch rises whenever its primary changes or restarts. Data nodes reject lower epochs, so a caller with
 //!   a stale map gets an error and does no harm.
 //! - **Revision.** The map's revision is the Raft log index of its last change. Responses carry it, and watches resume from it
 //!   ([`Cluster::watch`]).
-//! - **Lease.** A primary serves only while its node's lease is valid. Each heartbeat extends the lease to 0.8 of
-//!   [`failure_timeout`](ClusterConfig::failure_timeout). A silent node is declared `down` once the leader's slightly longer
-//!   lease timer expires. Only then may other nodes become primaries of its shards. Control nodes without a quorum extend no
-//!   leases.
+//! - **Lease.** A primary serves only while its node's lease is valid. Each heartbeat renews the lease for 0.8 times
+//!   [`failure_timeout`](ClusterConfig::failure_timeout). The leader runs a slightly longer timer for each lease, and declares a
+//!   silent node `down` once that timer expires. Only then may other nodes become primaries of that node's shards. Control nodes
+//!   without a quorum renew no leases.
 //! - **Control node and data node.** Control nodes (the [`Cluster`] in each process, or the `ruvector-cluster` binary) hold the
-//!   map, and Raft elects one of them as *leader*. The first [`max_voters`](ClusterConfig::max_voters) are voters, and further
-//!   ones are learners. Data nodes hold the vectors. They register, send heartbeats, pull their assignments and report progress.
+//!   map, and Raft elects one of them as *leader*. The first [`max_voters`](ClusterConfig::max_voters) control nodes are voters,
+//!   and further ones are learners. Data nodes hold the vectors. They register, send heartbeats, pull their assignments and
+//!   report progress.
 //!
 //! # Where to start
 //!
 //! | for | look at |
 //! |---|---|
 //! | a cluster inside your process | [`Cluster`], [`ClusterConfig`], [`ShardHandler`] |
-//! | a data node beside control nodes that run as servers | [`client::node`] (replication and copying included), [`client::handler`] (yours) |
+//! | a data node for standalone control nodes | [`client::node`] (replicates for you), [`client::handler`] (you replicate) |
 //! | routing keys in a client | [`client::router`], [`client::map`]; in Python: `clients/python` |
 //! | administration | [`Cluster::client`] and the HTTP API (`docs/operating/operations.md`), `ruvector-cluster --help` |
 //! | how it works | `docs/internals/architecture.md` |

@@ -1,23 +1,31 @@
-//! Tracks data nodes' leases and suspicion on the leader (docs/internals/design.md, "Leases"). Pure: the caller passes the time.
+//! Tracks the data nodes' leases on the leader, and which nodes are `suspect` (docs/internals/design.md, "Leases"). The module is
+//! pure: the caller passes the time.
 //!
-//! The lease decides whether a node is down. A node times its lease from when it sent the heartbeat that got the grant. The
-//! leader waits 1.05 times as long, from when it received that heartbeat. Both use a boot clock. So the leader's timer expires
-//! last, as long as the clock rates differ by less than 5 %.
+//! The leader responds to a heartbeat with a *grant*, which renews the node's lease. A node is declared down only after its lease
+//! has expired. The node counts `lease_ms` from when it sent the heartbeat. The leader counts `1.05 * lease_ms` from when it
+//! received that heartbeat. Both use a *boot clock*, which is monotonic and keeps running while the machine is suspended. So the
+//! leader's timer expires last, as long as the clock rates differ by less than 5 %.
 //!
-//! Invariants
-//! 1. A node gets no grant between being marked as expiring and the commit of its verdict.
-//! 2. [`Liveness::expired`] returns a node only once 1.05 leases have passed since its last actual or assumed grant, or once it
-//!    has released its lease (4).
-//! 3. A grant names the node's `assigned_revision`. A grant below the revision that took a shard from the node lets the node
-//!    serve that shard until the grant expires. [`Liveness::is_lease_over_below`] says when the last such grant has expired.
-//! 4. An incarnation that has released its lease never gets another, whatever messages arrive from it later.
+//! Invariants:
+//! 1. Before the leader declares a node down, it marks the node's lease as expiring. From then on the node gets no grant until
+//!    its new status is committed.
+//! 2. [`Liveness::expired`] returns a node only once `1.05 * lease_ms` has passed since the node's last grant, or once the node
+//!    has released its lease (invariant 4). A new leader assumes that every node got a grant when its leadership began.
+//! 3. A grant names the node's `assigned_revision`: the last revision that took a primary role from the node. Suppose that
+//!    revision `r` takes a shard's primary role from the node. A grant that names a revision below `r` still lets the node serve
+//!    that shard until the grant expires. [`Liveness::is_lease_over_below`] says whether all such grants have expired.
+//! 4. An incarnation releases its lease when it announces that it has stopped serving. It then never gets another grant, whatever
+//!    messages arrive from it later.
 //!
-//! Caveats: a verdict from this module is only a proposal, which is fenced by the leadership and committed elsewhere. The caller
-//! must read the committed row and call [`Liveness::observe_heartbeat`] under one lock, so that an older row is never combined
-//! with newer timers. All times are milliseconds of the leader's boot clock, and mean nothing to another process.
+//! Caveats:
+//! - This module doesn't change a node's status. The coordinator proposes the change, and only in the term in which it was
+//!   decided.
+//! - The caller must read the node's committed record and call [`Liveness::observe_heartbeat`] under one lock, so that an older
+//!   record is never combined with newer timers.
+//! - All times are milliseconds of the leader's boot clock, and mean nothing to another process.
 //!
-//! A node may be unable to serve although its heartbeats arrive. Reports of such faults are also stored here (`trouble.rs`,
-//! `reach.rs`), but no lease depends on them.
+//! A node may be unable to serve although its heartbeats arrive. The submodules `trouble.rs` and `reach.rs` store reports of such
+//! faults, but no lease depends on them.
 
 mod reach;
 mod trouble;

@@ -1,19 +1,21 @@
-//! Tracks shard load: moving averages of the rates in heartbeats, and how long load has been unbalanced.
+//! Tracks each shard's request load on the leader, and how long that load has been spread unevenly over the data nodes.
 //!
-//! The reads and writes at each shard's primary are averaged over a short and a long window. The lower average counts
-//! ([`Rate::sure`]), so a rise registers slowly and a fall quickly. An exponential average decays slowly, so a short burst may
-//! raise both for a while. Load must therefore also be unbalanced continuously for [`SUSTAINED_MS`] before anything moves
-//! ([`LoadWatch`]).
+//! Heartbeats report the reads and writes per second at each shard's primary. Each rate has two exponential moving averages, one
+//! over a short window and one over a long window. The planner uses `min(short, long)` ([`Rate::sure`]). After a rise, that is
+//! the long average, which follows slowly. After a fall, it is the short average, which follows quickly.
 //!
-//! Averages follow the shard: a new primary inherits those of the old one. Otherwise a shard that was handed over for its load
-//! would look idle for a minute, and the planner would hand over the next one too.
+//! A large burst can still raise both averages, and they need time to decay after it has ended. So nothing moves until the load
+//! has been uneven without a break for [`SUSTAINED_MS`] ([`LoadWatch`]).
 //!
-//! Invariants
-//! 1. A shard that never reported a request has no entry, so an idle cluster uses no memory here.
+//! When a shard's primary changes, the new primary inherits the shard's averages. Otherwise a shard that was handed over because
+//! of its load would look idle for a minute, and the planner would hand over another shard too.
+//!
+//! Invariants:
+//! 1. A shard for which no request was ever reported has no entry, so an idle cluster uses no memory here.
 //! 2. No average exceeds the highest reported rate.
 //!
-//! Caveats: rates are stored in 32 bits, so they saturate at four million requests per second and shard. Averages round down. The
-//! error is below (window / heartbeat interval) thousandths of a request per second.
+//! Caveats: rates are stored in 32 bits, so they saturate at four million requests per second for one shard. Averages round down,
+//! with an error below `0.001 * window / heartbeat interval` requests per second.
 
 mod compat;
 

@@ -1,8 +1,9 @@
-//! A control node's accumulated metrics. `api/handlers/scrape.rs` adds those for health and for each data node. They are
-//! exposed as OpenMetrics text, whose encoder appends `_total` and the units.
+//! The metrics that a control node accumulates while it runs. `api/handlers/scrape.rs` adds the metrics for health and for each
+//! data node. All are exposed as OpenMetrics text, whose encoder appends `_total` and the units to their names.
 //!
-//! Names are `ruvector_cluster_<what>_<unit>`. Label values come from closed sets (routes, methods, statuses) and never from node
-//! or shard ids, so the number of series is bounded. Gauges are read from the published state at scrape time.
+//! Names are `ruvector_cluster_<what>_<unit>`. The label values in this module come from closed sets (routes, methods, statuses)
+//! and never from node or shard ids, so the number of series is bounded. Gauges are read from the replicated state at scrape
+//! time.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};

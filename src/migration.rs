@@ -1,13 +1,14 @@
-//! Decides the next step of each migration (docs/concepts/migration.md, "The phases"). Pure.
+//! Decides the next step of each migration (docs/concepts/migration.md, "The phases"). The module is pure.
 //!
-//! Data nodes complete phases by their reports. The leader decides the remaining steps:
+//! Most phases end when a data node reports that it has done its part. The leader decides the remaining steps:
 //!
-//! - It starts queued migrations when slots are free.
-//! - It completes a hand-over once the old primary's lease for the shard has expired, or rolls it back if the target is gone.
-//! - It finishes a primary's move once the new primary has reported.
-//! - It aborts migrations that make no progress.
+//! - It starts a queued migration when a *slot* is free, that is, when the limits on concurrent migrations allow another one.
+//! - It completes a handover once the old primary's lease for the shard has expired.
+//! - It rolls back a handover whose target is down or out of sync.
+//! - It finishes the move of a primary once the new primary has reported that it has taken over.
+//! - It aborts a migration that makes no progress.
 //!
-//! Slots are counted from rows and never stored, so a new leader gets the same counts.
+//! The used slots are counted from the migrations in the replicated state and never stored, so a new leader gets the same counts.
 //!
 //! Invariant: one decision has at most one step per migration.
 

@@ -1,19 +1,25 @@
-//! The placement planner: computes from the state where the copies of shards should be.
+//! The placement planner: computes which data nodes should hold each shard's copies, and the moves that get them there.
 //!
 //! The planner is pure, deterministic and uses only integers. The same state gives the same plan in any input order, and planning
-//! a plan's result gives an empty plan. It translates the state into an abstract problem of numbered nodes, racks and shards,
-//! solves that in named phases, and translates the resulting steps back.
+//! again after a plan has been carried out gives an empty plan. The planner translates the replicated state into an abstract
+//! *problem* of numbered nodes, racks and shards. It solves that problem in named phases, and translates the resulting steps back
+//! to ids.
 //!
-//! Hard rules hold after every step and, where possible, during it:
+//! These *placement rules* hold after every step of a plan and, where possible, while the step runs:
 //!
 //! - A node has at most one copy of a shard.
-//! - A shard's copies are spread over zones, then racks, as far as there are enough.
-//! - No new copy goes to a node that is down, drained, in maintenance, over its disk watermark or without capacity.
+//! - A shard's copies are spread over as many zones as possible, and then over as many racks as possible.
+//! - No new copy goes to a node that is down, drained or in maintenance, that has capacity 0, or whose disk usage is above the
+//!   configured limit (the *disk watermark*).
 //!
-//! Within these rules the goals are, in order: fewest moves, copies and primaries proportional to capacity weight, even load,
-//! even bytes.
+//! Within these rules, the goals are, in order:
 //!
-//! Invariant: planning never fails. A copy that can't be placed is left as it is, and reported with a reason.
+//! 1. the fewest moves;
+//! 2. numbers of copies and primaries in proportion to each node's `capacity`, which is a relative weight;
+//! 3. even request load;
+//! 4. even stored bytes.
+//!
+//! Invariant: planning never fails. A copy that can't be placed is left as it is, and the plan reports it with a reason.
 
 mod balance;
 mod balance_load;

@@ -1,8 +1,9 @@
-//! Proposes commands and returns their outcomes.
+//! Proposes commands to Raft and returns their outcomes.
 //!
-//! This is the only way into the log, so it also checks command versions. A command that uses a newer version is rejected until
-//! that version is in force, since control nodes that don't support it would stop. Only [`propose_upgrade`] and the bootstrap of
-//! a secure cluster raise the version.
+//! This is the only way into the log, so it also checks each command's *version*, which says what a build must support to apply
+//! the command. A control node stops at a command whose version it doesn't support. So this module rejects a command whose
+//! version is above the one in force for the cluster. Only [`propose_upgrade`] and the bootstrap of a secure cluster raise the
+//! version in force.
 
 use bytes::Bytes;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};

@@ -1,8 +1,12 @@
-//! A control node's security state: its security directory, its certificate, and the replicated roster of tokens and
-//! node keys (docs/operating/security.md).
+//! Holds what a control node of a secure cluster needs for TLS and authorization (docs/operating/security.md): its certificate,
+//! the replicated roster, and the content of its *security directory*. That directory has the CA files that `security init`
+//! creates.
 //!
-//! Invariants: the security directory is never written. The node's key exists only in memory. If the files are invalid, belong to
-//! another cluster or go back to an earlier stage of a CA rotation, the node reports that and keeps using the last valid ones.
+//! Invariants:
+//! - The node never writes to the security directory.
+//! - The node's private key exists only in memory.
+//! - The node reloads the directory periodically. If the files are invalid, belong to another cluster or go back to an earlier
+//!   stage of a CA rotation, the node reports the problem and keeps using the last valid files.
 
 pub(crate) mod enforcement;
 pub(crate) mod handshakes;

@@ -1,10 +1,11 @@
-//! The state machine that raft/ drives. It decodes entries, applies them to [`Metadata`], and publishes an immutable copy after
-//! each batch.
+//! The Raft state machine, which the crate in raft/ drives. It decodes committed entries and applies them to [`Metadata`], the
+//! replicated state. After each batch it *publishes* an immutable copy of that state.
 //!
-//! One task applies entries, and readers use the published copy without locks. Changes for watches are captured at apply time, so
-//! a lagging watcher still sees each intermediate state.
+//! One task applies entries, and readers use the published copy without locks. Changes for watches are captured as each entry is
+//! applied, so a lagging watcher still sees each intermediate state.
 //!
-//! An entry that this build can't decode stops the process, because skipping it would make this replica diverge.
+//! An entry that this build can't decode stops the process, because skipping it would make this node's state diverge from that of
+//! the other control nodes.
 
 mod changes;
 mod codec;

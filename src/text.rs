@@ -1,4 +1,5 @@
-//! Formats sizes, durations, lists, shell words and stored texts for display.
+//! Formats values for display: sizes, durations, lists, quoted shell arguments, and messages that are stored in the replicated
+//! state.
 
 mod stored;
 

@@ -1,4 +1,7 @@
-//! `cluster resume` and `cluster adopt`: bring a restored cluster back into service.
+//! The admin commands that bring a cluster back into service after a restore from a backup.
+//!
+//! `cluster resume` lets the restored cluster serve again. `cluster adopt` makes it accept the data nodes of another restore of
+//! the same cluster.
 
 use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;

@@ -1,4 +1,4 @@
-//! Sends a command's requests, once a control node has responded.
+//! Sends the HTTP requests of an admin command, once the command has found a control node that responds.
 
 use std::cell::Cell;
 

@@ -1,4 +1,5 @@
-//! `nodes drain`. With `--wait`, it returns once it is safe to stop the nodes.
+//! `nodes drain`: moves all copies off the given data nodes. With `--wait`, the command returns once it is safe to stop those
+//! nodes.
 
 use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;

@@ -1,4 +1,4 @@
-//! `events`: lists and follows the event log.
+//! `events`: lists the cluster's event log, which records changes such as failovers and migrations, or follows new events.
 
 use chrono::SecondsFormat;
 use ruvector_cluster_protocol::control::Call;

@@ -1,4 +1,4 @@
-//! `health`: shows the cluster's health, or waits until it reaches a status.
+//! `health`: shows the cluster's health, or waits until the cluster reaches a given health status.
 
 use ruvector_cluster_protocol::wire::HealthStatus;
 use ruvector_cluster_protocol::wire::operator::HealthReport;

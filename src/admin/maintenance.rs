@@ -1,4 +1,7 @@
-//! `nodes maintenance`. With `--wait`, it returns once stopping the node leaves each of its shards at most one copy short.
+//! `nodes maintenance`: begins or ends a planned outage of a data node.
+//!
+//! With `--wait`, the command returns once the node is safe to stop: without the node, each of its shards would lack at most one
+//! copy.
 
 use std::time::Duration;
 

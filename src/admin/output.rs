@@ -1,4 +1,4 @@
-//! Prints a command's result in the chosen mode.
+//! Prints an admin command's result in the output mode that `-o` selects: a table, a wide table, JSON, or names only.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};

@@ -1,4 +1,4 @@
-//! Finds the control node that a command contacts first.
+//! Probes the given control node addresses, to choose the node that an admin command contacts first.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `rebalance` and `hotspots`: plan and control automatic migrations, and show uneven load.
+//! The admin commands `rebalance`, which plans and controls automatic migrations, and `hotspots`, which shows uneven load.
 
 mod setting;
 

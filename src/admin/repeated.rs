@@ -1,9 +1,10 @@
-//! Recognizes a command that has already taken effect, so that repeating it succeeds.
+//! Recognizes an admin command that has already taken effect, so that running it again succeeds.
 //!
-//! The API rejects the removal of something that doesn't exist. That is right for a mistyped name, but wrong for a script that
-//! runs a second time. The event log distinguishes the two.
+//! For example, the API rejects the removal of a node or token that doesn't exist. That is right for a mistyped name, but wrong
+//! for a script that runs a second time. This module tells the two cases apart by looking for an earlier removal in the cluster's
+//! event log.
 //!
-//! Caveat: once the event is no longer retained, the repeated command fails like a mistyped name.
+//! Caveat: once the event log has dropped that event, the repeated command fails as it would for a mistyped name.
 
 use http::Method;
 use ruvector_cluster_protocol::control::Call;

@@ -1,4 +1,4 @@
-//! `security`: creates and rotates the CA, shows each node's certificates, and switches enforcement on or off.
+//! `security`: creates and rotates the CA, shows each node's certificates, and turns the enforcement of access control on or off.
 
 use std::path::{Path, PathBuf};
 

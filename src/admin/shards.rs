@@ -1,4 +1,5 @@
-//! `shards` and `route`: list and explain shards, force a primary, and look up keys.
+//! The admin commands `shards` and `route`. `shards` lists shards, explains their placement, and forces a chosen copy to become
+//! primary. `route` looks up the shard and the nodes of a key.
 
 use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;

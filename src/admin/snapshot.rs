@@ -1,4 +1,6 @@
-//! `snapshot save`. Its siblings `inspect` and `restore` need no cluster, and are in `cli.rs`.
+//! `snapshot save`: downloads a backup of the replicated state to a file.
+//!
+//! `snapshot inspect` and `snapshot restore` need no running cluster, and are defined in `cli.rs`.
 
 use std::path::PathBuf;
 use std::time::Duration;

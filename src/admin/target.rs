@@ -1,4 +1,4 @@
-//! The options that locate the cluster and identify the caller.
+//! The connection options of admin commands: the control nodes' addresses, and the caller's credentials.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};

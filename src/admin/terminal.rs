@@ -1,4 +1,4 @@
-//! A command's output on stderr: notes, progress and prompts.
+//! What an admin command prints on stderr: notes, progress and confirmation prompts.
 
 use std::io::{self, IsTerminal, Write};
 

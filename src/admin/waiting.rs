@@ -1,4 +1,4 @@
-//! Waits for work that the cluster does in the background.
+//! Implements `--wait` for admin commands: polls until the cluster has finished background work, such as a drain.
 
 use std::time::Duration;
 

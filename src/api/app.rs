@@ -1,4 +1,5 @@
-//! Shared state of the HTTP handlers: the Raft node, the published state, the coordinator and the limits.
+//! What the HTTP handlers share: the Raft node, the latest applied copy of the replicated state, the coordinator and the
+//! concurrency limits.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The sender of a write, which the event log records as the actor.
+//! Identifies who sent a write request, so that the cluster's event log can name the sender as the *actor* of the change.
 
 use std::borrow::Cow;
 use std::fmt::Write;

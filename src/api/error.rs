@@ -1,7 +1,7 @@
-//! Errors as RFC 9457 problem details. This is the only module that maps errors to HTTP statuses.
+//! Renders API errors as RFC 9457 problem details. This is the only module that maps errors to HTTP statuses.
 //!
-//! A handler returns an [`ApiError`], which travels as an extension of an empty response. The middleware renders it with
-//! the request id, so handlers don't need that id.
+//! A handler returns an [`ApiError`], which is attached to an empty response as an `http` extension. The middleware then writes
+//! the error into the body together with the request id, so handlers don't need that id.
 
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;

@@ -1,7 +1,7 @@
-//! Extracts a handler's arguments from a request, and validates JSON bodies and the headers of writes.
+//! Extracts a handler's arguments from a request. Validates JSON bodies, and the headers of write requests.
 //!
-//! Unlike axum's extractors, these borrow the request. The middleware can therefore retry or forward a request after its handler
-//! has lost leadership, without having copied it.
+//! Unlike axum's extractors, the extractors here borrow the request. If this node loses leadership while a handler runs, the
+//! middleware can therefore retry or forward the request without having copied it.
 //!
 //! Each error names the offending field or header. This module doesn't read the replicated state.
 

@@ -1,7 +1,8 @@
 //! The request handlers, one module per resource.
 //!
-//! A handler is an async function whose arguments implement [`Extract`](super::extract::Extract). When it runs, the middleware
-//! has already authorized the request, read its body and, if the route requires it, made sure that this node is the leader.
+//! A handler is an async function whose arguments implement [`Extract`](super::extract::Extract). Before a handler runs, the
+//! middleware has authorized the request and read its body. If the route needs the leader, the middleware has also made sure that
+//! this node is the leader.
 
 pub(crate) mod assignments;
 pub(crate) mod backup;

@@ -1,18 +1,18 @@
-//! The steps that every request passes through before and after its handler.
+//! The steps that every request passes through before and after its handler. The names below are submodules.
 //!
 //! 1. `observe` assigns the request id.
 //! 2. `foreign_nodes` rejects requests that are meant for another cluster.
 //! 3. `cross_origin` rejects writes from web pages of other origins.
 //! 4. `authorization` checks the caller's permission.
-//! 5. The query is checked against the route's list of parameters.
-//! 6. `body` reads and decodes the body.
+//! 5. The query string is checked against the route's list of parameters.
+//! 6. `body` reads and decodes the request body.
 //! 7. `to_leader` forwards the request if only the leader can serve it. Otherwise the handler runs.
-//! 8. `body` discards what was not read, and `observe` renders errors and records metrics.
+//! 8. `body` discards any unread part of the request body, and `observe` renders errors and records metrics.
 //!
 //! A request that matches no route skips steps 4 to 7.
 //!
 //! The steps are plain functions within one future, not tower layers: each layer would clone a boxed service and box another
-//! future for every request. Rare branches are boxed separately, so that this future stays small.
+//! future for every request. The futures of rare branches are boxed separately, so that the future of a request stays small.
 
 mod authorization;
 mod body;

@@ -1,9 +1,11 @@
-//! The client for calls to other control nodes: forwarded client requests, and one typed method for each internal call.
+//! The client for calls to other control nodes. It forwards client requests to the leader, and has one typed method for each call
+//! that a control node makes on its own behalf.
 //!
-//! Calls travel over Raft's peer connections, in the format of [`codec`]. The receiver runs them through its router. Only
-//! [`Peers::hello`] uses a client listener, since its target is not a member yet.
+//! Calls travel over Raft's peer connections, in the format of [`codec`]. The receiver runs them through its HTTP router. Only
+//! [`Peers::hello`] connects to the other node's client port, since that node is not a member yet.
 //!
-//! A write that may have been delivered is never resent. The client gets 504 `outcome_unknown` instead.
+//! A forwarded write that may have reached the leader is never resent, because it could take effect twice. The caller gets 504
+//! `outcome_unknown` instead.
 
 pub(crate) mod batched_reads;
 pub(crate) mod codec;

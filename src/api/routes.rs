@@ -1,8 +1,9 @@
-//! The route table. Each entry has the method, path, required permission, handling node, query parameters, body type, response
-//! type and handler.
+//! The table of all HTTP endpoints. Each entry gives the method, the path, the required permission, which control node serves the
+//! request, the query parameters, the body type, the response type and the handler.
 //!
-//! The router, authorization, query validation and `/openapi.json` are derived from it. tests/api/routes.rs checks it against the
-//! running server and docs/reference/api.md. To add an endpoint, add an entry here, a handler, and its wire types.
+//! The router, authorization, query validation and `/openapi.json` are derived from the table. tests/api/routes.rs checks the
+//! table against the running server and against docs/reference/api.md. To add an endpoint, add an entry here, a handler, and the
+//! types of its request and response.
 
 pub(crate) mod entry;
 

@@ -1,8 +1,8 @@
-//! Wakes all watches and long polls at a limited rate when the state may have changed.
+//! Wakes all watches and long polls when the replicated state may have changed, but at a limited rate.
 //!
-//! Waking thousands of waiters on every publication would dominate CPU time. It would also slow the task that applies entries,
-//! because the publisher does the waking. Instead one task observes publications, wakes the waiters, and then pauses for a time
-//! proportional to their number.
+//! The task that applies log entries publishes a new copy of the state after each batch. If that task woke thousands of waiters
+//! each time, the wakeups would dominate CPU time and slow down applying. So a separate task observes each new copy, wakes the
+//! waiters, and then pauses for a time proportional to their number.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Runs this process as a data node.
+//! The data node of an embedded `Cluster`: registers the caller's process, sends its heartbeats, and passes its assignments to
+//! the caller's `ShardHandler`.
 
 use std::sync::Arc;
 use std::time::Duration;

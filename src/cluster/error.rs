@@ -1,4 +1,4 @@
-//! The errors of an embedded cluster. Each variant has a different remedy.
+//! The errors of an embedded `Cluster`. There is one variant for each way in which the caller can respond.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

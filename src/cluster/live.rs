@@ -1,4 +1,4 @@
-//! The parts of a running embedded cluster, and the task that shuts them down in order.
+//! Starts the control node and the data node of an embedded `Cluster`, and runs the task that later shuts them down in order.
 
 use std::fs::{File, TryLockError};
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! The transport to control nodes: in-process for the local node, and HTTP for the others.
+//! Carries an embedded `Cluster`'s requests to the control nodes: by a direct call to the control node in this process, and by
+//! HTTP to the others.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -1,4 +1,5 @@
-//! Waits for the cluster to become stable.
+//! Implements `Cluster::wait_for_stable`. A cluster is stable once it has a leader, all voters have caught up, this process is
+//! registered and alive, every shard is assigned, and no migration is active.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Options that are not in [`Config`](super::Config). Programs construct that struct field by field, so it can't gain fields.
+//! The options of a control node that [`Config`](super::Config) has no fields for. Other programs construct `Config` field by
+//! field, so a new field there would break their code.
 
 use std::path::PathBuf;
 

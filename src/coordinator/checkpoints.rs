@@ -1,11 +1,14 @@
-//! Turns the positions in heartbeats into checkpoints (`src/metadata/checkpoints.rs`), and holds them until they are committed.
+//! Derives each shard's next checkpoint from the positions that data nodes report in heartbeats, and holds it until it is
+//! committed. `src/metadata/checkpoints.rs` stores the committed checkpoints.
 //!
-//! A position is a checkpoint if no in-sync copy can ever be below it:
-//! - A primary stores a write only after all in-sync copies have it. So its position counts if it is of the shard's epoch.
-//! - A position of an earlier epoch may be an unacknowledged write that the next primary cuts. It counts once every in-sync copy
-//!   has reported it under the present assignment.
+//! A position may become a checkpoint only if no in-sync copy can ever be below it. There are two cases:
+//! - The primary's position has the shard's current epoch. It qualifies at once, because a primary stores a write only after all
+//!   other in-sync copies have it.
+//! - The primary's position has an earlier epoch. It may belong to an unacknowledged write that the next primary truncates. So a
+//!   position qualifies only once every in-sync copy has reported reaching it, after its node installed the shard's current
+//!   assignment.
 //!
-//! Both rules hold under any leader, so pending checkpoints stay valid after a leadership change.
+//! Both rules hold under any leader, so uncommitted checkpoints stay valid after a leadership change.
 
 use std::collections::BTreeMap;
 

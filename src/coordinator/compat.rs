@@ -1,4 +1,4 @@
-//! The released name of a method that has been renamed.
+//! A deprecated alias that keeps a renamed method of the coordinator reachable under the name of earlier releases.
 
 use std::sync::Arc;
 

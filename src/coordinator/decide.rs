@@ -1,4 +1,5 @@
-//! The pure function that maps the state, the leader view and the time to commands.
+//! Decides which commands the leader should propose now, such as failovers and migration steps. The decision is a pure function
+//! of the replicated state, the leader view and the time.
 
 use std::collections::BTreeSet;
 

@@ -1,16 +1,18 @@
-//! The leader-only task that runs [`decide`] and proposes its commands, and the entry points for data nodes' messages.
+//! The coordinator's task, which runs [`decide`] on the leader and proposes the resulting commands. Also has the methods through
+//! which the API passes data nodes' heartbeats, registrations and reports to the coordinator.
 //!
-//! The task starts and stops with this control node's leadership. Each round recomputes everything from the published state and
-//! the [`LeaderView`]. A round never retries: the next round decides again. Proposals are made one at a time, so a term's
-//! verdicts enter the log in the order in which they were decided. Background decisions run concurrently with the rounds
-//! (`rounds.rs`).
+//! The task starts and stops with this control node's leadership. It works in *rounds*. Each round recomputes its commands from
+//! the latest applied state and the [`LeaderView`]. A round never retries a failed proposal, because the next round decides
+//! again. The task proposes one command at a time, so within a term, changes of a data node's status enter the log in the order
+//! in which they were decided. Slow decisions, such as planning, run concurrently with the rounds (`rounds.rs`).
 //!
-//! Invariants
-//! 1. A lease is granted only after a quorum round, begun after the heartbeat arrived, has confirmed the leadership under which
-//!    the leases are tracked.
-//! 2. The published state is read under the same lock as the lease timers, so that timers are never combined with an older row.
-//! 3. Every proposal is fenced by the leadership under which it was decided.
-//! 4. Time in which the leader had no quorum doesn't count against any data node, since no lease could be renewed.
+//! Invariants:
+//! 1. The leader grants a lease only after a quorum has confirmed that it still leads in the term for which it tracks the leases.
+//!    That confirmation must have begun after the heartbeat arrived.
+//! 2. The applied state is read under the same lock as the lease timers, so that a node's timers are never combined with an older
+//!    record of that node.
+//! 3. Every proposal is fenced: it is appended only if this node still leads in the term in which the command was decided.
+//! 4. Time in which the leader had no quorum doesn't count as silence of any data node, since no lease could be renewed.
 
 mod blocking;
 mod checkpoints;

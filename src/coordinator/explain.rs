@@ -1,6 +1,7 @@
-//! Explains why a shard is where it is, and what keeps its planned move from starting. Pure.
+//! Explains why a shard's copies are on their nodes, and what keeps the shard's planned move from starting. The module is pure.
 //!
-//! Whether a move starts is determined by [`decide`](super::decide) itself. This module only names the obstacles.
+//! [`decide`](super::decide) itself determines whether a move starts. This module only names the obstacles, such as a pause or
+//! the limit on concurrent migrations.
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{

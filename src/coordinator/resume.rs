@@ -1,12 +1,14 @@
-//! Chooses each shard's primary when a restored cluster resumes, from the copies that the data nodes report.
+//! Chooses each shard's primary when an operator resumes a cluster that was restored from a backup. The choice is made among the
+//! copies that the data nodes report in their heartbeats.
 //!
-//! The copy with the highest (epoch, position) has every write that any reporting node acknowledged:
+//! The copy with the highest (epoch, position) is chosen. It has every write that any reporting node acknowledged, because:
 //! - A primary has on disk what it acknowledged, and acknowledges nothing more once it has registered with the restored cluster.
-//! - Any later primary was in sync, so it has those writes too. Its own writes carry a higher epoch.
+//! - Any later primary was in sync, so it has those writes too. The later primary's own writes carry a higher epoch.
 //!
-//! A node's report counts only if it comes from the incarnation that registered with the restored cluster.
+//! A node's list of copies counts only if it comes from the incarnation that registered with the restored cluster.
 //!
-//! A copy that is being filled may be inconsistent. It is used only if no other copy is left and the operator accepts the loss.
+//! A copy that is being filled may be inconsistent. It is chosen only if no other copy is left and the operator accepts the loss
+//! of data.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

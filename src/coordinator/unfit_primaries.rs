@@ -1,10 +1,14 @@
-//! Moves the primary role from copies that can't serve ([`crate::leader_view`], "fitness") to copies that can.
+//! Hands the primary role over to another in-sync copy when a primary's node is alive, but its copy can't serve.
 //!
-//! This is a repair, so it doesn't wait for a plan, a pause, a cool-down or a slot. The old primary is alive and is asked to hand
-//! over. If it doesn't respond, the hand-over completes once its lease for the shard expires (`src/migration.rs`). If no in-sync
-//! copy is fit, nothing moves.
+//! Such a copy is *unfit*: its storage fails, or other nodes can't reach its node ([`crate::leader_view`], "fitness"). The
+//! handover is a repair, so it starts at once. It needs no plan, and ignores an operator's pause of migrations, the waiting time
+//! after a shard's last move, and the limits on concurrent migrations.
 //!
-//! Caveat: a move that is already handing over ends by its own rules first, even if its target turns out to be unfit.
+//! The leader asks the old primary to hand over. If the old primary doesn't respond, the handover completes once its lease for
+//! the shard expires (`src/migration.rs`). If no in-sync copy can serve, the primary stays.
+//!
+//! Caveat: if the shard already has a move in the phase `handing_over`, that move must end first, even if its target turns out to
+//! be unfit.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,6 @@
-//! Declares data nodes down or alive, and fails over the primaries of down nodes. Only the lease can delay these decisions.
+//! Decides which data nodes to declare down or alive (a *verdict*), and which replicas replace the primaries of down nodes.
+//!
+//! These decisions wait for nothing but the expiry of a node's lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 

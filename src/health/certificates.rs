@@ -1,4 +1,5 @@
-//! Findings that compare the nodes of a secure cluster: their clocks, their CAs, and whether they accept each other's certificates.
+//! Compares the nodes of a secure cluster, and reports as health problems any clocks that disagree, CAs that differ, and nodes
+//! that reject each other's certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

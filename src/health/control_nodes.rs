@@ -1,4 +1,4 @@
-//! Findings about control nodes.
+//! Builds the health problems that concern control nodes, such as a missing leader, an unreachable member or too few voters.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};

@@ -1,4 +1,4 @@
-//! Findings about data nodes that come from the leader view, such as faults of live nodes.
+//! Finds the health problems of data nodes that only the leader view shows, such as a full disk or a failing copy on a live node.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Computes the progress of drains, and diagnoses stalled ones.
+//! Computes how far the drain of each data node has come, and finds out why a drain makes no progress.
 //!
-//! The progress is computed from events and migrations, so a new leader reports the same.
+//! The progress is computed from the events and migrations in the replicated state, so a new leader reports the same progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 

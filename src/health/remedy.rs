@@ -1,4 +1,5 @@
-//! Adds the affected nodes and a remedy command to a finding.
+//! Adds two things to a problem that health reports (a `Finding`): the affected nodes, and the admin command that fixes the
+//! problem.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::operator::Finding;

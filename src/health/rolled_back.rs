@@ -1,4 +1,5 @@
-//! Shards that don't serve because a data node returned with an older disk.
+//! Finds the shards that are unavailable because a data node returned with a rolled-back disk, and reports them as a health
+//! problem.
 
 use std::collections::BTreeMap;
 

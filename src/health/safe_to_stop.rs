@@ -1,9 +1,11 @@
 //! Decides whether a data node can be stopped without an outage or a dangerous loss of redundancy.
 //!
-//! A node in maintenance is safe to stop once it has no primaries, and none of its shards would be more than one copy short. A
-//! draining node is safe to stop once the drain has finished.
+//! - A node in maintenance is safe to stop once it has no primaries, and each of its shards would lack at most one copy without
+//!   it.
+//! - A draining node is safe to stop once the drain has finished.
 //!
-//! The inputs are API objects, so that the command line can also decide for a cluster of an older build.
+//! The inputs are the objects that the API returns, so the command line can make this decision itself, even for a cluster that
+//! runs an older build.
 
 use std::collections::BTreeSet;
 

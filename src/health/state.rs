@@ -1,4 +1,5 @@
-//! Findings that any control node can derive from the replicated state.
+//! Finds the health problems that any control node can derive from the replicated state, such as down nodes and unavailable
+//! shards.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Released names of types that have been renamed.
+//! Deprecated aliases that keep renamed types of the leader view reachable under the names of earlier releases.
 
 use super::{LastHeartbeat, LeaderView};
 

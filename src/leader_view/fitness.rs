@@ -1,12 +1,14 @@
-//! Determines whether a copy can serve, and why not.
+//! Determines whether a copy on a live data node can serve requests (its *fitness*), and if not, why.
 //!
-//! A live node may have copies that can't serve, because their store fails or other nodes can't reach the node. Every choice of a
-//! primary consults this module. A copy is:
-//! - *unfit* while the fault is confirmed. It gives up the primary role immediately if a fit in-sync copy can take it.
-//! - *doubtful* while the fault is unconfirmed or has just ended. It keeps its role, but gets no new one.
+//! A copy can't serve if its storage fails, or if other nodes can't reach its node. Every choice of a primary consults this
+//! module. A copy is:
+//! - *unfit* while such a fault is confirmed. If it is the primary, the leader moves that role at once, provided that a fit
+//!   in-sync copy can take it.
+//! - *doubtful* while a fault is unconfirmed or has just ended. It keeps its role, but gets no new one.
 //! - *fit* otherwise, as far as the leader knows.
 //!
-//! `src/liveness/` stores the reports and decides when a fault is confirmed. All of this is lost with the leadership.
+//! `src/liveness/` stores the faults that data nodes report, and decides when a fault is confirmed. These faults are not
+//! replicated, so they are lost with the leadership.
 
 use std::collections::BTreeSet;
 

@@ -1,23 +1,27 @@
-//! Determines which data nodes the others can't reach, although their heartbeats arrive.
+//! Determines which data nodes are unreachable for other data nodes, although their heartbeats still reach the leader.
 //!
-//! Each data node reports the nodes that it can't reach. Either the reported node is unreachable, or the reporter can't reach
-//! anybody. One faulty node explains all reports about it or from it, so the leader looks for the fewest faulty nodes that
-//! explain every report:
+//! Each data node reports the nodes that it can't reach. A report is ambiguous: either the reported node is unreachable, or the
+//! reporter can't reach anybody. One faulty node explains all reports about it or from it, so the leader looks for the fewest
+//! faulty nodes that explain every report:
 //!
-//! 1. A report counts only if both nodes are alive, the reporter's heartbeats are on time, the report is from its current
-//!    incarnation, and the address that it tried is the registered one.
-//! 2. The node that is involved in the most reports is taken as faulty. Being reported weighs twice as much as reporting, since a
-//!    reporter whose heartbeats arrive can evidently reach others. Its reports are removed, and the search repeats on the rest.
-//! 3. A faulty node is unreachable if one of its reporters is involved in fewer reports than it is. Otherwise it is unclear which
-//!    end of the link is faulty. Such reports decide nothing, and are only shown to operators ([`Reach::disputed`]).
+//! 1. A report counts only if both nodes are alive, the reporter's heartbeats are on time, the report is from the reporter's
+//!    current incarnation, and the reporter tried the other node's registered address.
+//! 2. Each node gets the score `2 * (reports about it) + (reports from it)`. Its own reports weigh less, since a reporter whose
+//!    heartbeats arrive can evidently reach others. The node with the highest score is taken as faulty. The reports about it and
+//!    from it are removed, and this step repeats on the remaining reports.
+//! 3. A faulty node is unreachable if one of its reporters has a lower score than it has. Otherwise it is unclear which end of
+//!    the link is faulty. Such reports decide nothing, and are only shown to operators ([`Reach::disputed`]).
 //!
-//! So the leader doesn't believe a partitioned node that reports everybody, nor a lone reporter that others report. In a cluster
-//! of two data nodes it believes a report, unless each reports the other.
+//! So the leader doesn't believe a partitioned node that reports everybody. It also doesn't believe a node's only reporter if
+//! other nodes report that reporter. In a cluster of two data nodes, the leader believes a report unless each node reports the
+//! other.
 //!
-//! Hysteresis: a node counts as unreachable once heartbeats from both it and a reporter arrive [`CONFIRMED_INTERVALS`] after the
-//! first report. A dead process sends none, so its lease decides instead. The node is doubtful from the first report until
-//! [`FORGOTTEN_INTERVALS`] after the last. It then gets no new copies or primaries, and a new report needs no second
-//! confirmation.
+//! Two delays, counted in heartbeat intervals, keep the result from flapping:
+//!
+//! - A node is confirmed as unreachable only once heartbeats from both the node and a reporter arrive [`CONFIRMED_INTERVALS`]
+//!   after the first report. A dead process sends no heartbeat, so it is declared down when its lease expires instead.
+//! - The node is *doubtful* from the first report until [`FORGOTTEN_INTERVALS`] after the last report. During that time it gets
+//!   no new copies or primaries, and if it was confirmed as unreachable, a new report needs no second confirmation.
 //!
 //! Nothing is stored while there are no reports.
 

@@ -1,9 +1,11 @@
-//! The faults that data nodes report: copies whose store fails, and nodes that they can't reach ([`super::reach`]).
+//! Stores the faults that data nodes report in their heartbeats: copies whose storage fails, and other nodes that they can't
+//! reach ([`super::reach`]).
 //!
-//! A copy is failing from the heartbeat that lists it until the first one that doesn't. It then stays doubtful for
-//! [`FORGOTTEN_INTERVALS`], so that a flapping store doesn't regain the primary role between failures.
+//! A copy counts as failing from the first heartbeat that lists it as failing until the first heartbeat that doesn't. It then
+//! stays *doubtful* for [`FORGOTTEN_INTERVALS`] heartbeat intervals, during which it can't become primary by a handover. So a
+//! copy that fails repeatedly doesn't regain the primary role between failures.
 //!
-//! Nothing is stored for healthy nodes. This state is lost with the leadership, and heartbeats rebuild it.
+//! Nothing is stored for healthy nodes. This state is lost with the leadership, and a new leader rebuilds it from heartbeats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The released name of a type that has been renamed.
+//! A deprecated alias that keeps a renamed type of the `load` module reachable under the name of earlier releases.
 
 use super::ShardRates;
 

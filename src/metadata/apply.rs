@@ -1,15 +1,16 @@
-//! Applies log entries. This is the only way to change the state: each entry holds one command and has one outcome.
+//! Applies Raft log entries to the replicated state. This is the only way to change the state. Each entry holds one command and
+//! has one outcome.
 //!
-//! Apply is deterministic: it depends only on the state and on the entry's index, timestamp and command. A command is validated
-//! before it changes anything. In a batch, each change is validated and rejected individually, after the preceding ones took
-//! effect.
+//! Applying is deterministic: it depends only on the state and on the entry's index, timestamp and command. A command is
+//! validated before it changes anything. Some commands hold a batch of changes. Each of those changes is validated after the
+//! preceding ones took effect, and is accepted or rejected on its own.
 //!
-//! At the end of a command, `commit` stamps the changed rows with the entry's index and updates the indexes. Rewriting a row with
-//! the same value is not a change, so applying a command twice is harmless.
+//! At the end of a command, `commit` sets the revision of each changed record (*row*) to the entry's log index, and updates the
+//! state's lookup indexes. Rewriting a row with the same value is not a change, so applying a command twice is harmless.
 //!
-//! The texts that apply produces are frozen. Rejection details, event details and migration errors are part of the replicated
-//! state and of its hash, so every build must produce the same bytes. To improve how one reads, add it to
-//! `src/text/stored/templates.rs`, which rewords it for display.
+//! Never change the texts that this module and its submodules produce. Rejection details, event details and migration errors are
+//! part of the replicated state and of its hash, so every build must produce the same bytes. To improve the wording of such a
+//! text, add it to `src/text/stored/templates.rs`, which rewords it for display.
 
 mod checkpoints;
 mod commit;

@@ -1,4 +1,4 @@
-//! Retention limits for the history in the state.
+//! Limits on how many ended migrations, events and cached request outcomes the replicated state retains.
 
 /// Number of ended migrations retained, and of recent events.
 pub(super) const MAX_HISTORY: usize = 10_000;

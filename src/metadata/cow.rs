@@ -1,8 +1,9 @@
 //! An ordered map that is cheap to clone: a copy-on-write B-tree.
 //!
-//! Many readers use the published state while apply modifies its own clone. Cloning copies one pointer. A later write copies the
-//! path from the root to one leaf: three or four nodes of [`FANOUT`] entries for a million rows. Iteration is in key order, so it
-//! is the same on each control node.
+//! The replicated state is built from these maps, so that many readers can hold a clone of the state while commands modify
+//! another clone. Cloning copies one pointer. A later write copies the path from the root to one leaf. In a map of a million
+//! entries, that path has three or four tree nodes, each with up to [`FANOUT`] entries. Iteration is in key order, so it is the
+//! same on each control node.
 //!
 //! Invariants: all leaves are at the same depth. Entries are sorted. An inner node's key for a child is at most the child's
 //! lowest key. Only the root may be empty.

@@ -1,6 +1,7 @@
-//! The event log. It retains the last [`MAX_HISTORY`] events, and of older ones the last [`MAX_EVENTS_PER_KIND`] per kind.
+//! The event log: a history for operators, of changes such as failovers and migrations. It is part of the replicated state.
 //!
-//! A wave of migrations or a crash-looping node therefore evicts only events of its own kind.
+//! The log retains the last [`MAX_HISTORY`] events. Of the older events, it also retains the last [`MAX_EVENTS_PER_KIND`] of each
+//! kind. So a wave of migrations or a crash-looping node can't evict the last events of other kinds.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! Tracks nodes that changed their zone or rack, and the copies that must move as a result.
+//! Tracks data nodes that changed their zone or rack, and the copies that must move as a result.
 //!
-//! A shard's copies are spread over zones, then racks, as far as there are enough. A node that registers with another rack,
-//! perhaps by a typo, therefore causes moves. An event records the old and new location. Health reports the change until the
-//! copies have moved and an operator has confirmed it.
+//! The planner spreads a shard's copies over as many zones as possible, and then over as many racks as possible. If a node
+//! registers with another rack than before, perhaps because of a typo, copies may therefore have to move. An event records the
+//! old and new location. Health reports the change until the copies have moved and an operator has confirmed the new location.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,9 +1,9 @@
-//! The log encoding of the API types that appear in commands, outcomes and rows.
+//! Defines how API types are encoded when they are part of a command, an outcome or the stored state.
 //!
-//! API types evolve with the API, and many ignore unknown fields. But control nodes of different builds read the same log entry
-//! and must compute the same state, which a node that ignored a field would not. So each such type is encoded field by field as
-//! defined here, and an unknown field fails the decoding. A field added to the API type does not compile until it has a log
-//! encoding here and a command version in `since.rs`.
+//! API types evolve with the API, and many ignore unknown fields when they are decoded. That is unsafe in the Raft log: control
+//! nodes of different builds read the same entry, and a node that ignored a field would compute a different state. So this module
+//! lists the encoded fields of each such type, and an unknown field fails the decoding. A field added to the API type does not
+//! compile until it has an encoding here, and until `since.rs` says which version of the command set introduced it.
 //!
 //! The API's fieldless enums (`Phase`, `MigrationKind`, `Intent`, `Strategy`) are used directly. Their variants are fixed, and
 //! serde already rejects unknown ones.

@@ -1,12 +1,13 @@
-//! The last recorded membership and leader of the control cluster.
+//! Records the Raft membership and leader in the replicated state, so that their changes appear in the cluster's event log.
 //!
-//! Raft owns the membership and elects the leader; no decision depends on this record. The leader proposes what it observes, and
-//! each difference from the record becomes exactly one event, even across leader changes.
+//! Raft itself stores the real membership and elects the leader, and no decision depends on this record. The leader proposes the
+//! members and leader that it observes. Each difference from the previous record becomes exactly one event, even across leader
+//! changes.
 //!
-//! An operator's request is recorded before Raft executes it, which another leader may do much later. The event then names the
-//! operator as its actor.
+//! When an operator requests a change, the request is recorded first, because Raft may execute it much later and under another
+//! leader. The event for that change can then name the operator as its cause.
 //!
-//! Caveat: a change that is reverted between two records produces no event.
+//! Caveat: a change that is reverted before the leader records it produces no event.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! A migration's replicated row (docs/concepts/migration.md, "The phases").
+//! The record of a migration in the replicated state (docs/concepts/migration.md, "The phases").
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};

@@ -1,4 +1,4 @@
-//! A data node's replicated row.
+//! The record of a data node in the replicated state.
 
 use std::collections::BTreeMap;
 

@@ -1,14 +1,15 @@
-//! The rule for which copies may be promoted, shared by all callers.
+//! The rule for which copies may be promoted to primary. All code that chooses or validates a primary shares it.
 //!
-//! A copy may become primary if it is in sync, its node is alive, and it is not already primary. `apply` enforces this for each
-//! command. The leader chooses by the same rule, and prefers copies that can serve
+//! A copy may become primary if it is in sync, its node is alive, and it is not already primary. The state machine enforces this
+//! for each command. The leader chooses by the same rule, and prefers copies that have no reported fault
 //! ([`LeaderView::fit_heirs`](crate::leader_view::LeaderView::fit_heirs)).
 //!
 //! There are three exceptions:
 //!
 //! - If a primary's copy is lost and no other candidate is left, an in-sync copy on a down node is promoted.
-//! - A restarted primary may yield to a replica with a longer log (`apply/checkpoints.rs`).
-//! - An operator may force a primary, and accept the loss of writes that only other copies have.
+//! - A restarted primary may give up its role to a replica that has later writes, even if that replica is not in sync
+//!   (`apply/checkpoints.rs`).
+//! - An operator may force a copy to become primary, and accept the loss of writes that only other copies have.
 
 use ruvector_cluster_protocol::ids::NodeId;
 

@@ -1,4 +1,4 @@
-//! Read-only queries of the state. None scans all shards unless its name says so.
+//! Read-only queries of the replicated state. A query scans all shards only if its name says so, as `shards` does.
 
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Phase, RebalancePolicy, Role, ShardCounts, ShardStatus};

@@ -1,7 +1,9 @@
-//! Commands and state by which a restored cluster learns what happened after its backup.
+//! The commands and state by which a cluster that was restored from a backup learns what happened after that backup.
 //!
-//! The backup has no record of earlier restores, of data nodes that joined later, or of later revocations. The data nodes do.
-//! Their reports can only raise a counter, add a node to wait for, or revoke a credential, so a false report grants no access.
+//! The backup has no record of data nodes that joined later, of credentials that were revoked later, or of other restores that
+//! happened in the meantime. The data nodes remember these things, and report them. Such a report can only raise a counter such
+//! as the generation, add a node for which the cluster waits before it serves again, or revoke a credential. So a false report
+//! grants no access.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,13 +1,18 @@
 //! Derives the state of a restored cluster from the state in a backup.
 //!
-//! The new cluster must never be confused with the old one, which continued after the backup, or with an earlier restore, which
-//! the backup has no record of. Revisions, epochs, incarnations and migration ids therefore start at the time of the restore, in
-//! microseconds since 1970. No cluster increments them faster than that clock. The generation is one above the backup's. Data
-//! nodes raise it further, and also raise the epochs if a clock was wrong (`recovery.rs`).
+//! The restored cluster must not reuse numbers that were issued after the backup, either by the original cluster or by an earlier
+//! restore. The backup has no record of those numbers. Revisions, epochs, incarnations and migration ids therefore start at the
+//! time of the restore, in microseconds since 1970. No cluster increments them faster than once per microsecond. The generation
+//! starts at the backup's generation plus one. Reports from data nodes can raise the generation further, and also raise the
+//! epochs if a clock was wrong (`recovery.rs`).
 //!
-//! The backup's copy locations may be outdated. So every opened shard is `lost` until the data nodes have reported their copies
-//! (`apply/resume.rs`), and migrations are aborted. Retiring copies are no longer deleted, because one may be the last copy of
-//! its shard. The idempotency cache is cleared, because the restore may have undone the effects of its requests.
+//! The rest of the backup may be outdated too, so the restore makes these changes:
+//!
+//! - Every initialized shard is marked `lost`, and is unavailable until the data nodes have reported which copies they have
+//!   (`apply/resume.rs`).
+//! - Active migrations are aborted.
+//! - Pending deletions of copies are cancelled, because such a copy may now be the last one of its shard.
+//! - The outcomes cached under idempotency keys are dropped, because the restore may have undone the effects of those requests.
 
 use std::sync::Arc;
 

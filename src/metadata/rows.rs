@@ -1,24 +1,31 @@
-//! Encodes the state as rows. A key is a prefix and an id. A value is a format tag and JSON.
+//! Encodes the replicated state as *rows*: the key-value pairs in a control node's local storage, in snapshots and in backups.
+//!
+//! A row's key is a prefix and an id. Its value is a format tag of one byte, followed by JSON. In the table, "version" means the
+//! command version, which selects the rules for applying commands and rises after all control nodes are upgraded. "Log time" is
+//! the time in the timestamps of log entries.
 //!
 //! | key | value |
 //! |---|---|
 //! | `head`, `founded`, `policy` | the counters, the bootstrap record, the rebalance policy |
-//! | `restored` | the restore record, if any; from command version 5 on it includes the recovery state |
-//! | `command_version` | the command version in effect, stored from version 2 on; from 3 on it has its own format tag |
-//! | `day` | from command version 3 on: the offsets between log time and wall-clock time |
-//! | `security`, `t/` name, `p/` id | from command version 3 on: trust id and enforcement, a token, the hash of a node's public key |
-//! | `n/` id | a node; from command version 5 on `[node, [store id, stored incarnation]]` if it has that checkpoint |
+//! | `restored` | the record of a restore, if any; from version 5 on also what data nodes reported about the past |
+//! | `command_version` | the version in effect, stored from version 2 on; from 3 on with a tag that older builds reject |
+//! | `day` | from version 3 on: the offsets between log time and wall-clock time |
+//! | `security` | from version 3 on: the id of the cluster's CA files (trust id), and whether access control is enforced |
+//! | `t/` name, `p/` id | from version 3 on: a token, the hash of a data node's public key |
+//! | `n/` id | a data node; from version 5 on `[node, [store id, incarnation]]` if that store is known to hold that incarnation |
 //! | `s/` number (4 bytes) | a shard, or `[shard, checkpoint]`; a shard that was never assigned has no row |
-//! | `r/` number, id | a copy to be deleted |
+//! | `r/` shard number, node id | a copy to be deleted |
 //! | `m/` number (8 bytes) | a migration |
-//! | `E/` number (8) | in local storage: the events of 64 revisions |
-//! | `K/` log index (8) | in local storage: a cached request outcome |
-//! | `e/` revision (8), number (4) | in snapshots and backups: an event |
-//! | `k/` log index (8), part (4) | in snapshots and backups: a cached request outcome, in parts |
+//! | `E/` number (8 bytes) | in local storage: the events of 64 revisions |
+//! | `K/` log index (8 bytes) | in local storage: the outcome cached for an idempotency key |
+//! | `e/` revision (8 bytes), number (4 bytes) | in snapshots and backups: an event |
+//! | `k/` log index (8 bytes), part (4 bytes) | in snapshots and backups: one part of such a cached outcome |
 //!
-//! Numbers are big-endian, so that keys sort by them. Control nodes of other builds read snapshots and backups, so that format is
-//! fixed, and its values stay below 64 KiB. A node's local rows are written constantly, and each command adds events, so the
-//! local format groups several events in one row. Loading accepts both formats.
+//! Numbers in keys are big-endian, so that keys sort by them.
+//!
+//! The last four lines show that there are two formats. Control nodes of other builds read snapshots and backups, so their format
+//! is fixed, and its values stay below 64 KiB. Local storage is written constantly, and each command adds events, so the local
+//! format groups several events in one row. Loading accepts both formats.
 
 mod key;
 mod load;

@@ -1,4 +1,4 @@
-//! The settings that are fixed at bootstrap.
+//! The cluster settings that are fixed at bootstrap, such as the number of shards, the replication factor and the lease length.
 
 use serde::{Deserialize, Serialize};
 

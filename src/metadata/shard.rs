@@ -1,4 +1,4 @@
-//! The replicated rows of shards and of retiring copies.
+//! The records in the replicated state for a shard, and for a *retiring* copy, which its node has been told to delete.
 
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::Role;

@@ -1,9 +1,11 @@
-//! The table of the command version that introduced each command and field.
+//! Lists which *command version* introduced each command and each field. The command version numbers the set of commands and the
+//! rules for applying them, so that control nodes of different builds can share one Raft log.
 //!
-//! The leader proposes a command of version N only once all control nodes support N (`proposer.rs`, `server/upgrade.rs`). The
-//! entry carries N, so an older build stops before applying it. The matches here have no wildcards: a new variant or field does
-//! not compile until it has a version. Prefer a new variant to a new field, because other programs construct the existing
-//! variants.
+//! The leader proposes a command of version N only once all control nodes support N (`proposer.rs`, `server/upgrade.rs`). The log
+//! entry carries N, so an older build stops instead of applying it.
+//!
+//! The `match` expressions here have no wildcards, so a new variant or field does not compile until it has a version. Prefer a
+//! new variant to a new field: other programs construct the existing variants, and a new field would break their code.
 
 use super::checkpoints::KEEPS_CHECKPOINTS;
 use super::command::{

@@ -1,4 +1,4 @@
-//! The replicated state and its derived indexes.
+//! The data structure of the replicated state, and the lookup indexes that are derived from it.
 
 use std::sync::Arc;
 

@@ -1,6 +1,8 @@
-//! Converts rows to the wire types that clients see. Pure: soft state is passed in, or left null.
+//! Converts the records of the replicated state to the API types that clients see. The module is pure: the caller passes in the
+//! values of the soft fields, or they stay null.
 //!
-//! Stored texts are reworded for display here, so a converted row must never be stored or proposed.
+//! The conversion rewords stored texts, such as event details, for display (`text/stored.rs`). All builds must store the same
+//! bytes, so a converted record must never be stored or proposed.
 
 mod assignments;
 pub(crate) mod awaited;

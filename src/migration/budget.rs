@@ -1,14 +1,18 @@
-//! Enforces `max_bytes_per_s` by limiting how fast the cluster starts transfers.
+//! Enforces the rebalance policy's `max_bytes_per_s`, the bandwidth budget of the whole cluster, by delaying the start of
+//! transfers.
 //!
-//! A started transfer occupies the budget for as long as its bytes would take at that rate. The next one starts when that time is
-//! nearly over. This limits the average rate, while a single transfer runs as fast as disks and network allow. A very large
-//! transfer starts in its turn like any other. Forced moves wait like all others.
+//! A started transfer occupies the budget for `size / max_bytes_per_s` seconds. The next transfer starts when that time is nearly
+//! over. This limits the average rate, while a single transfer runs as fast as disks and network allow. A very large transfer
+//! starts in its turn like any other. Moves that the placement rules require, such as rebuilding a lost copy, also wait their
+//! turn.
 //!
-//! The budget is computed from rows, reported sizes and the time. It has no state, so a new leader computes the same budget once
-//! it knows the sizes.
+//! The budget is computed from the migrations in the replicated state, the shard sizes that data nodes report, and the time. It
+//! has no state of its own, so a new leader computes the same budget once it knows the sizes.
 //!
-//! Caveats: the computation uses current sizes. An aborted transfer occupies the budget only until its abort. Transfers that
-//! ended before the last policy change don't count, so that a lower rate does not apply retroactively.
+//! Caveats:
+//! - The computation uses each shard's current size, not its size when the transfer started.
+//! - An aborted transfer occupies the budget only until its abort.
+//! - Transfers that ended before the last policy change don't count, so that a lower rate does not apply retroactively.
 
 use ruvector_cluster_protocol::wire::Phase;
 

@@ -1,14 +1,22 @@
-//! Balances the number of copies per node with the fewest moves.
+//! Balances the number of copies per node, with the fewest moves.
 //!
-//! This is a min-cost flow problem. Each copy is an edge from its node to every node that may take it. A node above its high mark
-//! has a surplus, and one below its low mark has a deficit. The nodes in between have slack: they may take copies up to their
-//! share rounded up, and give copies down to their share rounded down. A plan is a flow from surplus to deficit, possibly through
-//! that slack. Its cost is the number of copies that end on a new node.
+//! Each node has a *share*: the fractional number of copies that it should hold (`shares.rs`). Its *low mark* and *high mark* are
+//! the fewest and the most copies with which it still counts as balanced. A node above its high mark has a *surplus*, and a node
+//! below its low mark has a *deficit*. The nodes in between have *slack*: they may take copies up to `ceil(share)`, and give
+//! copies down to `floor(share)`.
 //!
-//! Zero-cost changes come first: redirecting fresh copies, or swapping with another copy of the same shard. Direct moves follow,
-//! out of the fullest nodes and then into the emptiest. What remains is blocked by zones, racks or free space, and uses the
-//! cheapest chain of moves ([`super::chain`]). A node from which no chain leads to a target never gets one later, because later
-//! chains can neither enter nor leave the set that it reaches.
+//! This is a min-cost flow problem. Each copy is an edge from its node to every node that may take it. A plan is a flow from
+//! surplus to deficit, possibly through nodes with slack. The cost of a plan is the number of copies that end on a new node.
+//!
+//! Balancing tries changes in this order:
+//!
+//! 1. Changes that add no transfer: choosing another target for a copy that the plan already creates or moves (a *fresh* copy),
+//!    or swapping with another copy of the same shard.
+//! 2. Direct moves, first out of the fullest nodes, and then into the emptiest.
+//! 3. The cheapest chain of moves through other nodes ([`super::chain`]), where zones, racks or free space block a direct move.
+//!
+//! If no chain leads from a node to a target, none will later, because later chains can neither enter nor leave the set of nodes
+//! that the failed search reached.
 //!
 //! Each move or chain reduces a surplus or a deficit by one, and unbalances no other node, so balancing terminates.
 

@@ -1,21 +1,29 @@
-//! Balances load, then bytes, without unbalancing the numbers of copies and primaries.
+//! Balances the request load across data nodes, and then the stored bytes, without unbalancing the numbers of copies and
+//! primaries.
 //!
-//! While the most loaded node exceeds its share times the stop threshold, it sheds load. Hand-overs of the primary role come
-//! first, because they transfer nothing, then moves of copies. Hot shards move last, because moving their neighbours is less
-//! disruptive, unless that gains too little. If the counts leave a node no copy or primary to spare, it swaps one with the
-//! target.
+//! A node's *share* of the load is proportional to its weight, which is its configured capacity. A node is overloaded if
+//! `load > share * stop_imbalance`, where `stop_imbalance` is the rebalance policy's threshold for ending balancing. The planner
+//! takes load off the most loaded node for as long as that node is overloaded:
 //!
-//! The imbalance is the sum over nodes of load squared over weight, which is minimal when load is proportional to weight. A
-//! change is made only if it reduces that sum by more than its cost ([`HAND_OVER_COST`], [`COPY_COST`]). So balancing terminates,
-//! no change undoes an earlier one, and noise moves nothing. In addition, a plan has at most [`MAX_STEPS`] such steps. It changes
-//! each shard at most once, and never one that it changes for another reason.
+//! - It tries handovers of the primary role first, because they transfer no data, and then moves of copies.
+//! - It moves a shard with unusually high load (a *hot* shard) last, because moving the node's other shards is less disruptive.
+//!   The hot shard goes first only if moving another shard gains too little.
+//! - If giving up a copy or primary would unbalance their numbers, the node swaps one with the target instead.
 //!
-//! Bytes are balanced like a write-only load, by moving copies only. No such change takes a node's load above the stop threshold,
-//! or raises a load that is already above it. So load and bytes can't undo each other indefinitely: for nodes of equal weight,
-//! the sum of the squared loads beyond that threshold falls with each change for load, and never rises with a change for bytes.
+//! The imbalance is `sum over nodes of load^2 / weight`, which is minimal when load is proportional to weight. The planner makes
+//! a change only if it reduces that sum by more than a fixed cost ([`HAND_OVER_COST`], [`COPY_COST`]). So balancing terminates,
+//! no change undoes an earlier one, and noise in the measured load moves nothing. In addition, a plan has at most [`MAX_STEPS`]
+//! steps for load and bytes. These steps change each shard at most once, and skip any shard that the plan changes for another
+//! reason.
 //!
-//! Caveats: the algorithm is greedy, and may miss the optimum. It considers only the least loaded nodes as targets for copies. A
-//! shard whose load alone exceeds a node's share keeps that node overloaded.
+//! Bytes are balanced by the same code. A shard's size is treated like a write rate, which burdens every copy, so only moves of
+//! copies help. A change for bytes never overloads a node with requests, and never adds load to a node that is already
+//! overloaded. So balancing load and balancing bytes can't undo each other indefinitely. For nodes of equal weight, consider
+//! `sum over nodes of max(0, load - share * stop_imbalance)^2`: each change for load lowers it, and no change for bytes raises
+//! it.
+//!
+//! Caveats: the algorithm is greedy, and may miss the optimum. It considers only the least loaded nodes as targets for copies. If
+//! one shard's load alone exceeds a node's share, that node stays overloaded.
 
 use super::balance::Targets;
 use super::bound::Marks;

@@ -1,15 +1,21 @@
-//! A lower bound on the transfers that any plan needs, to which a plan's cost can be compared.
+//! Computes a lower bound on the number of transfers that any plan needs. Comparing a plan with the bound shows how good the plan
+//! is.
 //!
-//! Suppose a plan ends with `F` copies of the shards that it may change, `K` of which were already in place. It then makes
-//! `F - K` transfers. Three constraints bound `K`:
+//! Consider only the shards that a plan may change. Let `F` be their number of copies after the plan. Let `K` be the number of
+//! those copies that stay on the node where they were before. The plan then makes `F - K` transfers.
 //!
-//! 1. A node ends with at most its high mark, and keeps no more than it has: `K <= sum over nodes of min(has, high)`.
-//! 2. A node ends with at least its low mark, and must receive what it lacks: `F - K >= sum over nodes of (low - has)`.
-//! 3. A shard keeps no copy on a draining or dead node, and no more per zone or rack than the caps allow:
-//!    `K <= sum over shards of what it can keep`.
+//! For each node, `has` is its number of copies before the plan. Balancing aims for between `low` and `high` copies on the node
+//! (its *marks*). Three constraints bound `K`:
 //!
-//! Hand-overs, removals and the first copies of a shard transfer nothing, and don't count. The marks are the targets of
-//! balancing. If balancing does not start or can't reach them, only the third constraint applies.
+//! 1. A node ends with at most `high` copies, and at most `has` of them were there before:
+//!    `K <= sum over nodes of min(has, high)`.
+//! 2. A node ends with at least `low` copies, and must receive those that it lacks:
+//!    `F - K >= sum over nodes of max(0, low - has)`.
+//! 3. A copy can't stay on a draining node or on a node that has been down for too long. Only a limited number of a shard's
+//!    copies can stay in one zone or rack: `K <= sum over shards of the copies that can stay`.
+//!
+//! Handovers, removals and the first copies of a new shard transfer nothing, and don't count. If balancing does not start, or
+//! can't bring all nodes within their marks, only the third constraint applies.
 
 use smallvec::SmallVec;
 

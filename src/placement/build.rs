@@ -1,4 +1,5 @@
-//! Builds the abstract problem from the state.
+//! Builds the planner's input from the replicated state and the leader view. That input is a `Problem`, in which nodes, racks and
+//! shards are plain integers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,11 +1,15 @@
-//! Cancels transfers that turn out to be unnecessary.
+//! Removes unnecessary transfers from a plan, after the numbers of copies have been balanced.
 //!
-//! Balancing picks one move or chain at a time, each the cheapest at that point. It prices a copy that returns to its original
-//! node at zero, rather than as one transfer saved, so the plan may contain more transfers than needed. This pass tentatively
-//! returns such a copy. If zero-cost moves then restore the balance, the change is kept. Otherwise it is rolled back.
+//! Balancing picks one move or chain of moves at a time, each the cheapest at that point. Sending a moved copy back to its
+//! original node saves a transfer, but balancing counts that as cost 0 rather than -1. So the plan may contain more transfers
+//! than needed.
 //!
-//! In flow terms, this cancels negative-cost cycles one by one (Klein 1967; Ahuja, Magnanti, Orlin: Network Flows, section 9.6).
-//! Each cycle saves one transfer, so the pass terminates. Caveat: it only searches for cycles that add no new transfer.
+//! This pass tentatively sends a moved copy back to its original node. If moves that add no transfer then restore the balance,
+//! the pass keeps the change. Otherwise it undoes the change.
+//!
+//! In terms of min-cost flow, this cancels negative-cost cycles one by one (Klein 1967; Ahuja, Magnanti, Orlin: Network Flows,
+//! section 9.6). Each cycle saves one transfer, so the pass terminates. Caveat: the pass searches only for cycles that add no new
+//! transfer.
 
 use super::balance::{Balancer, Targets};
 use super::chain;

@@ -1,8 +1,11 @@
-//! Chooses targets for forced copies, which must be placed regardless of the shares. The least loaded node comes first.
+//! Chooses the target node for a copy that the plan must place whether or not the cluster is balanced, such as the replacement of
+//! a lost copy. The node that would have the fewest copies relative to its capacity comes first.
 //!
-//! Ties are broken by a deterministic hash that changes each round. This scatters the other copies of a node's shards over all
-//! racks and nodes. If the node is lost, all of them share the rebuild. If a node joins, each existing node has a shard that the
-//! new one may take.
+//! Ties are broken by a deterministic hash of the node and its current number of copies. So the shards of any one node have their
+//! other copies scattered over all racks and nodes. This has two benefits:
+//!
+//! - If a node is lost, all other nodes share the work of rebuilding its copies.
+//! - If a node joins, each existing node has a shard that the new node may take.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,9 @@
-//! Computes how many copies of one shard a zone and a rack may hold. These caps spread copies over zones, then racks, as far as
-//! there are enough.
+//! Computes the *caps*: how many copies of one shard may be in the same zone, and how many in the same rack. The caps make the
+//! planner spread a shard's copies over as many zones as possible, and then over as many racks as possible.
 //!
-//! The caps are the lowest under which some set of nodes can still hold all copies. Racks are nested in zones, so any partial
-//! placement that respects the caps can be completed. A greedy choice therefore never reaches a dead end.
+//! The caps are the lowest limits under which some set of nodes can still hold all copies of a shard. Racks are nested in zones,
+//! so any partial placement that respects the caps can be completed. The planner can therefore place copies greedily, and never
+//! reaches a dead end.
 
 use super::problem::{NodeSpec, Problem};
 

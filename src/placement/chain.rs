@@ -1,13 +1,17 @@
-//! Balances by chains of moves where no direct move fits. A shortest-path search over the nodes finds the cheapest chain.
+//! Balances the number of copies per node by chains of moves, where no direct move is allowed. In a chain, node A gives a copy to
+//! node B, B gives another copy to node C, and so on. A shortest-path search over the nodes finds the cheapest chain.
 //!
-//! Each copy is an edge from its node to every node that may take it. The edge costs one if the copy was in place before the plan
-//! and goes to a node that had no copy of the shard. Otherwise it is free. A virtual hub connects the nodes with slack: one takes
-//! an extra copy, and another gives one up. Among the cheapest chains, the shortest wins.
+//! Each copy is an edge from its node to every node that may take it. The edge costs 1 if it adds a transfer: the copy was on its
+//! node before the plan, and goes to a node that had no copy of the shard. Otherwise the edge costs 0. Among the cheapest chains,
+//! the shortest wins.
 //!
-//! A search visits each pair of copy and rack at most once, and stops at the first target node.
+//! Some balanced nodes can take or give one copy and stay balanced. A virtual node, the *hub*, connects them. A chain through the
+//! hub leaves an extra copy on one such node, and continues with a copy from another.
 //!
-//! Caveat: the search checks each link in isolation, so two moves of the same shard in one chain may conflict. It is then
-//! repeated without one of them, at most [`MAX_RETRIES`] times, so it may miss an existing chain.
+//! A search visits each pair of copy and rack at most once, and stops at the first node that can end the chain.
+//!
+//! Caveat: the search checks each move in isolation, so two moves of the same shard in one chain may conflict. The search is then
+//! repeated without one of the two moves. It is repeated at most [`MAX_RETRIES`] times, so it may miss an existing chain.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -1,6 +1,7 @@
-//! Formats the planner's results as text: node names, locations, times, and why a copy can't be placed.
+//! Formats the planner's results as text: node names, zones and racks, times, and why a copy can't be placed.
 //!
-//! Codes are stable. The sentences are for an operator on call, so they name nodes and figures. Long lists are truncated.
+//! Each reason has a machine-readable code, which must stay stable, and a sentence. The sentences are for an operator on call, so
+//! they name nodes and figures. Long lists are truncated.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

@@ -1,7 +1,7 @@
 //! Determines whether the placement rules let a node take a copy of a shard, and if not, which rule forbids it.
 //!
-//! It uses the same layout queries as the solver, so it can't contradict a plan. It ignores the plan's preferences: a node that
-//! may take a copy need not get one.
+//! The checks call the same methods of `Layout` as the planner does, so they can't contradict a plan. They ignore the planner's
+//! goals, such as balance: a node that may take a copy need not get one.
 
 use super::layout::{Counting, Crowd, Layout};
 use super::problem::{NodeIndex, NodeUse};

@@ -1,10 +1,12 @@
 //! Explains why a shard's copies are where they are, and why each node may or may not take one.
 //!
-//! The explanation comes from a plan made like the coordinator's, its problem, and the planner's own rules ([`super::eligibility`],
-//! the shares). So it can't contradict what the coordinator does. The coordinator adds the reasons that keep a planned move from
-//! starting.
+//! This module makes a plan in the same way as the coordinator. It derives the explanation from that plan, from the plan's input,
+//! from the planner's own rules ([`super::eligibility`]), and from the number of copies that each node should hold. So the
+//! explanation can't contradict what the coordinator does. `coordinator/explain.rs` adds the reasons that keep a planned move
+//! from starting.
 //!
-//! It costs one plan (two while a copy is in its grace period) and a scan of the nodes.
+//! An explanation costs one plan and a scan of the nodes. It costs a second plan if a copy's node is down or unreachable, and the
+//! cluster is still waiting for that node to return (`explain/rebuild.rs`).
 
 mod copies;
 mod on_load;

@@ -1,7 +1,12 @@
-//! Forced changes, which restore the hard rules: removes surplus copies, replaces copies on draining or dead nodes, adds missing
-//! copies, and spreads copies that needlessly share a rack.
+//! Plans the repair of shards that violate the placement rules (`placement.rs`) or have the wrong number of copies. These changes
+//! are *forced*: the planner makes them whether or not the cluster is balanced.
 //!
-//! The cost is proportional to the repairs. A healthy shard is checked once.
+//! - It removes copies beyond the replication factor.
+//! - It replaces the copies on draining nodes, and on nodes that have been down for too long.
+//! - It adds missing copies.
+//! - It spreads copies that needlessly share a rack.
+//!
+//! The cost is proportional to the number of repairs. A healthy shard is checked once.
 
 use super::candidates::{Candidates, load, primary_load};
 use super::layout::{Counting, Crowd, Layout};

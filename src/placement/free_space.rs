@@ -1,7 +1,8 @@
-//! Tracks the nodes' free disk space below the watermark.
+//! Tracks how many more bytes each data node can take before its disk usage reaches the configured limit (the *disk watermark*).
 //!
-//! A plan treats the space of a leaving copy as free immediately, so it may assign space that is still occupied. A transfer
-//! starts only once the space is really free: [`Room::has`] uses the nodes' reported usage and the transfers in flight to them.
+//! A plan treats the space of a copy that it moves away as free immediately, so it may assign space that is still occupied. The
+//! coordinator therefore starts a transfer only once the space is really free. [`Room::has`] checks that, from the usage that the
+//! target reports and the transfers in flight to it.
 
 use std::collections::BTreeMap;
 use std::fmt;

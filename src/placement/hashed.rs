@@ -1,14 +1,20 @@
-//! Baseline strategies that place by hashing. Each shard has a preference order of nodes, and its copies go to the first ones
-//! that the hard rules allow. Nothing is balanced afterwards.
+//! The placement strategies `ketama` and `jump`, which place copies by hashing. They are baselines for comparison with the
+//! default strategy.
 //!
-//! `ketama` is libketama's ring, with the capacities as weights.
+//! Hashing gives each shard a preference order of nodes. The shard's copies go to the first nodes in that order that the
+//! placement rules allow. Nothing is balanced afterwards.
+//!
+//! `ketama` is libketama's ring, with the nodes' capacities as weights.
 //!
 //! `jump` draws one bucket per copy by jump consistent hash (Lamping and Veach, 2014). The buckets are all registered nodes,
-//! oldest first. A new node is the last bucket, and the hash moves shards only to it. A draining or dead node keeps its bucket
-//! and is skipped, so that only its own copies move. Deleting its row renumbers the later buckets and moves their copies, because
-//! jump hash can't remove a bucket in the middle. A node with half the largest capacity declines half of its draws.
+//! oldest first.
 //!
-//! Orders are computed lazily, and usually need only a few more nodes than there are copies.
+//! - A new node becomes the last bucket, and the hash moves copies only to that node.
+//! - A node that is draining, or has been down for too long, keeps its bucket and is skipped. So only its own copies move.
+//! - Deleting a node renumbers the later buckets and moves their copies, because jump hash can't remove a bucket in the middle.
+//! - A node accepts a draw with probability `capacity / largest capacity`, so smaller nodes get fewer copies.
+//!
+//! A shard's order is computed lazily, and usually needs only a few more nodes than the shard has copies.
 
 use std::iter;
 

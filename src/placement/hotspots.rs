@@ -1,6 +1,7 @@
-//! Reports the shards and nodes with more than their share of load, and what will be done about them.
+//! Finds the shards and nodes that carry more than their share of the request load, and says what the coordinator will do about
+//! them.
 //!
-//! The advice comes from the plan that load balancing would make now, so the two can't contradict each other.
+//! That advice comes from the plan that load balancing would make now, so it can't contradict what load balancing does.
 
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
 use ruvector_cluster_protocol::wire::{HotNode, HotShard, Hotspots, MigrationKind};

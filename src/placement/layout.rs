@@ -1,10 +1,12 @@
-//! The working placement of copies while a plan is computed.
+//! The planner's working state, `Layout`: which node holds which copy at the current point of computing a plan.
 //!
-//! Every change goes through [`Layout::put`], [`Layout::take`], [`Layout::relocate`] or [`Layout::promote`], which maintain the
-//! counts. The layout holds no steps. They are derived from the initial and final placement ([`super::steps`]), so no copy is
-//! moved twice, or moved and moved back.
+//! Every change goes through [`Layout::put`], [`Layout::take`], [`Layout::relocate`] or [`Layout::promote`], which maintain each
+//! node's numbers of copies and primaries. The layout doesn't record these changes as steps of the plan. The steps are derived at
+//! the end, by comparing the initial and the final placement ([`super::steps`]). So a plan never moves a copy twice, and never
+//! moves a copy away and back.
 //!
-//! A copy is *fresh* if its node had no copy of the shard before the plan. Moving it again costs no extra transfer.
+//! A copy is *fresh* if its node had no copy of the shard before the plan. A fresh copy needs one transfer wherever it ends up,
+//! so moving it again within the layout costs nothing.
 
 use smallvec::SmallVec;
 

@@ -1,13 +1,19 @@
-//! The load of shards and nodes.
+//! Computes the request load of shards and nodes for the planner.
 //!
-//! A shard's load is the reads and writes that its primary reported, in thousandths of a request per second. Each is the lower of
-//! two moving averages ([`crate::load`]). Every copy applies all writes and the primary serves the reads, so a node's load is the
-//! writes of its copies plus the reads of its primaries. A node's factor is its share of the load divided by its share of the
-//! capacity, among the nodes that take part in balancing. 1,000 thousandths is the mean.
+//! A shard's load is the read rate and the write rate that its primary reported, in thousandths of a request per second. Each
+//! rate is the lower of two moving averages ([`crate::load`]). Every copy applies all writes, and only the primary serves reads.
+//! So:
 //!
-//! Bytes use the same model: a shard's bytes count as its writes, and there are no reads.
+//! - `load of a node = writes of all its copies + reads of its primaries`
+//! - `factor of a node = (its load / total load) / (its capacity / total capacity)`
 //!
-//! Shares are fixed-point numbers with 32 fractional bits, so products of two loads and a weight stay far below 2^127.
+//! The totals are over the nodes that take part in balancing. The factor is stored in thousandths, so a node with average load
+//! has 1,000.
+//!
+//! Balancing of stored bytes uses the same model: a shard's size takes the place of its writes, and there are no reads.
+//!
+//! Fractions of a total (*shares*) are fixed-point numbers with 32 fractional bits, so the product of two loads and a capacity
+//! stays far below 2^127.
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::Phase;

@@ -1,4 +1,5 @@
-//! The planner's entry points and options. Translates a solution back to node and shard ids.
+//! The planner's entry points and options. The solver works on numbered nodes and shards, and this module translates its solution
+//! into a plan with node and shard ids.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,11 @@
-//! Balances primaries by hand-overs to in-sync copies, directly or along the shortest chain of nodes.
+//! Balances the number of primaries per node, by planning handovers to in-sync copies.
 //!
-//! If no chain leads from a node to one that can take (or give) a primary, none will later. Such nodes are closed for the rest of
-//! the pass.
+//! If no direct handover helps, the planner uses the shortest chain: node A hands one shard over to node B, B hands another shard
+//! over to node C, and so on.
+//!
+//! A search starts at a node with too many primaries and looks for one that can take a primary, or the other way round. If it
+//! finds no chain, no later search from the nodes that it reached would find one. Those nodes are *closed*: the rest of the pass
+//! skips them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};

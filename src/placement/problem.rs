@@ -1,4 +1,4 @@
-//! The abstract problem: nodes, racks and shards as plain integers.
+//! The input of the planner's solver (the *problem*), in which nodes, racks and shards are plain integers.
 //!
 //! Nodes and shards are numbered in id order, so the same state gives the same problem in any input order.
 

@@ -1,10 +1,12 @@
-//! Computes how many copies each node should hold: proportional to capacity weight, and capped per node, rack and zone.
+//! Computes each node's *share*: how many copies it should hold. Shares are proportional to the nodes' capacity weights, but
+//! limited by what each node, rack and zone can hold.
 //!
-//! A share is fractional. A node is balanced if it holds its share rounded down or up. The current count bounds the share of a
-//! node that can't give or can't take copies.
+//! A share is fractional. A node is balanced if it holds `floor(share)` or `ceil(share)` copies. If a node can't take copies, its
+//! share is at most its current count. If a node can't give copies, its share is at least its current count.
 //!
-//! The algorithm is water-filling: all nodes share one level, except that it is lower in a full rack or zone, whose overflow goes
-//! to the others. Shares are fixed-point integers with 20 fractional bits.
+//! The algorithm is water-filling. Within those bounds, `share = level * weight`, and one common level rises until the shares add
+//! up to all copies. The level stops rising in a rack or zone that is full, so the remaining copies go to the other racks and
+//! zones. Shares are fixed-point integers with 20 fractional bits.
 
 use super::caps::Caps;
 use super::problem::Problem;

@@ -1,4 +1,9 @@
-//! The solver: restores the rules, balances copies, then balances primaries.
+//! Runs the phases of the planner in order:
+//!
+//! 1. Repair the shards that have the wrong number of copies, or violate a placement rule (`placement.rs`).
+//! 2. Balance the number of copies per node.
+//! 3. Balance the number of primaries per node.
+//! 4. If requested, balance the request load, and then the stored bytes.
 
 use super::balance::{Balancer, Targets};
 use super::balance_load::{LoadBalancing, balance_load, is_uneven};

@@ -1,15 +1,17 @@
-//! Derives the steps between the initial and the final placement, in an order that keeps the rules at every step.
+//! Derives a plan's steps by comparing the initial and the final placement. Orders them so that the placement rules
+//! (`placement.rs`) hold after every step.
 //!
-//! Sources and targets are paired within a rack first, then within a zone, then across zones. So a rack never holds more than the
-//! larger of its initial and final count, whichever pairs run first. Each new copy arrives before the one that it replaces
-//! leaves, so no step reduces the number of in-sync copies.
+//! For each shard, a node that loses a copy (a source) is paired with a node that gains one (a target). Pairs are formed within a
+//! rack first, then within a zone, then across zones. So whichever moves run first, a rack never holds more than
+//! `max(initial, final)` copies of the shard. Each new copy arrives before the copy that it replaces is removed, so no step
+//! reduces the number of in-sync copies.
 //!
 //! The steps are ordered as follows:
 //!
-//! 1. Steps that restore a rule, with the shards most at risk first.
-//! 2. Balancing of copies, with the fullest sources and emptiest targets first.
-//! 3. Hand-overs that only balance primaries.
-//! 4. Balancing of load, then of bytes, in the order of the decisions.
+//! 1. Repairs of rule violations, starting with the shards that are most at risk.
+//! 2. Moves that balance the number of copies, starting with the fullest sources and the emptiest targets.
+//! 3. Handovers that only balance the number of primaries.
+//! 4. Steps that balance the request load, and then the stored bytes, in the order in which the planner chose them.
 
 use std::collections::BTreeMap;
 

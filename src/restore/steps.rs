@@ -1,4 +1,5 @@
-//! The commands that follow a restore, ready to be pasted.
+//! Builds the instructions that `snapshot restore` prints: the shell commands that the operator should run next, ready to be
+//! pasted.
 
 use std::ffi::OsString;
 use std::path::Path;

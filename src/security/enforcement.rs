@@ -1,9 +1,12 @@
-//! Decides whether a control node enforces security, even while its state is stale.
+//! Decides whether a control node enforces access control, even while its copy of the replicated state is stale.
 //!
-//! The enforcement switch is replicated. But a starting node has an old state or none, and replays entries from before the
-//! switch. So it keeps a marker file in its data directory. It creates the marker on its first start with an empty directory, and
-//! when it sees security enforced. With the marker, it enforces security and refuses to start without a security directory. It
-//! removes the marker only after a linearizable read has shown that security is not enforced.
+//! The replicated state says whether access control is enforced. But a starting node has an old state or none, and replays log
+//! entries from before enforcement was turned on. To avoid being unprotected during that time, the node keeps a marker file in
+//! its data directory. While the marker exists, the node enforces access control, and refuses to start without `--security-dir`.
+//!
+//! - The node creates the marker when it first starts with `--security-dir` and an empty data directory.
+//! - It also creates the marker when it sees that the replicated state has enforcement on.
+//! - It removes the marker only after a linearizable read has shown that enforcement is off.
 
 use std::io;
 use std::sync::Arc;

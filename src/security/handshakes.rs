@@ -1,11 +1,10 @@
-//! Checks that this control node could still open a connection to each other one.
+//! Checks regularly that this control node could still open a new TLS connection to every other control node.
 //!
 //! A certificate is verified only when a connection opens, and connections between control nodes last for months. A wrong clock
-//! or CA would therefore show only at the next election, which needs new connections. So each node opens a test connection
-//! regularly.
+//! or CA would therefore go unnoticed until the next election, which needs new connections. So each node opens test connections.
 //!
-//! The test connects to the client port. It has the same certificate and rules as the peer port, and also explains its
-//! rejections.
+//! A test connects to the other node's client port, not to its Raft peer port. Both ports have the same certificate and rules,
+//! but the client port also says why it rejects a certificate.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,7 @@
-//! Maintains the offset between log time and wall-clock time (`metadata/wall_clock.rs`). Each control node tracks log time, and
-//! the leader commits a changed offset.
+//! The task that keeps the replicated offset between log time and wall-clock time up to date (`metadata/wall_clock.rs`).
+//!
+//! *Log time* is the time in the timestamps of Raft log entries. It advances steadily, even if a wall clock is stepped. Each
+//! control node tracks log time, and the leader commits a new offset when the stored one has become wrong.
 
 use std::sync::Arc;
 use std::time::Duration;

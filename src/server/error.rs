@@ -1,4 +1,4 @@
-//! The error of a control node.
+//! The error that says why a control node failed to start, or why it stopped.
 
 use ruvector_cluster_raft::{FatalError, StartError};
 use ruvector_cluster_storage::OpenError;

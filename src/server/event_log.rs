@@ -1,6 +1,7 @@
-//! Follows the event log. The leader logs the events that matter to an operator, and counts failovers and migrations.
+//! The task that follows the events in the replicated state. On the leader, it writes the events that matter to an operator to
+//! the process's log output, and counts failovers and migrations for the metrics.
 //!
-//! Caveat: a leader change may cause an event to be missed or handled twice. `GET /v1/events` has each exactly once.
+//! Caveat: during a leader change, this task may miss an event or handle it twice. `GET /v1/events` has each event exactly once.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Receives the requests that other control nodes forward.
+//! Receives the API requests that other control nodes forward to this one, and passes them to the HTTP router.
 
 use std::sync::{Mutex, PoisonError};
 

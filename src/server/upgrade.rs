@@ -1,9 +1,12 @@
-//! Puts this build's command version in force once all control nodes support it.
+//! Completes a rolling upgrade: raises the cluster's *command version* to that of this build, once all control nodes support it.
+//! The command version determines which commands exist, and by which rules they are applied.
 //!
 //! The leader queries every member, including learners. Once all support the new version, it commits one command of that version.
 //! From then on the new rules apply to all commands (`metadata/apply.rs`). Until then a cluster with mixed builds follows the
-//! older rules. A build stops at the first command of a version that it doesn't support, and rejects a state that was created
-//! under that version.
+//! older rules.
+//!
+//! An older build stops at the first command of a version that it doesn't support. It also refuses to load a state in which such
+//! a version is in force.
 
 use std::sync::Arc;
 use std::time::Duration;

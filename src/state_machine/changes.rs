@@ -1,9 +1,12 @@
-//! Retains recent changes for watches that resume: the last max(100,000, 4 x num_shards) changes, within a memory budget of
-//! [`BYTES_EACH`] times that number.
+//! Retains recent changes of the replicated state, so that a watch can resume from an earlier revision.
 //!
-//! A watcher that falls further behind reads the map, which is smaller than the missed changes. Each change is charged its own
-//! rows and its serialized form, because the state replaces those rows later. Only a node's list of copies is shared with later
-//! changes, except for the tree path to the changed entry.
+//! At most `N = max(100,000, 4 * num_shards)` changes are retained, in at most `N` times [`BYTES_EACH`] bytes. A watcher that
+//! falls further behind must read the whole map again, which is smaller than the changes that it missed.
+//!
+//! The memory estimate for a change includes its JSON and the full size of the changed records. The change shares those records
+//! with the state at first, but keeps them alive after the state has replaced them. The exception is a node's list of copies.
+//! That list is a copy-on-write tree that later changes keep sharing, so the estimate includes only the tree path to the changed
+//! entry.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};

@@ -1,13 +1,15 @@
-//! The clock for log time, which the leader uses for command timestamps and timeouts.
+//! The clock for *log time*: the time with which the leader stamps commands, and in which it measures timeouts.
 //!
-//! Retry backoffs, grace periods, maintenances and the idempotency cache are measured in log time. It therefore advances from the
-//! last timestamp with the monotonic boot clock, regardless of the wall clock. The state stores its offset to wall-clock time
+//! Retry backoffs, the wait before a down node's copies are rebuilt, maintenance windows and the expiry of idempotency keys are
+//! all measured in log time, so log time must not follow the jumps of a wall clock. It advances from the last applied timestamp
+//! at the rate of the machine's monotonic clock. The replicated state stores the offset between log time and wall-clock time
 //! (`metadata/wall_clock.rs`), and [`LogClock::judge`] decides when to correct that offset.
 //!
-//! Log time stands still only while all control nodes are down. Only the wall clock shows how long that was. It is trusted once
-//! it has run without a jump for [`STEADY_MS`], because it may be wrong just after a machine boots.
+//! Log time stands still only while all control nodes are down. Afterwards, only the wall clock shows how long the outage was. A
+//! wall clock may be wrong just after a machine boots, so it is trusted only once it has run without a jump for [`STEADY_MS`].
 //!
-//! Before command version 3, log time is displayed as wall-clock time, and jumps forward to the wall clock once that is trusted.
+//! A cluster that has not been upgraded to command version 3 (`server/upgrade.rs`) stores no offset. It displays log time as if
+//! it were wall-clock time, and log time jumps forward to the wall clock once that clock is trusted.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -1,16 +1,17 @@
-//! Rewords texts from the replicated state for display.
+//! Rewords the messages that are stored in the replicated state (*stored texts*) before they are displayed.
 //!
-//! Rejection details, event details and migration errors are part of the state and of its hash. Every build must therefore store
-//! the same bytes, and their wording can't be improved where they are produced. [`reword_stored`] improves it when they are shown.
-//! Its result must never be stored or proposed.
+//! Stored texts are rejection details, event details and migration errors. They are part of the state and of its hash, so every
+//! build must store the same bytes, and their wording can't be improved where they are produced. [`reword_stored`] improves the
+//! wording when a text is shown. The reworded text must never be stored or proposed.
 //!
-//! A template matches a whole text. It has three kinds of placeholder:
+//! `stored/templates.rs` has pairs of templates: one matches a whole stored text, and the other gives the wording to display. The
+//! first template has three kinds of placeholder:
 //!
 //! - `{}` is one word, such as an id or a number.
 //! - `{text}` is any text, and is copied unchanged.
 //! - `{stored}` is another stored text, and is reworded in turn.
 //!
-//! The displayed template has one `{}` for each placeholder, in the same order.
+//! The second template has one `{}` for each of these placeholders, in the same order.
 
 mod templates;
 

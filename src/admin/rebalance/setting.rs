@@ -1,4 +1,4 @@
-//! Parses one `KEY=VALUE` of `rebalance policy set`.
+//! Parses one `KEY=VALUE` argument of the admin command `rebalance policy set`.
 
 use ruvector_cluster_process::arguments::{duration_ms, ratio_thousandths, size_bytes, switch};
 use ruvector_cluster_protocol::ids::Thousandths;

@@ -1,8 +1,8 @@
-//! `GET /v1/snapshot`: validates the whole state and streams it as a backup.
+//! `GET /v1/snapshot`: validates the whole replicated state and streams it as a backup.
 //!
-//! A separate task produces the chunks, at most [`MAX_BUFFERED`] ahead of the reader. The task has a deadline, which bounds how
-//! long a slow reader can pin a state. The stream itself couldn't enforce that, since it is polled only when the socket is
-//! writable.
+//! A separate task encodes the backup in chunks, and stays at most [`MAX_BUFFERED`] chunks ahead of the client. The task has a
+//! deadline, which bounds how long a slow client can keep an old copy of the state in memory. The response stream itself couldn't
+//! enforce a deadline, since it is polled only when the socket is writable.
 
 use std::io;
 use std::sync::Arc;

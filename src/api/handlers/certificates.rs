@@ -1,4 +1,4 @@
-//! Security endpoints for data nodes: certificates and the roster.
+//! The endpoints from which the data nodes of a secure cluster get their certificates and the roster.
 
 use std::sync::Arc;
 

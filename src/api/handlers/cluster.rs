@@ -1,4 +1,4 @@
-//! Describes the control cluster: its members and its leader.
+//! Endpoints that describe the Raft group of control nodes: its members and its leader.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! `GET /v1/events`: the event log and its filters.
+//! `GET /v1/events`: lists and filters the event log, which records changes such as failovers and migrations.
 
 use std::sync::Arc;
 

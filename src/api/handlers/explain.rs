@@ -1,4 +1,4 @@
-//! Explains a shard's placement.
+//! `GET /v1/shards/{id}/explain`: explains why a shard's copies are on their current nodes.
 
 use std::sync::Arc;
 

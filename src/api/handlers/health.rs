@@ -1,4 +1,6 @@
-//! Collects the inputs of [`crate::health`]: the state, the leader's report and each control node's self-report.
+//! `GET /v1/health`: collects the inputs from which [`crate::health`] assesses the cluster.
+//!
+//! The inputs are the replicated state, the leader's report about the data nodes, and each control node's report about itself.
 
 pub(crate) mod leader_report;
 pub(crate) mod self_report;

@@ -1,4 +1,5 @@
-//! Reports hot spots: what carries more than its share of the load, and what is being done about it.
+//! `GET /v1/hotspots`: lists the shards and nodes that carry more than their share of the request load, and what the coordinator
+//! will do about them.
 
 use std::sync::Arc;
 

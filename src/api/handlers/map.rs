@@ -1,6 +1,7 @@
-//! `GET /v1/map`.
+//! `GET /v1/map`: serves the shard map.
 //!
-//! Each content encoding has its own ETag, since the bytes differ: the revision, or the revision with `-gzip`.
+//! The ETag is the map's revision, with the suffix `-gzip` if the response is gzipped. The two encodings need different ETags
+//! because their bytes differ.
 
 pub(crate) mod cache;
 

@@ -1,7 +1,11 @@
-//! Endpoints for the control cluster's membership and leadership.
+//! Endpoints that list, add and remove control nodes, and transfer the Raft leadership.
 //!
-//! A request with an Idempotency-Key takes effect once, like any other write. Membership is stored by Raft and not in the
-//! replicated state, so a separate command records the key: after a member is added or removed, and before a transfer begins.
+//! A request with an `Idempotency-Key` takes effect once, like any other write. A write normally records its idempotency key in
+//! the replicated state as part of its own command. But Raft stores the membership outside that state, so these endpoints record
+//! the key with a separate command:
+//!
+//! - When a member is added or removed, the command follows the change.
+//! - When leadership is transferred, the command comes first, because this node can't propose once the transfer has begun.
 
 use std::error::Error;
 use std::sync::Arc;

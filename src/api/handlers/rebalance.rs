@@ -1,4 +1,4 @@
-//! Endpoints for rebalancing and its policy.
+//! Endpoints that plan, start, pause and resume rebalancing, and that read and set the policy for placing and moving copies.
 
 use std::sync::Arc;
 

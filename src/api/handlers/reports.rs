@@ -1,6 +1,9 @@
-//! Reports from data nodes. A report of byte progress alone is soft state: the leader keeps it in memory and proposes nothing.
+//! `POST /v1/nodes/{id}/reports`: receives a data node's reports about its assignments, and proposes them to Raft.
 //!
-//! The log's outcome has only a code for each report. The leader adds `detail` and `ignored` from its published state.
+//! A report that only states how many bytes a transfer has copied is not proposed. The leader keeps that progress in memory.
+//!
+//! Applying the command yields only a result code for each report. The leader adds two fields to the response, using its own copy
+//! of the state: `detail` explains the result, and `ignored` lists the fields of the report that had no effect.
 
 mod effect;
 

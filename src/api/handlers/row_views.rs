@@ -1,4 +1,5 @@
-//! The leader's side of [`batched_reads`](crate::api::peers::batched_reads).
+//! Serves a follower's batched request for the soft fields of individual nodes, shards and migrations. This is the leader's side
+//! of [`batched_reads`](crate::api::peers::batched_reads).
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The security status of all nodes, its health findings, and the endpoint that turns on enforcement.
+//! Endpoints that show the security status of all nodes, and turn on the enforcement of access control. Also finds the security
+//! problems that health reports, such as a certificate that expires soon.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Endpoints for tokens. They receive only a token's hash, and never return it.
+//! Endpoints that create, list and revoke access tokens. They receive only a token's hash, and return neither the token nor the
+//! hash.
 
 use std::sync::Arc;
 

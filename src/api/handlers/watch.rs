@@ -1,5 +1,5 @@
-//! `GET /v1/watch`: delivers every change in order, without gaps or duplicates. Clients that can't receive a stream use a long
-//! poll.
+//! `GET /v1/watch`: streams every change of a shard, node or migration in order, without gaps or duplicates. Clients that can't
+//! receive a stream use a long poll.
 
 use std::convert::Infallible;
 use std::sync::Arc;

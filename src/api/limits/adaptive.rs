@@ -1,8 +1,10 @@
-//! An adaptive limit on concurrent writes, driven by proposal latency.
+//! Adapts the limit on concurrent API writes to the latency of Raft proposals.
 //!
-//! A longer queue adds latency but no throughput. It also delays lease confirmations and linearizable reads, which share the
-//! queue into Raft. So the limit uses additive increase and multiplicative decrease, as in RFC 5681. A slow proposal lowers it by
-//! a third, at most once per `SLOW` interval. Each full window of fast proposals raises it by one.
+//! A longer queue of proposals adds latency but no throughput. It also delays lease renewals and linearizable reads, which enter
+//! Raft through the same queue. So the limit uses additive increase and multiplicative decrease, as in RFC 5681:
+//!
+//! - A proposal that takes `SLOW` (500 ms) or longer sets `limit = limit * 2 / 3`. This happens at most once per `SLOW`.
+//! - After `limit` faster proposals, the limit rises by one.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -1,12 +1,14 @@
-//! Authorizes each request against its route's requirement before the body is read or the request is
-//! forwarded.
+//! Checks that the caller has the permission that the route requires, before the body is read or the request is forwarded.
 //!
 //! Invariants:
-//! - A follower forwards the caller's [`Proof`], and the leader authorizes it again against its own state.
-//! - An unknown token or key is rejected only after this node has caught up with the leader.
+//! - A follower forwards the caller's credentials as a [`Proof`], and the leader authorizes the request again against its own
+//!   state.
+//! - An unknown token or data node key may have just been created, so this node catches up with the leader before it rejects one.
 //! - A read is authorized again when its response is ready, and while it waits or streams.
-//! - A write is authorized again once its body has arrived and a leader is known. After that it is never aborted.
-//! - The security routes are protected even before enforcement begins. Otherwise anybody could create a token for later use.
+//! - A write is authorized again once its body has arrived and a leader is known. After that, a loss of permission never aborts
+//!   it.
+//! - The routes for tokens, keys and security settings are protected even before an operator turns on enforcement for all other
+//!   routes. Otherwise anybody could create a token for later use.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,8 @@
-//! Reads a request's body, or discards it if the request is rejected first.
+//! Reads a request's body, or discards the body if the request is rejected before it was read.
 //!
-//! Many clients send the whole request before they read the response. If the server closes the connection with unread bytes, they
-//! get a broken pipe instead of the error. So the rest of the body is read, whichever step rejected the request.
+//! Many clients send the whole request before they read the response. If the server closed the connection with unread bytes,
+//! these clients would get a broken pipe instead of the error. So the server reads the rest of the body, whichever middleware
+//! step rejected the request.
 
 use std::time::Duration;
 

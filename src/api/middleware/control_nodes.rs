@@ -1,4 +1,4 @@
-//! The header that lists all control nodes in each heartbeat response.
+//! Builds the header `X-Control-Nodes`, which lists the URLs of all control nodes in each response to a data node's heartbeat.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

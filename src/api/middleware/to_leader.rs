@@ -1,7 +1,10 @@
-//! Serves the routes that need the leader: writes, and reads of the leader view.
+//! Gets a request to the leader if only the leader can serve it. This applies to writes, and to reads of the leader view.
 //!
-//! A follower forwards such a request once, with its headers and body. The leader runs it through the same router. Single-row
-//! reads are instead batched and served locally ([`batched_reads`]). If there is no leader, the request waits briefly for one.
+//! A follower forwards such a request once, with its headers and body, and the leader runs it through its own router. If there is
+//! no leader, the request waits briefly for one.
+//!
+//! A read of a single node, shard or migration is not forwarded. The follower fetches the soft fields for many such reads in one
+//! message, and builds the responses itself ([`batched_reads`]).
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};

@@ -1,7 +1,7 @@
-//! The wire format of HTTP requests and responses between control nodes, and the receiving side.
+//! Encodes the HTTP requests and responses that control nodes send each other, and handles such a request on the receiving node.
 //!
-//! A message is one line of JSON, followed by the raw body. Nodes of different builds exchange these during a rolling upgrade, so
-//! fields may be added but never changed.
+//! A message is one line of JSON, followed by the raw HTTP body. Nodes of different builds exchange these messages during a
+//! rolling upgrade, so JSON fields may be added but never changed.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,5 @@
-//! The queue of single-row reads that wait for the next message to the leader.
+//! A follower's queue of reads that wait for its next batched message to the leader (`batched_reads.rs`). Each read requests one
+//! *row*: the record of a single node, shard or migration.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

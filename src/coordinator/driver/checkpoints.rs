@@ -1,4 +1,7 @@
-//! The coordinator's checkpoints: heartbeats raise them, registrations read them, and a task of the server commits them.
+//! The coordinator's methods for checkpoints that are not committed yet.
+//!
+//! Heartbeats raise these checkpoints. A data node that registers is sent the checkpoints of its shards, so that it can detect a
+//! rolled-back disk. The task in `server/checkpoints.rs` commits them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,15 +1,20 @@
-//! The leader's decision loop: urgent decisions in each round, and background decisions alongside.
+//! The coordinator's loop on the leader. Each iteration (*round*) makes the urgent decisions, while slow ones run in the
+//! background.
 //!
-//! Each round decides and proposes verdicts, failovers and migration steps. Decisions that walk the whole state (completed
-//! drains, stray copies, the plan) run on another thread while the rounds continue. They use a snapshot that is taken under the
-//! same lock as a round's input. Each round then proposes one of the resulting commands, after its urgent ones. So a failover
-//! waits for at most one proposal, and never for a plan.
+//! The urgent decisions are failovers, migration steps, and declaring data nodes down or alive. A background decision scans the
+//! whole state: it finds completed drains, finds copies that a node holds without an assignment, and plans moves. It runs on
+//! another thread while the rounds continue. Its input is a copy of the state and the leader view, taken under the same lock as a
+//! round's input.
+//!
+//! Each round proposes its urgent commands first, and then one command from the last background decision. So a failover waits for
+//! at most one background proposal, and never for planning.
 //!
 //! Invariants:
-//! - One background decision runs at a time. Its commands are proposed or dropped before the next snapshot is taken.
-//! - A background decision contains no verdicts, since later heartbeats could have made them stale.
-//! - A change that is stale by the time it is proposed is dropped ([`drop_stale_changes`]). One that becomes stale later is
-//!   rejected by its epoch.
+//! - One background decision runs at a time. Its commands are proposed or dropped before the input of the next one is taken.
+//! - A background decision never declares a node down or alive, since a later heartbeat could have made that wrong.
+//! - A background change is stale if, for example, its shard has changed since the input was taken. The loop drops stale changes
+//!   before it proposes them ([`drop_stale_changes`]). If a change becomes stale after that, the state machine rejects it because
+//!   it names an old epoch.
 
 use std::collections::VecDeque;
 use std::future::Future;

@@ -1,4 +1,8 @@
-//! Handles copies whose disk was rolled back: raises and resets checkpoints, and lets a primary yield to a longer log.
+//! Applies the changes that protect a shard's writes when a data node's disk was rolled back.
+//!
+//! - A shard's checkpoint is raised as its copies store more writes, and is reset when an operator accepts the loss of writes.
+//! - A restarted primary may find that a replica has later writes than its own copy. It then *yields*: it gives up the primary
+//!   role to that replica, instead of truncating those writes.
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::{InSyncProposal, PEER_AHEAD, Report, SET_BACK};

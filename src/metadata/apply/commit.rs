@@ -1,8 +1,11 @@
-//! Finishes a command: stamps the changed rows, updates the derived indexes and lists the changes.
+//! The last step of applying a command. It sets the revision of each changed record (*row*), updates the state's lookup indexes,
+//! and lists the changes for storage and for watches.
 //!
-//! A node's assignments change when anything visible in them does: the shard's row, its migration, or the address, incarnation or
-//! liveness verdict of a copy's node. The cost is proportional to the changes, not to the size of the state. A change of a node's
-//! verdict or incarnation costs as much as the node has copies.
+//! This step also determines whose assignments changed. A node's assignment for a shard changes when anything that it shows
+//! changes: the shard's row, the shard's migration, or the address, incarnation or status of a node that has a copy of the shard.
+//!
+//! The cost is proportional to the number of changes, not to the size of the state. If a node's status or incarnation changes,
+//! the cost is proportional to the number of copies on that node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! Caches outcomes by Idempotency-Key, so that a retried request takes effect once.
+//! Caches the outcome of each command under its request's `Idempotency-Key`, so that a retried request takes effect once.
 //!
-//! The cache retains up to 100,000 outcomes for 24 hours of log time. It includes rejections, so the same request gets the same
-//! response. Rejections of a resume and rejections before bootstrap are not cached: they are temporary, and the client retries.
+//! The cache retains up to 100,000 outcomes for 24 hours, measured by the timestamps of log entries. It includes rejections, so
+//! the same request gets the same response. Two kinds of rejection are not cached, because they are temporary and the client
+//! retries: the rejection of any command before bootstrap, and the rejection of a request to resume a cluster after a restore.
 
 use std::sync::Arc;
 

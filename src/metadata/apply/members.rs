@@ -1,4 +1,4 @@
-//! Records elections and membership changes of control nodes as events.
+//! Applies the command that adds Raft elections and membership changes to the cluster's event log.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Commands that queue, start, advance and cancel migrations (docs/concepts/migration.md, "The phases").
+//! Applies the commands that queue, start, advance and cancel migrations (docs/concepts/migration.md, "The phases").
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision};

@@ -1,4 +1,5 @@
-//! Commands for the cluster and its nodes: bootstrap, node edits, intents, liveness verdicts, node deletion and the policy.
+//! Applies the commands that bootstrap the cluster and set its rebalance policy, and those that edit a data node, set its intent,
+//! declare it down or alive, or delete it.
 
 use std::sync::Arc;
 

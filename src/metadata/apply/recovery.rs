@@ -1,4 +1,5 @@
-//! Applies [`RecoveryCommand`]. Each command is idempotent.
+//! Applies [`RecoveryCommand`], by which a cluster that was restored from a backup records what happened after that backup. Each
+//! command is idempotent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

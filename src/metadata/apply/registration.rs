@@ -1,8 +1,8 @@
-//! Registers a data node's process, on the same store or a new one (docs/internals/design.md, "Ownership of shards").
+//! Applies a data node's registration, which begins a new incarnation (docs/internals/design.md, "Ownership of shards").
 //!
-//! One command handles all consequences of a restart. It raises the epoch of each shard that the node is primary for, which
-//! fences the previous incarnation. A new store leaves every in-sync set, so that an empty store never serves as a shard's
-//! primary.
+//! This one command handles all consequences of a restart. It raises the epoch of each shard whose primary is on the node, which
+//! fences the previous incarnation. If the node registers with a new store, its copies are gone. The command then removes the
+//! node from the in-sync sets, so that an empty store never serves as a shard's primary.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,12 @@
-//! Resumes a restored cluster: the data nodes have reported their copies, and each shard gets a primary.
+//! Applies the command that lets a cluster serve again after a restore from a backup. The command names each shard's primary,
+//! which the leader chose among the copies that the data nodes reported.
 //!
-//! The leader bases its choices on heartbeats, which are not replicated. Apply can check only that the choices refer to the
-//! nodes' current incarnations, that no node was omitted without the operator's consent, and that no shard was omitted.
+//! The leader bases its choices on heartbeats, which are not replicated. So the state machine can't verify the choices, and
+//! checks only that:
+//!
+//! - they refer to the nodes' current incarnations;
+//! - no data node was omitted without the operator's consent;
+//! - no shard was omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,10 @@
-//! Changes a shard's copies together with its migration: promotion, loss of a copy, and restarting or ending a migration.
+//! The operations on a shard that several commands share: promoting a copy, handling the loss of a copy, and restarting or ending
+//! a migration. Each updates the shard's copies and its migration together.
 //!
-//! Each function modifies a shard row that the caller must write back. Migrations, retiring copies and nodes are written
-//! immediately. Afterwards the primary is in sync, no node appears twice among the copies, and an active migration has the
+//! Each function modifies the caller's copy of the shard's record, and the caller must write that record back to the state. The
+//! function itself writes any other records: those of migrations, of nodes, and of copies that are to be deleted.
+//!
+//! After each operation, the primary is in sync, no node appears twice among the shard's copies, and an active migration has the
 //! shard's epoch.
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId};

@@ -1,4 +1,6 @@
-//! Applies changes to tokens, keys and enforcement. Events name the token or node, and never include a hash.
+//! Applies the commands that change access tokens, the public keys of data nodes, and whether access control is enforced.
+//!
+//! The state holds hashes of the tokens and keys. The events of these commands name the token or node, and never include a hash.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Shard changes that the leader or an operator decides: first assignment, failover, forced primary, and retiring copies.
+//! Applies the changes to a shard that the leader or an operator decides: assigning its first copies, failing over, forcing a
+//! chosen copy to become primary, and marking an unassigned copy for deletion.
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};

@@ -1,4 +1,7 @@
-//! The transaction of one command. Reads see its own writes, and the previous rows are saved for `commit`.
+//! The transaction in which one command reads and writes the replicated state.
+//!
+//! Reads see the transaction's own writes. The transaction also saves the previous value of each record that it writes, so that
+//! `commit` can determine what changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

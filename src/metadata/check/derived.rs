@@ -1,4 +1,5 @@
-//! Invariants 9 and 10: indexes agree with the rows, and everything is bounded.
+//! Checks invariants 9 and 10 of `metadata/check.rs`: the counts and lookup indexes agree with the records that they are derived
+//! from, and revisions, timestamps and retained history stay within their bounds.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Invariants 1 to 8: a shard, its migration and its retiring copies.
+//! Checks invariants 1 to 8 of `metadata/check.rs`, which concern a shard, its migration, and its copies that are to be deleted.
 
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 

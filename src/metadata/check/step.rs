@@ -1,4 +1,4 @@
-//! Invariants 11 to 15: what one command may change.
+//! Checks invariants 11 to 15 of `metadata/check.rs`, which limit how one command may change the replicated state.
 
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::PEER_AHEAD;

@@ -1,4 +1,4 @@
-//! The keys of stored rows.
+//! The keys of the key-value pairs (*rows*) in which the replicated state is stored. `metadata/rows.rs` lists them.
 
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
 

@@ -1,4 +1,5 @@
-//! Loads the state from its rows, and recomputes all derived state.
+//! Loads the replicated state from its stored key-value pairs (*rows*), and recomputes what is not stored, such as lookup
+//! indexes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

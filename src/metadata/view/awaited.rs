@@ -1,5 +1,8 @@
-//! Lists the reports that are awaited from data nodes. Mirrors `apply/reports.rs`: each entry names the report that advances its
-//! row.
+//! Lists the reports that a shard is waiting for from data nodes, for example to finish a migration phase or to confirm that a
+//! copy was deleted.
+//!
+//! Each item names the report that lets the shard or its migration advance, so this module must agree with `apply/reports.rs`,
+//! which applies the reports.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{AwaitedReport, Phase};

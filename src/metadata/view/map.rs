@@ -1,6 +1,7 @@
-//! Serializes the shard map directly from the rows, to avoid copying a map of up to a million shards.
+//! Serializes the shard map directly from the replicated state, to avoid first building a copy of up to a million shards.
 //!
-//! Invariant: the output parses as a [`ShardMap`](ruvector_cluster_protocol::wire::ShardMap), and has the same field order.
+//! Invariant: the output parses as a [`ShardMap`](ruvector_cluster_protocol::wire::ShardMap), and has the field order of that
+//! type.
 
 use ruvector_cluster_protocol::hashing::{KEY_HASH, SHARD_HASH};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision};

@@ -1,4 +1,7 @@
-//! Captures changes for watches. A captured change shares its rows with the state, and is converted to wire types on demand.
+//! Captures the value of a node, shard or migration just after a command changed it, so that watches can deliver the change
+//! later.
+//!
+//! The captured value shares its memory with the replicated state, and is converted to an API type only when a watcher needs it.
 
 use std::sync::Arc;
 

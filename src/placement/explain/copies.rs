@@ -1,4 +1,4 @@
-//! Explains each copy: how it got to its node, and whether it stays.
+//! Explains each copy of a shard to an operator: how the copy got to its node, and whether it will stay there.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{CopyExplained, Infeasible, MigrationKind, Origin, Phase, Role};

@@ -1,4 +1,4 @@
-//! Why a copy stays although its node carries more load than its share.
+//! Explains why a shard is not being moved, although one of its nodes carries more than its share of the request load.
 
 use ruvector_cluster_protocol::ids::Thousandths;
 use ruvector_cluster_protocol::wire::Reason;

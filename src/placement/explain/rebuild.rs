@@ -1,6 +1,7 @@
-//! Predicts whether the copies on absent nodes will be rebuilt after their grace period.
+//! Predicts whether a shard's copies on down or unreachable nodes can be rebuilt on other nodes.
 //!
-//! The current plan leaves these copies alone, so the prediction comes from a second plan for the end of the grace period.
+//! The planner waits for such a node to return during a *grace period*, so the current plan leaves its copies alone. The
+//! prediction therefore comes from a second plan, which is made as if the grace period had ended.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{Infeasible, Reason};

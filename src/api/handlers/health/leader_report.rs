@@ -1,4 +1,5 @@
-//! The part of the cluster's health and status that only the leader knows.
+//! Builds or fetches the leader's report: the part of the cluster's health and status that only the leader knows, such as the
+//! faults of live data nodes.
 
 use std::sync::Arc;
 

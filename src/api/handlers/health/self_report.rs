@@ -1,4 +1,5 @@
-//! Collects a self-report from each control node. This works without a leader.
+//! Asks each control node about itself for a health check: its version, its certificates and its own problems. This works without
+//! a leader.
 
 use std::sync::Arc;
 

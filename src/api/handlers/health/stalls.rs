@@ -1,4 +1,6 @@
-//! Diagnoses stalled drains. A diagnosis takes several plans, so requests share the result.
+//! Finds out why the drain of a data node makes no progress, for health and status responses.
+//!
+//! A diagnosis runs the placement planner several times, so the result is cached and shared between requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,9 +1,10 @@
-//! Caches the encoded and gzipped map per revision. Concurrent requests share one encoding.
+//! Caches the body of `GET /v1/map`, as JSON and as gzipped JSON, per revision. Concurrent requests share the work of encoding
+//! it.
 //!
 //! Invariants:
 //! - At most one map is encoded or gzipped at a time, however many clients connect or disconnect.
-//! - A request gets a map at least as new as the revision of its read.
-//! - Encoding runs on a background thread, and never blocks a runtime worker.
+//! - A request that has read the state at revision `r` gets a map of revision `r` or later.
+//! - Encoding runs on a background thread, and never blocks a worker of the async runtime.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

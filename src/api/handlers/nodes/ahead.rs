@@ -1,4 +1,6 @@
-//! Data nodes that know a later revision than the cluster has: the sign that the control nodes' disks were rolled back.
+//! Tracks the data nodes whose heartbeats name a later revision than the cluster has reached, so that health can report them.
+//!
+//! Such a heartbeat is a sign that the control nodes' disks were rolled back.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! Heartbeats of data nodes.
+//! `POST /v1/nodes/{id}/heartbeat`: validates a data node's heartbeat, and has the coordinator renew the node's lease.
 
 use std::sync::Arc;
 

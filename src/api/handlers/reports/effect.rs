@@ -1,4 +1,7 @@
-//! Explains an accepted report that does less than its author may think. Mirrors the precedence in `metadata/apply/reports.rs`.
+//! Explains why a data node's report was accepted but had no effect, or only a part of the intended effect.
+//!
+//! If a report requests several actions, only one takes effect. This module must rank the actions in the same order as
+//! `metadata/apply/reports.rs`, which applies the report.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{PEER_AHEAD, Phase, Report, SET_BACK};

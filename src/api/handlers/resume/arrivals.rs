@@ -1,4 +1,5 @@
-//! Soft state of a restored cluster: which data nodes have registered, and which are refused.
+//! Tracks which data nodes have registered since the cluster was restored from a backup, and which were rejected because the
+//! backup lacks their public key. This is held only in the memory of this control node.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

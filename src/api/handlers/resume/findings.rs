@@ -1,4 +1,5 @@
-//! Health findings of a restored cluster: missing nodes, rejected nodes, and the next step.
+//! Builds the problems that health reports after a restore from a backup: which data nodes have not returned, which are rejected,
+//! and what the operator should do next.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;

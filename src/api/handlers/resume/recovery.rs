@@ -1,5 +1,8 @@
-//! Recovers from the data nodes what a backup lacks. Handles `POST /v1/nodes/{id}/history` and `POST /v1/cluster/adopt`, and
-//! determines which nodes have returned.
+//! After a restore from a backup, learns from the data nodes what happened since the backup, and determines which of them have
+//! returned.
+//!
+//! - With `POST /v1/nodes/{id}/history`, a data node reports what it remembers, such as its generation and its peers.
+//! - With `POST /v1/cluster/adopt`, an operator makes this cluster accept the data nodes of another restore.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
