@@ -1,25 +1,33 @@
-//! Cluster bootstrap: a node resumes its cluster, joins a running one, or creates one with its peers.
+//! Makes a starting control node a member of a cluster: the node resumes its own cluster, joins a running one, or bootstraps a
+//! new one with its peers.
 //!
-//! A fresh node sends a hello to its seeds, and recognizes itself by its random Raft id. If a seed belongs to a cluster, the node
-//! asks to join that cluster. Otherwise it waits until the expected number of fresh nodes respond, and then:
+//! A *fresh* node is one whose data directory belongs to no cluster yet. It asks each of its *seeds*, the configured addresses of
+//! control nodes, to identify itself (a *hello* request). The node may be among its own seeds, and recognizes itself by its
+//! random Raft id. If a seed belongs to a cluster, the node asks to join that cluster. Otherwise the node waits until the
+//! expected number of fresh nodes respond, and then:
 //!
-//! 1. The node with the lowest id proposes {cluster id, members, settings}.
-//! 2. Each proposed member persists a promise to that proposal (`promise`). The proposer promises last.
-//! 3. The proposer binds its data directory to the cluster, and initializes Raft with those members.
-//! 4. The other members bind theirs when they receive the first message with that cluster id.
+//! 1. The node with the lowest Raft id becomes the *proposer*: it proposes a cluster id, the initial members and the settings.
+//! 2. Each proposed member persists a *promise* to join that cluster and no other (see the module `promise`). The proposer
+//!    promises last.
+//! 3. The proposer *binds* its data directory to the cluster by storing the cluster id in it, and initializes Raft with those
+//!    members.
+//! 4. The other members bind their directories when they receive the first message with that cluster id.
 //!
 //! Nodes with different seeds may produce several proposers. All but one then withdraw.
 //!
-//! If the seeds are not enough (each node may have only one), the node also queries the addresses from
-//! [`Node::set_more_seeds`](crate::Node::set_more_seeds) and those of members that announced themselves (`announcements`). Fresh
-//! nodes found this way count only if `bootstrap_expect` is set. Members of a running cluster count only if no seed other than
-//! the node itself responds. All initial members must still agree.
+//! The seeds may yield neither a running cluster nor enough fresh nodes, since a node may have only one seed. The node then also
+//! queries the addresses from [`Node::set_more_seeds`](crate::Node::set_more_seeds), and those of members that have contacted it
+//! (see the module `announcements`). It uses the nodes found this way as follows:
+//! - It counts a fresh node as an initial member only if `bootstrap_expect`, the expected number of initial members, is set. All
+//!   initial members must still agree to the proposal.
+//! - It joins through a member of a running cluster only if no seed other than the node itself responds.
 //!
 //! A removed member doesn't rejoin automatically, because an operator decided to remove it. The data directory records whether
 //! the node was ever a member, and a leader confirmed by a quorum reports whether it still is.
 //!
-//! The procedure resumes after a crash at any point, as long as the initial members keep their addresses. A proposer with a bound
-//! directory and an empty log initializes Raft from its promise. All earlier steps are repeated.
+//! The procedure resumes after a crash at any point, as long as the initial members keep their addresses. If a proposer restarts
+//! with a bound directory and an empty log, it initializes Raft from the proposal in its own promise. After a crash at an earlier
+//! step, the node repeats the steps.
 //!
 //! Nodes wait for each other indefinitely, because an operator may start them at any time. [`Phase`] reports what a node is
 //! waiting for.

@@ -4,7 +4,7 @@
 //! binary layout, so that commands stay raw bytes: tag, kind, term, index, timestamp (commands only), payload. An append request
 //! is a JSON header followed by its entries, each length-prefixed.
 //!
-//! Integers are little-endian. The tests below hold golden bytes for each format.
+//! Integers are little-endian. The tests below pin the exact bytes of each format.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::raft::AppendEntriesRequest;

@@ -1,13 +1,14 @@
 //! Cancellation-safe wrappers for calls into openraft.
 //!
-//! If a call finds that openraft's core has stopped, openraft joins the core's task to return the cause. If the first such join
-//! is cancelled, the next call panics ("RaftCore should have already quit"), and the process exits before it logs why it stops.
-//! Calls can be cancelled at any time: by a client disconnect, a deadline, or an abort of the node.
+//! openraft runs its main loop, the *core*, in a task. If a call finds that the core has stopped, openraft joins that task to
+//! return the cause. If the first such join is cancelled, the next call panics ("RaftCore should have already quit"), and the
+//! process exits before it has logged the cause. Calls can be cancelled at any time: by a client disconnect, a deadline, or an
+//! abort of the node.
 //!
 //! So a call that is dropped while the core is stopping continues in the background, at most until the core has stopped. While
 //! the core runs normally, dropping a call cancels it.
 //!
-//! Invariant: once openraft runs, only this module calls it. Reading its metrics joins no task.
+//! Invariant: once openraft runs, only this module calls it. Other modules may read its metrics, because that joins no task.
 
 use std::collections::BTreeMap;
 use std::future::Future;

@@ -1,4 +1,4 @@
-//! Errors, one enum for each operation.
+//! The errors of the Raft layer, with one enum for each operation, such as a proposal, a read or a membership change.
 
 use crate::member::MemberInfo;
 

@@ -1,13 +1,15 @@
-//! The [`Transport`] between processes: HTTP/2 with prior knowledge, with axum as server and reqwest as client.
+//! Implements the [`Transport`] between control nodes on HTTP/2 (with prior knowledge, so without an upgrade from HTTP/1.1). axum
+//! is the server, and reqwest the client.
 //!
 //! Every message is a POST to `/peer/v1/<kind>`. Headers carry the wire version, sender, receiver and cluster id. A duplex stream
-//! is one such request, whose request and response bodies carry length-prefixed messages concurrently. A refusal is a 409 with
-//! the reason as JSON.
+//! is one such request, whose request and response bodies carry length-prefixed messages concurrently. A receiver that refuses a
+//! message responds with 409, with the reason as JSON.
 //!
 //! Invariants:
-//! - Heartbeats, votes and reads never queue behind log entries, snapshots or application traffic, which use other connections.
-//! - The urgent connection is never used for a request caused by a client, because the runtime that first uses a connection
-//!   drives it.
+//! - Heartbeats, votes and read-index requests have a connection of their own, the *urgent* one. So they never queue behind log
+//!   entries, snapshots or application traffic.
+//! - The urgent connection is never used for a request caused by a client. The tokio runtime that first uses a connection drives
+//!   it from then on, so heartbeats would otherwise depend on the runtime that serves clients.
 //! - Messages on a stream that are ready together are written together.
 //! - A message with another wire version is refused before its body is read.
 //! - Body sizes are bounded.

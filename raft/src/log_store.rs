@@ -1,10 +1,10 @@
-//! Implements openraft's log storage on the WAL and the vote file.
+//! Implements openraft's log storage on the write-ahead log and the vote file of `ruvector-cluster-storage`.
 //!
 //! Invariants that openraft requires:
 //! - An entry is readable when `append` returns, and is reported as flushed only after the sync that covers it.
-//! - A vote is on disk before `save_vote` returns, but never before earlier appends are. openraft treats the completion of a vote
-//!   as the completion of all earlier I/O.
-//! - The purged position is stored with its log id, which provides the log state of an empty log.
+//! - A vote is on disk before `save_vote` returns, but never before earlier appends are, because openraft treats the completion
+//!   of a vote as the completion of all earlier I/O.
+//! - The log id of the last purged entry is stored, so that even an empty log can report its last log id.
 //! - `save_committed` doesn't wait for the disk.
 
 use std::fmt::Debug;

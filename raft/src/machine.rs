@@ -1,18 +1,20 @@
-//! The interface to the application: a deterministic state machine over opaque commands.
+//! The trait through which this crate drives the application: a deterministic state machine over opaque commands.
 //!
-//! openraft's generics stop here. The application implements [`StateMachine`] without knowing how commands are replicated. This
-//! crate drives it without knowing what they mean.
+//! The trait exposes none of openraft's types. The application implements [`StateMachine`] without knowing how commands are
+//! replicated. This crate drives it without knowing what the commands mean. For persistence, the state machine presents its state
+//! as key-value pairs, called *rows*.
 //!
 //! This crate guarantees:
-//! 1. One task drives the state machine, so calls never overlap. `index` increases strictly, and `time_ms` never decreases.
-//! 2. `publish` follows each batch of `apply` calls, and precedes every response to a proposer in that batch. So a proposer can
-//!    read its own write.
-//! 3. The rows that `apply` reports as changed are persisted in the background. Their values come from a state published later,
-//!    never from one past the durable end of the log. After a restart, `restore` receives all rows as of some applied position,
-//!    and the entries after it are applied again.
+//! 1. One task drives the state machine, so calls never overlap. From one `apply` to the next, the log index (`index`) increases
+//!    strictly, and the command's timestamp (`time_ms`) never decreases.
+//! 2. `publish`, which makes the state visible to readers, follows each batch of `apply` calls, and precedes every response to a
+//!    proposer in that batch. So a proposer can read its own write.
+//! 3. The rows that `apply` reports as changed are persisted in the background. Their values may come from a state that was
+//!    published later, but never from a state that includes entries which are not yet durable in the log. After a restart,
+//!    `restore` receives all rows as of some applied position, and the entries after it are applied again.
 //!
-//! An implementation must not read clocks or random sources, nor iterate hash maps: two replicas that apply the same commands
-//! must hold equal rows.
+//! An implementation must not read clocks or random sources, nor iterate hash maps: two control nodes that apply the same
+//! commands must hold equal rows.
 
 use std::any::Any;
 use std::sync::Arc;

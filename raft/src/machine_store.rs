@@ -1,15 +1,19 @@
-//! Adapts [`StateMachine`] to openraft. The state is in memory, the log is the source of truth, and the stored rows trail it.
+//! Adapts [`StateMachine`] to openraft: applies committed entries, and builds and installs snapshots.
+//!
+//! The state is in memory, and the log is the source of truth. To shorten restarts, the state is also stored on disk as key-value
+//! pairs, called *rows*, which lag behind the log.
 //!
 //! Invariants:
-//! - Within a batch, the state is published before any proposer gets its response.
-//! - Log time never decreases.
+//! - After a batch of entries is applied, the state becomes visible to readers before any proposer in that batch gets its
+//!   response.
+//! - The timestamps passed to the state machine (*log time*) never decrease.
 //! - Applying never waits for the disk.
 //! - A snapshot is built from a copy of the rows, off the apply path.
-//! - A snapshot is built only once the log has grown as large as the last one. Otherwise a large state would be rewritten
-//!   repeatedly to compact little log.
+//! - A snapshot is built only once the entries after the last snapshot take as many bytes as that snapshot. Otherwise a large
+//!   state would be rewritten repeatedly to compact little log.
 //!
-//! Caveat: openraft may apply entries that this node has submitted but not yet flushed. [`crate::rows_writer`] keeps the stored
-//! rows behind the durable log.
+//! Caveat: openraft may apply entries that this node has appended to its log but not yet flushed. [`crate::rows_writer`] stores
+//! their effects only once they are flushed.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! Raft members and leadership.
+//! The types that describe the members of the Raft group, and which of them is the leader.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,11 +1,12 @@
 //! Membership changes on the leader: adding, promoting and removing members, and transferring leadership.
 //!
 //! A node joins as a learner. While there are fewer than `max_voters` voters, the leader promotes learners that have caught up,
-//! one at a time. A learner that replaces a voter takes its slot in a single joint change. Raft ids are never reused: a wiped
-//! data directory gets a new id, and its old name is free only once the old member is removed or replaced.
+//! one at a time. A learner that replaces a voter is promoted in the same joint-consensus change that removes that voter. Raft
+//! ids are never reused: a wiped data directory gets a new id, and the node's name can be used again only once the old member is
+//! removed or replaced.
 //!
-//! Caveat: leaders of two different terms may both attempt a change. openraft allows only one uncommitted change at a time, and
-//! each change is checked against the membership that it modifies.
+//! Caveat: leaders of two different terms may both attempt a change. That is safe, because openraft allows only one uncommitted
+//! change at a time, and each change is checked against the membership that it modifies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,11 +1,11 @@
-//! The application's handle to a control node.
+//! `Node`, the handle through which the application uses Raft on this control node, for example to propose commands and to read.
 //!
-//! `core` holds the state that the node's tasks share. `start` spawns the tasks.
+//! The submodule `start` spawns the node's tasks, and the submodule `core` holds the state that they share.
 //!
 //! Invariants:
-//! - A proposal is reported as failed only if nothing was appended. An appended proposal without an outcome is reported as
-//!   unknown.
-//! - [`LeadershipState::mine`] is set only while this node holds every acknowledged write.
+//! - A proposal is reported as failed only if nothing was appended. If a proposal was appended but no outcome arrives, it is
+//!   reported as unknown, because it may still commit.
+//! - [`LeadershipState::mine`] says that this node is the leader. It is set only while the node holds every acknowledged write.
 //! - A fatal error is reported once, and the node handles no requests after it.
 
 pub(crate) mod core;

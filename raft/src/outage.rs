@@ -1,4 +1,5 @@
-//! Tracks when a member stops and resumes responding, so that each is logged once.
+//! Tracks when another control node stops and resumes responding, so that the start and the end of an outage are each logged
+//! once.
 
 use std::time::Duration;
 

@@ -1,9 +1,10 @@
 //! Handles messages from other control nodes.
 //!
 //! Invariants:
-//! - A message for another Raft id is never processed, because a new data directory may take over an address.
-//! - Raft traffic is accepted only from this node's cluster. An initial member binds to its cluster on the first such message
-//!   that carries the cluster id it promised to.
+//! - A message for another Raft id is never processed, because a node with a new data directory, and so with a new Raft id, may
+//!   take over an address.
+//! - Raft traffic is accepted only from this node's cluster. During bootstrap, a node has no cluster yet, but may have promised
+//!   to join a proposed one. The first Raft message with that cluster's id makes the node store the id as its own.
 
 use std::sync::{Arc, OnceLock};
 

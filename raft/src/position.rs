@@ -1,4 +1,5 @@
-//! The log position of a state, which is stored with rows and snapshots.
+//! How far a state machine has applied the Raft log: the last applied entry, and the membership and timestamp as of that entry.
+//! This is stored with each snapshot, and with the state machine's key-value pairs on disk.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

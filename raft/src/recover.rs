@@ -2,11 +2,12 @@
 //!
 //! Invariant: the latest snapshot covers every purged entry, so that it can be sent to a lagging follower.
 //!
-//! The state is loaded from the rows if their position is in the log or just before its start. Otherwise it is loaded from the
-//! latest snapshot, or starts empty. openraft then applies the remaining committed entries.
+//! The state machine's key-value pairs are stored on disk with the id of the last entry applied to them. The state is loaded from
+//! those pairs if that entry is in the log or just before its start. Otherwise the state is loaded from the latest snapshot, or
+//! starts empty. openraft then applies the remaining committed entries.
 //!
-//! A snapshot that was received but not yet installed before a crash is valid. It holds only committed state, so any conflicting
-//! log entries at or after its end were never committed.
+//! A snapshot that was received but not yet installed before a crash is safe to load. It holds only committed state, so any
+//! conflicting log entries at or after its end were never committed.
 
 use std::io;
 

@@ -1,13 +1,14 @@
-//! Writes changed rows to disk in the background, trailing the log.
+//! Writes the state machine's changed key-value pairs (*rows*) to disk in the background, so that a restart replays less of the
+//! log.
 //!
-//! The apply path queues the changed keys, the new position and the state at that position, without waiting. One task takes all
-//! pending keys, and waits until the log is synced up to the position. It then reads those rows from the latest state and writes
-//! them as one batch. So of several changes to a row, only the last is encoded.
+//! After applying entries, the node queues the changed keys, the last applied log index and the state at that index, without
+//! waiting. One task takes all queued keys, and waits until the log is synced up to that index. The task then reads those rows
+//! from the latest queued state, and writes them as one batch. So if a row changed several times, only its last value is encoded.
 //!
 //! Invariants:
 //! - The rows on disk are never ahead of the durable log.
 //! - A batch collected before a snapshot was installed is never written after the installation.
-//! - The pending keys are bounded by the number of rows.
+//! - Each key is queued at most once, so the number of rows bounds the queue.
 //!
 //! Caveat: a write failure stops the node. The rows are only a cache, but a disk that fails for them will soon fail for the log.
 //! A full disk doesn't stop the node: the writer discards further changes, and the next start has to replay more of the log.

@@ -1,11 +1,12 @@
 //! A tokio runtime for openraft that a simulation can control. Randomness is seeded, blocking work runs inline, and all tasks of
 //! a node can be aborted or paused together.
 //!
-//! Each node has a task-local [`Scope`]. Its tasks draw random numbers from the scope and spawn into it. openraft spawns only
-//! from its own tasks, so it is enough to enter the scope once, when the node starts.
+//! Each control node has a task-local [`Scope`], which holds its random number generator and tracks its tasks. The node's tasks
+//! draw random numbers from the scope and spawn into it. openraft spawns only from its own tasks, so it is enough to enter the
+//! scope once, when the node starts.
 //!
 //! Caveat: outside a scope, such as in a request handler that polls a call into openraft, randomness comes from the system and
-//! spawned tasks have no owner. openraft neither draws nor spawns there.
+//! spawned tasks belong to no node. That is harmless, because openraft neither draws random numbers nor spawns tasks there.
 
 use std::future::Future;
 use std::future::poll_fn;

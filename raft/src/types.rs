@@ -1,8 +1,9 @@
 //! The type parameters for openraft.
 //!
-//! This crate uses the standard leader id. openraft's default allows two leaders in one term, but a term alone must suffice for
-//! fencing. Commands are opaque bytes with the leader's timestamp, and [`crate::codec`] encodes them for disk and wire. Their
-//! serde implementations exist only because openraft requires them.
+//! This crate uses standard Raft's leader id, which allows one leader per term. openraft's default allows two leaders in one
+//! term, and with that default the term alone could not serve as a fencing token. Commands are opaque bytes with the leader's
+//! timestamp, and [`crate::codec`] encodes them for disk and wire. The serde implementations of commands exist only because
+//! openraft requires them.
 
 use std::fmt;
 

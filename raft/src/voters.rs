@@ -1,7 +1,9 @@
-//! Pure decisions about which members gain or lose a voter slot, based on the leader's view of the members.
+//! Decides which control nodes the leader promotes to voters, and which voters it demotes or removes. The decisions are pure
+//! functions of what the leader knows about the members.
 //!
-//! A free slot is filled only while every voter responds. With a dead voter, a new one would raise the quorum size, and the
-//! quorum would depend on the new one. A learner that replaces the dead voter takes its slot, which keeps the quorum size.
+//! If there are fewer than `max_voters` voters, a learner is promoted, but only while every voter responds. With a dead voter, an
+//! additional voter would raise the quorum size, and the quorum would then depend on the new voter. A learner that is set to
+//! replace the dead voter may be promoted, because the dead voter leaves in the same change and the quorum size stays the same.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,7 @@
-//! The node and cluster that a data directory belongs to. The Raft id is generated with the directory, so a node with a wiped
-//! disk gets a new id and can't vote twice under the old one.
+//! Stores which control node and which cluster a data directory belongs to.
+//!
+//! The node's Raft id is generated with the directory. So a node with a wiped disk gets a new id, and can't vote a second time in
+//! a term under the old one.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

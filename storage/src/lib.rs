@@ -1,16 +1,17 @@
-//! Durable files of a control node: the log, the vote, the rows of the state machine, and snapshots.
+//! The durable files of a control node: the Raft log, the vote, snapshots, and the state machine's key-value pairs (*rows*).
 //!
-//! **The state lives in memory, the log is the source of truth, and the rows trail it.** A log record ([`wal`]) is acknowledged
-//! only after the `fdatasync` that covers it. The rows ([`rows`]) are the state machine's key-value pairs, called "stored
-//! state" in messages. They cache the state that follows from the log and the latest snapshot ([`snapshot`]). They shorten a
-//! restart, and durability never depends on them alone.
+//! **The state lives in memory, the log is the source of truth, and the rows on disk lag behind the log.** A log record ([`wal`])
+//! is acknowledged only after the `fdatasync` that covers it. The rows ([`rows`]) cache the state that follows from the log and
+//! the latest snapshot ([`snapshot`]). They shorten a restart, and durability never depends on them alone. Messages for operators
+//! call them the "stored state".
 //!
-//! This crate deals in indices, keys, bytes and files. It knows neither Raft nor the domain, and is the only crate that uses
-//! sled. All file access except sled's goes through [`disk::Disk`], which a simulation replaces.
+//! This crate deals in indices, keys, bytes and files. It knows neither Raft nor shards, and is the only crate that uses sled,
+//! the embedded database that holds the rows. All file access except sled's goes through [`disk::Disk`], which a simulation
+//! replaces.
 //!
 //! Invariants:
 //! - Nothing is reported as durable before it is.
-//! - A corrupt file is rejected with its name, the offset and a remedy ([`error::Damage`]).
+//! - The error for a corrupt file gives the file's name, the offset and a remedy ([`error::Damage`]).
 //! - Only a torn write at the very end of the log is truncated.
 
 pub mod disk;

@@ -1,7 +1,11 @@
-//! Opens a data directory, after checking that it belongs to this node and is intact and consistent.
+//! Opens a control node's data directory, after checking that it belongs to this node and is intact and consistent.
 //!
-//! A directory is rejected if another process has locked it, if it belongs to another program or node, if a newer version wrote
-//! it, if it is corrupt, or if its log starts after the end of the snapshots and rows.
+//! A directory is rejected in any of these cases:
+//! - Another process has locked it.
+//! - It belongs to another program or node.
+//! - A newer version wrote it.
+//! - It is corrupt.
+//! - Log entries have been purged that neither a snapshot nor the state machine's stored key-value pairs cover.
 
 use std::io::ErrorKind;
 use std::sync::Arc;

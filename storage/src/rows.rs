@@ -1,8 +1,10 @@
-//! The state machine's rows on disk. They trail the log, so that a restart replays only its tail.
+//! The trait for storing the state machine's key-value pairs (*rows*) on disk. The rows lag behind the Raft log, and a restart
+//! replays only the entries after them.
 //!
-//! The rows are never the source of truth. They are stored with their log position and a running checksum. The checksum is the
-//! sum of the rows' hashes, so a batch updates it incrementally. Rows that fail the check on loading are dropped with a warning,
-//! and rebuilt from the snapshot and the log. The writer must not go beyond the position that the log has synced.
+//! The rows are never the source of truth. They are stored with the index of the last entry applied to them, and with a checksum.
+//! The checksum is the sum of the rows' hashes, so a batch updates it incrementally. Rows that fail the check on loading are
+//! dropped with a warning, and rebuilt from the snapshot and the log. The caller must not store the effects of entries that the
+//! log has not synced yet.
 
 use async_trait::async_trait;
 use bytes::Bytes;

@@ -1,5 +1,5 @@
-//! Snapshot files. Each is written under a temporary name, synced and renamed, followed by a directory sync. It is verified
-//! before use.
+//! Stores Raft snapshots as files. Each file is written under a temporary name, synced and renamed, and then the directory is
+//! synced. A file is verified before use.
 //!
 //! ```text
 //! file:  magic "ruvcsnp" | format u8 | index u64 | meta length u32 | meta | crc32 u32 of all before | block* | end
@@ -7,8 +7,9 @@
 //! end:   0 u32 | crc32 u32 of what follows | blocks u64 | bytes of all blocks u64                (little-endian)
 //! ```
 //!
-//! The two latest snapshots are retained. A corrupt snapshot is never used or sent. The older one is used instead, and if that is
-//! not sufficient, opening the directory fails. A snapshot is sent to another control node as the raw file.
+//! The two latest snapshots are retained. A corrupt snapshot is never used or sent. If the newer one is corrupt, the older one is
+//! used instead. If the state can't be recovered with that one, opening the data directory fails. A snapshot is sent to another
+//! control node as the raw file.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,19 +1,20 @@
-//! The write-ahead log: opaque records with contiguous indices, stored in segment files.
+//! The write-ahead log that stores a control node's Raft log: opaque records with contiguous indices, in segment files.
 //!
-//! A single task writes, with group commit. All appends queued while it was busy form one frame, which takes one write and one
-//! `fdatasync`. The task then calls each append's `done`. A record is readable as soon as [`Wal::append`] returns, and recent
-//! records are served from memory without copying. Truncations, purges and resets are records too, so nothing is overwritten and
-//! changes reach the disk in call order.
+//! A single task writes, with group commit. All appends queued while it was busy form one *frame*, which takes one write and one
+//! `fdatasync`. The task then calls each append's completion callback (`done`). A record is readable as soon as [`Wal::append`]
+//! returns, and recent records are served from memory without copying. Removals are records too (truncating the end of the log,
+//! purging its start, and resetting it to empty), so nothing is overwritten and changes reach the disk in call order.
 //!
 //! - A failed sync is fatal: every later call fails, and the process must stop. The kernel may have dropped the pages that it
 //!   could not write, and a second sync would succeed without them.
 //! - A full disk is not an error. Appends stay unacknowledged until space is free, and [`Wal::space`] reports the condition. The
 //!   next segment is preallocated, so a full disk is detected before the log blocks.
-//! - Opening truncates a torn last write. It rejects a log that is corrupt elsewhere, that ends below an entry known to be
-//!   committed or applied (the floor), or that has fewer frames than at its last close.
+//! - Opening truncates a torn last write. It rejects a log that is corrupt elsewhere. It also rejects a log that is too short:
+//!   one that ends before an entry known to be committed or applied, or that has fewer frames than at its last close.
 //!
-//! Caveat: after a kill or a power failure, some damage above the floor is undetectable. Corruption of the last frame looks like
-//! a torn write, and a log truncated at a frame boundary looks complete.
+//! Caveat: after a kill or a power failure, some damage is undetectable if it affects only entries that are not known to be
+//! committed or applied. Corruption of the last frame looks like a torn write, and a log truncated at a frame boundary looks
+//! complete.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

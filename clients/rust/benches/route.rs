@@ -1,9 +1,12 @@
 //! Benchmarks routing with the cached shard map.
 //!
-//! `cargo bench -p ruvector-cluster-client --bench route` builds the map of 1,000,000 shards with 3 copies on 10,000 nodes and
-//! prints its memory (measured and computed), the time to build it, the time to apply a change, and the time of `route(key)`, alone
-//! and while another thread updates the map continuously. `-- --table` skips criterion's own measurement.
-//! `-- --shards N --nodes N` sets other sizes.
+//! `cargo bench -p ruvector-cluster-client --bench route` builds the map of 1,000,000 shards with 3 copies each on 10,000 nodes.
+//! It prints:
+//! - the map's memory, both measured and computed;
+//! - the time to build the map, and the time to apply a change;
+//! - the time of `route(key)`, both alone and while another thread updates the map continuously.
+//!
+//! `-- --table` prints only these figures, and skips the measurement by criterion. `-- --shards N --nodes N` sets other sizes.
 
 #![allow(
     clippy::unwrap_used,

@@ -3,7 +3,7 @@
 //! For every program:
 //! - [`ids`], [`wire`]: the identifiers and JSON types of the control nodes' API.
 //! - [`control`]: the HTTP client for the control nodes.
-//! - [`security`]: access files, tokens and TLS.
+//! - [`security`]: tokens, TLS, and the files that give a client its credentials (access files).
 //! - [`map`], [`watch`], [`router`], [`hashing`]: the cached shard map, its updates, and key routing.
 //! - [`causes`], [`recurring`]: formatting of error chains, and rate-limited logging of recurring errors.
 //! - [`origin`], [`resolve`]: a check against cross-origin browser requests, and name resolution that survives DNS outages.
@@ -11,10 +11,11 @@
 //!
 //! For data nodes (feature `data-node`, on by default):
 //! - [`data_node`]: [`node`] is a complete data node except for its database and its HTTP server. [`agent`], [`replica`],
-//!   [`copies`] and [`handler`] are its components.
+//!   [`copies`] and [`handler`] are its components. `agent` talks to the control nodes, `replica` is the replication state
+//!   machine of one copy, and `copies` runs those state machines. `handler` is for databases that do their own replication.
 //! - [`gossip`]: node discovery and failure detection over UDP.
 //! - [`metrics`]: the metrics that all nodes expose at `/metrics`.
-//! - `testing` (feature): an in-memory coordinator for tests of data nodes.
+//! - `testing` (feature): an in-memory stand-in for the control plane, for tests of data nodes.
 //!
 //! This crate only re-exports. The code is in `crates/protocol`, `crates/security` and `crates/data-node`, none of which depends
 //! on openraft, sled or axum.

@@ -1,16 +1,21 @@
-//! A data node's side of the coordination (docs/internals/design.md, "Leases"): registration, heartbeats, lease, assignments and reports.
+//! The *agent*, the part of a data node that talks to the control nodes. It registers the node, sends heartbeats, tracks the
+//! lease, fetches assignments and sends reports (docs/internals/design.md, "Leases").
 //!
-//! The agent talks to the control nodes and drives one [`ShardHost`], which holds the copies. A *session* is one incarnation of
-//! the node. It starts with a registration, and ends when the control nodes no longer know the incarnation. The host then stops
-//! serving under it, and the node registers again. A session runs three concurrent loops: heartbeats, the long poll for
-//! assignments, and reports.
+//! The agent passes assignments to the *host*: an implementation of [`ShardHost`] that holds the node's copies. An assignment is
+//! *installed* once the host has put it into effect.
+//!
+//! A *session* is one incarnation of the node. It starts with a registration, and ends when the control nodes no longer know the
+//! incarnation. The host then stops serving under that incarnation, and the node registers again. A session runs three concurrent
+//! loops: heartbeats, the long poll for assignments, and reports.
 //!
 //! Invariants:
-//! - The lease runs from the moment when the granted heartbeat was *sent*, on the boot clock. A grant takes effect only once
-//!   assignments at least as new as the revision that it names are installed. Nothing else extends the lease, and it
-//!   expires without any action.
+//! - The response to a heartbeat grants a lease. The lease counts from when that heartbeat was *sent*, on a monotonic clock that
+//!   keeps running while the machine is suspended.
+//! - Each grant names a revision, and takes effect only once assignments at least that new are installed. Nothing else extends
+//!   the lease, and it expires without any action.
 //! - Assignments are installed sequentially, and never an older revision after a newer one.
-//! - A generation below the host's is rejected. A higher one is persisted before the agent acts on it.
+//! - The agent rejects a response whose generation is below the one that the host has stored. The host persists a higher
+//!   generation before the agent acts on it.
 //! - A stopping node reports its stop only once it no longer serves anything under its lease.
 //!
 //! Caveat: the host must check the lease when it responds to a request, not only when the request arrives ([`LeaseWatch::runs`]).

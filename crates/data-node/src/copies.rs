@@ -1,25 +1,31 @@
-//! The shell around a data node's replicas: tasks, queues, timers and I/O.
+//! Runs replication for all copies on a data node, by providing the tasks, queues, timers and I/O.
 //!
-//! [`Copies`] holds all copies of a node, and runs a task for each. A task feeds events to its shard's
-//! [`Replica`](crate::replica::Replica) and executes the effects: store actions, messages to other copies, reports and responses.
-//! The shell makes no decisions itself.
+//! This module makes no decisions. Each copy, primary or not, has a state machine that does: a
+//! [`Replica`](crate::replica::Replica), which takes events and returns effects. [`Copies`] holds all copies of a node, and runs
+//! a task for each. The task feeds events to the copy's state machine, and executes the effects: operations on the copy's storage
+//! (*store actions*), messages to other copies, reports to the control plane, and responses.
 //!
 //! All dependencies are injected ([`Parts`] and a [`NodeStore`]), so that a real data node and a simulated one with an in-memory
-//! disk run the same code. The node supplies the transport. It passes other nodes' messages to [`Copies::message`], and client
-//! requests to [`Copies::write`] and [`Copies::read_with`]. The [`Agent`](crate::agent::Agent) drives the rest
-//! ([`ShardHost`](crate::agent::ShardHost)).
+//! disk run the same code. The node supplies the transport. The node passes other nodes' messages to [`Copies::message`], and
+//! client requests to [`Copies::write`] and [`Copies::read_with`]. The [`Agent`](crate::agent::Agent), which talks to the control
+//! nodes, delivers assignments through the trait [`ShardHost`](crate::agent::ShardHost).
 //!
 //! Invariants:
-//! 1. A replica receives events one at a time, in arrival order. Results of its own effects take priority over incoming requests.
-//!    Its store actions are executed in order.
-//! 2. Before each event, the replica receives the current lease expiry. The exceptions are assignments and the loss of the lease,
-//!    since a lease that was granted with an assignment must not arrive before it.
-//! 3. Assignments are acknowledged once every replica has applied its own. From then on nothing is served under older ones.
-//! 4. When a session ends, the outcome of its pending reports is unknown. Later results for them are ignored.
-//! 5. The result of a client's read is returned only if the replica confirms it after the store was read.
+//! 1. A state machine receives events one at a time, in arrival order. Results of its own effects take priority over incoming
+//!    requests. Its store actions are executed in order.
+//! 2. Before each event, the state machine is given the current lease expiry, unless the event is an assignment or the loss of
+//!    the lease. A lease that was granted together with an assignment must not arrive before that assignment, which may revoke
+//!    the primary role.
+//! 3. New assignments are acknowledged to the `Agent` once every state machine has applied the one for its shard. From then on
+//!    nothing is served under older assignments.
+//! 4. When the node's registration with the control plane (its *session*) ends, the outcome of its pending reports is unknown.
+//!    Later results for them are ignored.
+//! 5. The result of a client's read is returned only if, after the data was read, the state machine confirms that the copy may
+//!    still serve as primary.
 //!
-//! Caveats: a client counts as disconnected when its future is dropped, which the task notices at its next tick. The shell uses
-//! only the injected runtime and clock, draws no random numbers, and never iterates in hash order.
+//! Caveats: a client counts as disconnected when its future is dropped, which the task notices at its next tick. To keep
+//! simulations deterministic, this module uses only the injected runtime and clock, draws no random numbers, and never iterates
+//! in hash order.
 
 mod blocking;
 mod failing;

@@ -1,4 +1,4 @@
-//! Durable file operations.
+//! Replaces a data node's small JSON files atomically and durably, and syncs directories.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

@@ -1,28 +1,33 @@
-//! Delivers assignments as method calls, for a data node that does its own replication or only follows its assignments.
+//! Turns a data node's assignments into method calls. This is for authors whose data node does its own replication, or only needs
+//! to follow its assignments.
 //!
-//! A [`ShardHandler`] has one method for each part that this node may play in the protocol (docs/reference/api.md, "What data
-//! nodes send"). [`HandlerHost`] wraps a handler as a [`ShardHost`](crate::agent::ShardHost). It turns assignments into calls,
-//! cancels the calls that newer assignments have made obsolete, and reports the results of the others. Every method has a default
-//! that acknowledges immediately. For ready-made replication, see [`copies`](crate::copies).
+//! The author implements [`ShardHandler`] (the *handler*), which has one method for each step that an assignment may require of
+//! the node (docs/reference/api.md, "What data nodes send"). [`HandlerHost`] (the *driver*) wraps the handler as a
+//! [`ShardHost`](crate::agent::ShardHost), the trait through which assignments arrive from the control nodes. The driver calls
+//! the handler, cancels the calls that newer assignments have made obsolete, and reports the results of the other calls to the
+//! coordinator. Every method has a default that acknowledges immediately. For ready-made replication, see
+//! [`copies`](crate::copies).
 //!
-//! A *task* is a call of a method that takes a [`Duty`]. Rules for every call:
+//! A *task* is a call of a method that takes a [`Duty`], which holds the assignment and a cancellation token. Rules for every
+//! call:
 //! 1. Calls must be idempotent, so a handler first checks what it already has. A call may be repeated with the same arguments
 //!    after a failure, a restart of the process or a new registration.
 //! 2. Whatever a method's contract calls durable must be on disk before it returns `Ok`, since the coordinator is notified
 //!    immediately.
 //! 3. At most one task runs per shard, even if a cancelled one is slow to exit. [`assigned`](ShardHandler::assigned) and
 //!    [`unassigned`](ShardHandler::unassigned) don't wait for the task, and may be called concurrently with it.
-//! 4. When a task's [`cancel`](Duty::cancel) token fires, its result is no longer needed. It should return soon, and may leave
-//!    its files to the next task. The driver never drops the task's future, but waits for it to complete.
+//! 4. When a task's [`cancel`](Duty::cancel) token fires, its result is no longer needed. The task should return soon, and may
+//!    leave its files to the next task. The driver never drops the task's future, but waits for it to complete.
 //! 5. Across all shards, at most [`HandlerOptions::max_duties`] tasks run concurrently. At most
 //!    [`HandlerOptions::max_long_duties`] of them move or delete data. Other tasks wait in FIFO order.
 //!
 //! **The handler is responsible for fencing.** A primary may respond only while [`LeaseWatch::runs`] returns true, checked after
-//! the response is computed and right before it is sent. It may respond only under the epoch of the current assignment
+//! the response is computed and right before it is sent. The primary may respond only under the epoch of the current assignment
 //! ([`assigned`](ShardHandler::assigned)). The driver can't check this, because it never sees a request. Between
 //! [`session_ended`](ShardHandler::session_ended) and a shard's next `assigned`, the lease is not valid.
 //!
-//! Caveat: tasks run whenever assignments call for them, even after the lease has expired. No task serves clients.
+//! Caveat: tasks run whenever assignments call for them, even after the lease has expired. That is safe, because no task serves
+//! clients.
 
 mod driver;
 mod host;

@@ -1,31 +1,39 @@
-//! The data node runtime: a node's protocol with the control nodes, and replication. Programs use it through
-//! `ruvector-cluster-client`.
+//! The library for building a data node: the node's protocol with the control nodes, and replication between data nodes. Programs
+//! use it through `ruvector-cluster-client`.
 //!
 //! - [`node`]: a complete data node, except for the database and the HTTP server.
 //! - [`handler`]: delivers assignments as trait calls, for data nodes that do their own replication.
-//! - [`agent`]: registration, heartbeats, lease, assignments and reports.
-//! - [`replica`]: the replication protocol of one shard copy, as a pure step function.
-//! - [`copies`]: the shell (tasks, queues, timers) that runs a node's replicas on the caller's stores and transport.
-//! - `testing` (feature): an in-memory coordinator for tests of data nodes.
+//! - [`agent`]: talks to the control nodes: registration, heartbeats, lease, assignments and reports.
+//! - [`replica`]: the replication state machine of one copy, primary or not. It does no I/O.
+//! - [`copies`]: the tasks, queues and timers that run those state machines on the caller's storage and transport.
+//! - `testing` (feature): an in-memory mock of the control plane, for tests of data nodes.
 //!
 //! `node` depends on all the others except `handler`. `agent` and `replica` depend on none of them.
 //!
 //! # The layers of a write
 //!
-//! The author of a data node implements only [`ShardStore`](node::ShardStore). The other store traits are the points where the
-//! model checker, the simulation and tests substitute their own disks.
+//! A write passes through the storage traits below. The author of a data node implements only the last,
+//! [`ShardStore`](node::ShardStore). At the others, the model checker, the simulation and tests substitute their own disks. An
+//! *action* is a storage operation that a state machine requests.
 //!
-//! | layer | trait | implemented by |
-//! |---|---|---|
-//! | opens a node's copies; not called by a write | [`NodeStore`](copies::NodeStore) | the data directory; the simulated disk |
-//! | async batches of actions, without threads, so that a simulation is deterministic | [`CopyStore`](copies::CopyStore) | [`Blocking`](copies::Blocking); the simulated disk |
-//! | synchronous actions, one method each, without a runtime | [`ReplicaStore`](replica::store::ReplicaStore) | [`Kept`](node::Kept), the journal; [`MemoryStore`](replica::memory::MemoryStore), the model |
-//! | adds group commit and maintenance to a `ReplicaStore`, for `Blocking` | [`BlockingStore`](copies::BlockingStore) | `Kept` |
-//! | rows by key, without epochs or logs; written after the acknowledgement | [`ShardStore`](node::ShardStore) | the author's database |
+//! 1. [`NodeStore`](copies::NodeStore) opens a node's copies, and is not called by a write. The data directory and the simulated
+//!    disk implement it.
+//! 2. [`CopyStore`](copies::CopyStore) executes batches of actions asynchronously. It needs no threads, so that a simulation is
+//!    deterministic. [`Blocking`](copies::Blocking) and the simulated disk implement it.
+//! 3. [`ReplicaStore`](replica::store::ReplicaStore) executes actions synchronously, with one method for each, and needs no async
+//!    runtime. [`Kept`](node::Kept) implements it with a write-ahead journal, and [`MemoryStore`](replica::memory::MemoryStore)
+//!    implements it in memory.
+//! 4. [`BlockingStore`](copies::BlockingStore) adds group commit and maintenance to a `ReplicaStore`, so that `Blocking` can
+//!    adapt it to `CopyStore`. `Kept` implements it.
+//! 5. [`ShardStore`](node::ShardStore) stores values by key, without epochs or logs. A write reaches it only after the client has
+//!    the acknowledgement. The author's database implements it.
 //!
-//! A store fails with a [`StoreError`](replica::store::StoreError), which clients never see. The replica rejects a request with
-//! a [`Refusal`](replica::event::Refusal), which travels between nodes as an [`Outcome`](copies::Outcome). The gateway retries
-//! what it can, and returns a [`RequestError`](node::RequestError). A [`BatchError`](node::BatchError) adds the affected keys.
+//! A failure passes through these error types:
+//! - Storage fails with a [`StoreError`](replica::store::StoreError), which clients never see.
+//! - The state machine rejects a request with a [`Refusal`](replica::event::Refusal), which travels between nodes as an
+//!   [`Outcome`](copies::Outcome).
+//! - The node that received the client's request retries what it can, and otherwise returns a
+//!   [`RequestError`](node::RequestError). For a batch, a [`BatchError`](node::BatchError) adds the affected keys.
 
 pub mod agent;
 pub mod copies;

@@ -4,10 +4,17 @@
 //!   clients ---> your server ---> DataNode::try_write, try_read, ... -----.
 //!   other nodes -> your server -> DataNode::answer_peer                   |
 //!                                                                         v
-//!   control nodes <--- agent ---> copies <--- gateway: here, or to the primary over HTTP/2
+//!   control nodes <--- agent ---> copies <--- gateway ---> primaries on other nodes
 //!                                   |
-//!                                 Kept: a journal, then your ShardStore
+//!                                journal ---> your ShardStore
 //! ```
+//!
+//! The node has these parts:
+//! - The *agent* talks to the control nodes. It renews the lease, and passes assignments to the copies.
+//! - The *gateway* routes each client request by a cached map. If this node is the shard's primary, the gateway executes the
+//!   request on the local copy. Otherwise it forwards the request to the primary over HTTP/2.
+//! - The *copies* replicate writes. Each stores its data in a `Kept`, the type that puts a write-ahead journal in front of your
+//!   `ShardStore`.
 //!
 //! [`DataNode::open`] opens the data directory and all copies in it. [`NodeTask::run`] registers the node and renews its lease
 //! while your server runs. This crate does the rest: routing by a cached map, replication, data transfer, fencing and reports.
@@ -15,10 +22,11 @@
 //! Your server must pass `POST /peer/v1/...` to [`DataNode::answer_peer`]. It must accept cleartext HTTP/2 (prior knowledge)
 //! there, since nodes multiplex their messages over one connection.
 //!
-//! Invariant: every response from a copy goes through [`Copies`](crate::copies::Copies), where the replica has to confirm it.
+//! Invariant: every response from a copy goes through [`Copies`](crate::copies::Copies), where that copy's own replication state
+//! machine has to approve it. For a read, this is a local check that the node may still serve as primary.
 //!
-//! Caveat: a node opened with [`DataNode::open`] serves any caller. [`DataNode::open_secure`] adds TLS and roles
-//! (docs/operating/security.md).
+//! Caveat: a node opened with [`DataNode::open`] serves any caller. [`DataNode::open_secure`] adds TLS and role-based
+//! authorization (docs/operating/security.md).
 
 mod addressing;
 mod admission;

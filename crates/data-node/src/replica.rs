@@ -1,24 +1,29 @@
-//! One shard copy's side of replication, ownership and migration, as a pure step function.
+//! The replication state machine of one copy of a shard. It decides how the copy replicates writes, when it may serve as primary,
+//! and how it takes part in migrations. Despite its name, a `Replica` runs for every copy, including the primary and learner
+//! copies.
 //!
 //! The protocol is PacificA (Lin et al., 2008). For each epoch of a shard, the coordinator names a primary and an in-sync set.
 //! The copies handle everything else among themselves. A [`Replica`] takes events ([`event::Event`]) and returns effects
-//! ([`event::Effect`]). It does no I/O and reads no clock, so the model checker and the simulation run the production code.
-//! docs/reference/protocol.md describes the protocol for authors of other data nodes.
+//! ([`event::Effect`]), which its caller executes. It does no I/O and reads no clock, so the model checker and the simulation run
+//! the production code. docs/reference/protocol.md describes the protocol for authors of other data nodes.
 //!
 //! Invariants, each depending on the earlier ones:
 //! 1. A copy persists an epoch before it responds under that epoch, and rejects lower epochs.
-//! 2. A copy accepts a write only directly after its predecessor. So two logs that share a position are equal up to it.
-//! 3. A primary assigns each position once, and serves only after every required copy equals its own.
-//! 4. A write is acknowledged, and readable at the primary, only once it is durable on every member of every in-sync set that may
-//!    be committed. A value that was read can't be lost, since only in-sync copies are promoted.
+//! 2. A copy accepts a write only directly after the preceding write. So two logs that share a position are equal up to it.
+//! 3. A primary assigns each position once, and starts to serve only after every *required* copy equals the primary's own. A copy
+//!    is required if it is in the committed in-sync set, or in a proposed set that may yet be committed.
+//! 4. A write is acknowledged, and readable at the primary, only once it is durable on every required copy. A value that was read
+//!    can't be lost, since only in-sync copies are promoted.
 //! 5. A primary responds only if its lease, epoch and copy are valid at the time of the response.
-//! 6. A copy that is being filled is not full until its content matches its log again. Only full copies count.
-//! 7. A copy is created only as a learner copy or while the shard is initialized (`founding`). It is deleted only when it is
-//!    retired at an epoch not below its own.
-//! 8. A copy that is known to be older than its shard's acknowledged writes neither leads nor serves (`rollback.rs`).
+//! 6. A copy that is being filled is not full until its content matches its log again. Only full copies count as having a write.
+//! 7. A copy is created only as a learner copy or during the shard's first initialization (the assignment's flag `founding`). It
+//!    is deleted only when an assignment tells the node to delete it, and that assignment's epoch is at least the copy's adopted
+//!    epoch.
+//! 8. A copy that is known to be older than its shard's acknowledged writes neither acts as primary nor serves requests
+//!    (`rollback.rs`).
 //!
-//! Caveats: the clock must keep running while the machine is suspended. The shell (the caller that does the I/O) must execute
-//! store actions in order. A primary buffers the writes that its slowest copy lacks in memory, within [`Limits`].
+//! Caveats: the clock must keep running while the machine is suspended. The caller must execute the operations on the copy's
+//! storage (*store actions*) in order. A primary keeps in memory the writes that the slowest other copy lacks, within [`Limits`].
 
 mod assigned;
 mod assignment;

@@ -1,10 +1,12 @@
-//! A data node's part in a secure cluster: it joins, renews its certificate, caches the roster and authorizes its own clients.
+//! A data node's part in a secure cluster: the node joins by having its key signed, renews its certificate, caches the roster and
+//! authorizes its own clients.
 //!
 //! [`DataNode::open_secure`](crate::node::DataNode::open_secure) uses this module. A node that is built directly on
 //! [`agent`](crate::agent) calls [`NodeSecurity::open`] and [`NodeSecurity::join`], passes [`NodeSecurity::control`] to its
 //! agent, and keeps [`NodeSecurity::run`] running.
 //!
-//! Invariants: a key is persisted before it is sent for signing. A key that the cluster has forgotten is never signed again.
+//! Invariants: the node's key pair is persisted before its public key is sent for signing. A key that the cluster has forgotten
+//! is never signed again.
 //!
 //! Caveat: a node that can't reach a control node keeps using its cached roster.
 

@@ -1,17 +1,17 @@
-//! An in-memory mock of the coordinator, for tests of data nodes. It uses the API's wire types.
+//! An in-memory mock of the control plane, for tests of data nodes. It uses the API's wire types.
 //!
-//! A [`Coordinator`] implements [`Exchange`], so a [`ControlClient`] can use it in-process ([`Coordinator::client`]), and so can
-//! [agents](crate::agent) and [routers](ruvector_cluster_protocol::router). Like the real coordinator, it registers nodes, grants leases
-//! (docs/internals/design.md, "Leases"), validates heartbeats and reports, advances migrations on reports, and serves long polls
-//! and watches.
+//! A [`Coordinator`] implements [`Exchange`], the transport to control nodes, so a [`ControlClient`] can use it in-process
+//! ([`Coordinator::client`]), and so can [agents](crate::agent) and [routers](ruvector_cluster_protocol::router). Like the real
+//! control plane, the mock registers nodes, grants leases (docs/internals/design.md, "Leases"), validates heartbeats and reports,
+//! advances migrations on reports, and serves long polls and watches.
 //!
 //! The test makes the decisions that the real coordinator makes automatically: the initial placement of shards
 //! ([`Coordinator::found`]), which nodes are down ([`Coordinator::expire`]), and which shards migrate. It can also inject
 //! [`Faults`].
 //!
 //! Caveats: there is one control node, which never loses leadership and persists nothing. Nothing is throttled or times out, and
-//! migrations start immediately. Only [`Coordinator::migrate`] readmits a lost copy. Placement rules are not checked. Each change
-//! scans all rows, which is fine for a few hundred shards.
+//! migrations start immediately. A lost copy returns to the in-sync set only if the test calls [`Coordinator::migrate`].
+//! Placement rules are not checked. Each change scans the whole state, which is fine for a few hundred shards.
 
 mod assignments;
 mod faults;

@@ -1,4 +1,4 @@
-//! Parses option values, and identifies arguments that are not UTF-8.
+//! Parses the values of command-line options, and identifies arguments that are not UTF-8.
 
 mod typed;
 

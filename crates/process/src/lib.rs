@@ -1,5 +1,5 @@
-//! Process setup shared by control nodes and data nodes: logging, the log filter, signals, a bounded listener, and argument
-//! parsing.
+//! Process setup shared by control nodes and data nodes: logging, the log filter, signals, an HTTP server with a connection
+//! limit, and argument parsing.
 //!
 //! This crate doesn't know what the process serves. It never uses `eprintln!`, which blocks on a full pipe and panics on a closed
 //! one.

@@ -1,18 +1,20 @@
-//! Serves a router on a bounded number of connections.
+//! Serves HTTP with an axum router, on a bounded number of connections.
 //!
 //! axum's own `serve` accepts connections until the process runs out of file descriptors. Then even data nodes can't connect to
-//! send heartbeats. Here each connection takes a slot. When all slots are taken, a new connection evicts some of those that have
-//! been idle longest. A connection is idle before its first request, between requests, and while a request is still arriving. If
-//! none is idle, the new connection is refused. So no number of idle or slow clients can lock others out, and no timeout has to
-//! distinguish a slow client from a hostile one.
+//! send heartbeats. Here each connection takes one of a fixed number of slots. When all slots are taken, a new connection evicts
+//! some of those that have been idle longest. A connection is idle before its first request, between requests, and while a
+//! request is still arriving. If none is idle, the new connection is refused. So no number of idle or slow clients can lock
+//! others out, and no timeout has to distinguish a slow client from a hostile one.
 //!
 //! Invariants:
 //! - There are never more connections than slots.
 //! - A connection with a request in progress is never evicted. A request is in progress from when it has fully arrived, or its
-//!   response starts, until the whole response is written to the socket. Each chunk counts for as long as hyper holds it.
+//!   response starts, until the whole response is written to the socket. A chunk of the response counts as unwritten for as long
+//!   as hyper holds it.
 //!
-//! Caveat: handlers must bound the duration of their requests. The kernel only drops a peer that is dead or has stopped reading
-//! (`UNREAD_TIMEOUT`). Handlers must not act on a partial body.
+//! Caveat: handlers must bound the duration of their requests, because a connection with a request in progress keeps its slot.
+//! The kernel drops such a connection only if the peer is dead or has stopped reading (`UNREAD_TIMEOUT`). Handlers must not act
+//! on a partial body, because a connection may be evicted while its request is arriving.
 
 mod bodies;
 

@@ -1,7 +1,8 @@
-//! Answers probes while a data node waits to join or opens its copies.
+//! Answers liveness and readiness probes while a data node is starting: while it waits to join the cluster, or opens its copies.
 //!
 //! Only plaintext `/livez` and `/readyz` requests are answered. Every other connection stays unread until the real server starts,
-//! as in the kernel's backlog. A client would mistake a refusal for a node without TLS, and another data node for a lost write.
+//! as it would in the kernel's listen backlog. Refusing those connections would mislead: a client would conclude that the node
+//! has no TLS, and another data node that a write was lost.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};

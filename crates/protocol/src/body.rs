@@ -1,7 +1,8 @@
 //! Decodes the JSON body of a request to plain UTF-8. Control nodes and data nodes share this.
 //!
-//! A body may be compressed with gzip, deflate or zstd, also several times. Its text may be UTF-8, UTF-16 or UTF-32, with or without
-//! a byte order mark. No JSON text begins like a gzip or zstd file, so those are recognized without a `Content-Encoding` too.
+//! A body may be compressed with gzip, deflate or zstd, or with several of them in layers. Its text may be UTF-8, UTF-16 or
+//! UTF-32, with or without a byte order mark. No JSON text begins like a gzip or zstd file, so these two formats are recognized
+//! even without a `Content-Encoding`.
 //!
 //! Invariant: no decoding step produces more than the caller's limit, and the caller reserves memory for all decoded output.
 

@@ -1,6 +1,6 @@
 //! The random number generator for jitter, idempotency keys and the choice of a control node.
 //!
-//! It is the system's generator, or a deterministic one inside [`seeded`].
+//! It is normally the system's generator. A future that runs inside [`seeded`] gets a deterministic one.
 
 use std::future::Future;
 use std::ops::RangeInclusive;

@@ -1,23 +1,25 @@
-//! The HTTP client for the control nodes.
+//! The HTTP client with which data nodes and other programs call the control nodes.
 //!
 //! Any control node serves any request. If one is unreachable, times out or has no leader, the client tries the next. The client
-//! starts with the configured seeds and learns the other members from responses. Members known only from gossip are tried last. A
-//! server that is not a control node, such as a data node given as a seed, counts as unreachable. Writes go to the leader first,
-//! if it is known.
+//! starts with the configured addresses (*seeds*), and learns the other members from responses. Members known only from gossip
+//! (discovery over UDP) are tried last. A server that is not a control node, such as a data node given as a seed, counts as
+//! unreachable. Writes go to the leader first, if it is known.
 //!
 //! Every wait is bounded: an attempt by `attempt_timeout_ms`, and a call with all its attempts by `deadline_ms`. All calls share
-//! a retry budget, so that many clients don't overload a recovering cluster. After each round over all control nodes, the client
-//! backs off exponentially with full jitter, and waits at least as long as `Retry-After` says.
+//! a limit on the rate of retries (the *retry budget*), so that many clients don't overload a recovering cluster. After each
+//! round over all control nodes, the client backs off exponentially with full jitter, and waits at least as long as `Retry-After`
+//! says.
 //!
 //! Invariants:
 //! - Every attempt of a write carries the same `Idempotency-Key`, so the write takes effect once, even after a 504
 //!   (`outcome_unknown`).
 //! - A non-retryable error is returned immediately, as a [`Problem`].
 //! - The calls that a lease depends on (registration, heartbeats, assignments) are [urgent](Call::urgent) and exempt from the
-//!   retry budget. Their rate is already bounded, and without them the cluster would declare the data node down.
+//!   retry budget. Their rate is already bounded, and if they were held back the cluster would declare the data node down.
 //!
-//! Caveats: a call that fails with [`ControlError::Unavailable`] or [`ControlError::RetriesExhausted`] may have taken effect. The
-//! index of a control node may change with the membership; it only selects the node to try first.
+//! Caveats: a call that fails with [`ControlError::Unavailable`] or [`ControlError::RetriesExhausted`] may have taken effect.
+//! Some calls take an index into the client's list of control nodes. The list changes with the membership, so the index only
+//! selects the node to try first.
 
 mod attempt;
 mod backoff;

@@ -1,15 +1,16 @@
 //! Gossip lets control nodes and data nodes discover each other from any one address, and detect which nodes are alive.
 //!
 //! Twice a second, each node sends its own state and what it knows of others to a few other nodes over UDP. A change reaches all
-//! nodes within seconds. chitchat implements the protocol: scuttlebutt reconciliation and phi accrual failure detection.
-//! [`Gossip`] runs it, and publishes a [`Sighting`] of the nodes that appear to be alive. docs/internals/gossip.md describes the
-//! uses and the trust model.
+//! nodes within seconds. The crate chitchat implements the protocol: scuttlebutt reconciliation and phi accrual failure
+//! detection. [`Gossip`] runs it, and publishes a [`Sighting`]: the list of nodes that appear to be alive.
+//! docs/internals/gossip.md describes the uses and the trust model.
 //!
 //! Invariants: a sighting is only a hint, and never decides shard ownership. It is empty while gossip is not running. The memory
-//! for members is bounded, and no datagram can crash the process (`datagram.rs`).
+//! for other nodes' states is bounded, and no datagram can crash the process (`datagram.rs`).
 //!
-//! Caveats: datagrams are authenticated only in a secure cluster. A restarted node starts a new chitchat generation, numbered by
-//! the wall clock. The old generation counts as alive until the failure detector notices its silence, which takes a few seconds.
+//! Caveats: datagrams are authenticated only in a secure cluster. chitchat identifies each run of a node by a number from the
+//! wall clock, its *generation*, which is unrelated to the cluster's generation. After a node restarts, its previous run counts
+//! as alive until the failure detector notices its silence, which takes a few seconds.
 
 mod datagram;
 mod discovery;

@@ -1,4 +1,5 @@
-//! What the control nodes, data nodes and clients of a ruvector cluster share. Programs use it through `ruvector-cluster-client`.
+//! The API types, the control plane's client and the shard map that control nodes, data nodes and clients share. Programs use
+//! this crate through `ruvector-cluster-client`.
 //!
 //! - [`ids`], [`wire`]: the identifiers and JSON types of the control nodes' API.
 //! - [`control`]: the HTTP client for the control nodes.

@@ -3,10 +3,11 @@
 //! Readers load the current map through an atomic pointer, so they neither block nor delay a writer. An update builds a new map,
 //! which shares its unchanged parts with the old one, and swaps the pointer.
 //!
-//! Invariants: the cached (generation, revision) never decreases. Events are applied to a copy, so a reader's map never changes.
-//! Routing a key takes no lock and does not allocate, except for the first key on each thread.
+//! Invariants: the cached (generation, revision) never decreases. Changes are applied to a clone of the map, so a reader's map
+//! never changes. Routing a key takes no lock and does not allocate, except for the first key on each thread.
 //!
-//! Caveat: the map may be stale. That is harmless, since each data request carries the shard's epoch.
+//! Caveat: the map may be stale. That is harmless, since each data request carries the shard's epoch, and a data node rejects a
+//! request with a stale epoch.
 
 mod compact;
 mod freshness;

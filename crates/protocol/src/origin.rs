@@ -2,12 +2,14 @@
 //!
 //! A browser sends requests for any page that its user visits, from inside the user's network. The page can't read the response,
 //! but the request takes effect. Browsers identify the page in `Origin` (on all requests except GET and HEAD) and in
-//! `Sec-Fetch-Site` (Fetch Metadata; only to loopback addresses and over TLS). A request with neither header is not from a
-//! browser, and is allowed.
+//! `Sec-Fetch-Site` (Fetch Metadata; sent only to loopback addresses and on TLS connections). A request with neither header is
+//! not from a browser, and is allowed.
 //!
 //! An `Origin` that equals `Host` proves nothing if both are host names, since a name's owner can point it at an address in this
-//! network (DNS rebinding). So a page is trusted only if its host is a name or address that the cluster publishes, the local
-//! machine, or the IP address that the browser connected to.
+//! network (DNS rebinding). So a page is trusted only if its host is one of these:
+//! - a name or address that the cluster publishes as its own;
+//! - the local machine;
+//! - the IP address that the browser connected to.
 
 use std::net::IpAddr;
 

@@ -1,8 +1,8 @@
 //! A DNS resolver that falls back to a name's last known addresses while the name servers fail or are slow.
 //!
-//! A fresh result always takes precedence, so address changes are picked up. If none arrives in time, the resolver returns the
-//! last good result, and caches the fresh one when it arrives. A caller that fails to connect to the old address then gets the
-//! new one on its next attempt.
+//! A successful lookup always takes precedence, so address changes are picked up. If the lookup doesn't succeed in time, the
+//! resolver returns the last good result, and caches the lookup's result when that arrives. A caller that fails to connect to the
+//! old address then gets the new one on its next attempt.
 //!
 //! Invariants: concurrent callers share one lookup per name. The number of concurrent lookups is limited, since each occupies a
 //! blocking thread that file I/O also needs. The cache is bounded.

@@ -1,4 +1,8 @@
-//! Access files: `{urls, ca_pem, trust, token?}`, for the command line, Rust and Python.
+//! Reads *access files*: the JSON files that tell a client how to reach a secure cluster. The command line and the Rust and
+//! Python clients all use them.
+//!
+//! A file holds the control nodes' URLs (`urls`), the certificate of the cluster's CA (`ca_pem`), the random id that all
+//! certificates of the cluster contain (`trust`), and optionally a bearer token (`token`).
 
 use std::path::{Path, PathBuf};
 

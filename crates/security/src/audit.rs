@@ -1,7 +1,7 @@
-//! The log of denied requests, and the list of recent ones for `security status`.
+//! Logs denied requests, and keeps a list of the recent ones for the command `security status`.
 //!
-//! Anyone can cause a denial, so both are bounded. The log has one line per minute for each caller and kind of request, with a
-//! count.
+//! Anyone can cause a denial, so the log and the list are bounded. The log has one line per minute for each caller and kind of
+//! request, with a count.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

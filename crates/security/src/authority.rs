@@ -1,12 +1,12 @@
 //! The cluster's certificate authority, and its rotation.
 //!
-//! During a rotation there are two CAs. The new CA signs, and its certificates come with a cross-signature from the old CA, so a
-//! node that trusts either CA accepts them.
+//! During a rotation there are two CAs. The new CA signs the nodes' certificates. Each comes with a *cross-signature*: the new
+//! CA's certificate, signed by the old CA. So a node that trusts either CA accepts the new certificates.
 //!
 //! Invariant: this module chooses a certificate's name, role, validity and key usages. The signing request never does.
 //!
-//! A CA must not depend on the clock of the machine that created it. So it is valid from 1970, its cross-signature effectively
-//! never expires, and it never expires before the CA that it replaces.
+//! A CA must not depend on the clock of the machine that created it. So a CA is valid from 1970, and never expires before the CA
+//! that it replaces. A cross-signature effectively never expires.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The client side of a connection. It uses the role's server name for TLS, regardless of the URL's host.
+//! Opens client connections to nodes. The TLS server name is the one that all nodes of the expected kind (control or data) share,
+//! regardless of the URL's host.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! A process's current credentials and trusted CAs. Its listeners, clients and gossip share them, and pick up changes without a
-//! restart.
+//! A process's current credentials and trusted CAs. The process's listeners, its HTTP clients and its gossip (node discovery over
+//! UDP) share them, and pick up changes without a restart.
 
 use std::borrow::Cow;
 use std::fmt;

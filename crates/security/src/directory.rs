@@ -1,14 +1,16 @@
-//! The security directory of the control nodes.
+//! Creates, reads and updates the *security directory*, which holds the certificate authority (CA) and the initial tokens that
+//! control nodes start with.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `ca.pem` | the CA's certificate; during a rotation the cross-signature, the new CA and the old one |
-//! | `ca.key` | their keys; further ones are ignored |
-//! | `trust` | the trust id |
-//! | `tokens.json` | the hashes of the first two tokens |
+//! | `ca.pem` | the CA's certificate; during a rotation the new CA signed by the old one, the new CA and the old CA |
+//! | `ca.key` | the private keys of those CAs; other keys in the file are ignored |
+//! | `trust` | the random id that all certificates of the cluster contain |
+//! | `tokens.json` | the hashes of the initial join token and admin token |
 //!
-//! Invariant: `ca.pem` alone determines the rotation stage. So a partly written or copied directory reads as the old stage or the
-//! new stage, or is rejected. No date makes a directory unreadable, because the rotation that fixes a wrong date has to read it.
+//! Invariant: `ca.pem` alone determines how far a CA rotation has progressed (its *stage*). So a partly written or copied
+//! directory reads as the old stage or the new stage, or is rejected. A directory is never rejected for the dates in its
+//! certificates, because the rotation that fixes a wrong date has to read the directory.
 
 use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;

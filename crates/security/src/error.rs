@@ -1,4 +1,4 @@
-//! The error of this crate.
+//! `SecurityError`, the error type of this crate. Its message names a file or peer, the violated rule, and the remedy.
 
 use std::fmt;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Sends reqwest's requests over the cluster's TLS, which reqwest can't do itself: it takes the server name from the URL.
+//! Sends reqwest's requests over TLS with the cluster's certificates. reqwest can't do that itself, because it expects the URL's
+//! host in the server's certificate, and the cluster's certificates name roles instead of hosts.
 
 use std::error::Error;
 use std::fmt;

@@ -1,4 +1,5 @@
-//! The operator's own certificate, for browsers and a company's CA.
+//! Loads a server certificate that the operator supplies, for example from a company's CA. A node presents it to clients, such as
+//! browsers, that request a server name other than the cluster's own.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Roles, and what each is authorized to do.
+//! The roles that a token can have, the permissions that API routes require, and which callers have which permission.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,6 +1,8 @@
-//! Encrypts gossip datagrams: a random 24-byte nonce, followed by the XChaCha20-Poly1305 ciphertext.
+//! Encrypts the UDP datagrams with which nodes discover each other (gossip). An encrypted datagram is a random 24-byte nonce,
+//! followed by the XChaCha20-Poly1305 ciphertext.
 //!
-//! Caveat: a recorded datagram can be replayed. Gossip only gives hints, so that can at most delay a rebuild.
+//! Caveat: a recorded datagram can be replayed. Gossip only gives hints, so a replay can at most delay the rebuild of a down
+//! node's copies.
 
 use std::fmt;
 

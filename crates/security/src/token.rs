@@ -1,4 +1,4 @@
-//! Bearer tokens, and the hashes that identify tokens and keys.
+//! Bearer tokens, and the SHA-256 hashes that identify tokens and public keys.
 
 use std::fmt;
 

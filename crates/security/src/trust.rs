@@ -1,4 +1,5 @@
-//! The names in certificates. They identify roles, not addresses.
+//! The names in the nodes' certificates. A name identifies a node's role (control or data) and its cluster, not its address. The
+//! cluster is identified by a random *trust id*.
 
 use std::fmt;
 

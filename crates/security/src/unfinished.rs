@@ -1,7 +1,7 @@
-//! Keeps a handshake running after the request that started it is cancelled.
+//! Keeps a TLS handshake running after the request that started it is cancelled.
 //!
-//! Votes and heartbeats time out after roughly 100 ms. If each timeout cancelled its handshake, none would finish on
-//! a busy machine or a slow link, and the retries would add load. So the next request to the same host takes the handshake over.
+//! Raft's votes and heartbeats time out after roughly 100 ms. If each timeout cancelled its handshake, none would finish on a
+//! busy machine or a slow link, and the retries would add load. So the next request to the same host takes the handshake over.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! The HTTP API (docs/operating/data-nodes.md): `/v1` for clients, `/peer/v1` for other data nodes.
+//! The HTTP API of `vector-node` (docs/operating/data-nodes.md): `/v1` for clients, `/peer/v1` for other data nodes.
 //!
 //! Handlers only validate the request, pass it to the [`DataNode`], and map the result to a status.
 

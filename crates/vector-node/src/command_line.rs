@@ -1,4 +1,4 @@
-//! The whole command line.
+//! The complete command line of `vector-node`: the options of version 0.1.0 (`Options`), and those added since.
 
 use clap::Parser;
 

@@ -1,4 +1,4 @@
-//! The `vector-node` binary: options, logging, signals; everything else is the library's.
+//! The `vector-node` binary. It parses the options, and sets up logging and signal handling. The rest is in this crate's library.
 
 use std::ffi::OsString;
 use std::pin::pin;

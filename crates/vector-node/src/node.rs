@@ -1,4 +1,4 @@
-//! Runs a node: opens it, registers it, serves requests, and shuts it down gracefully.
+//! Runs a `vector-node`: opens it, registers it, serves requests, and shuts it down gracefully.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! The command line.
+//! The command-line options that `vector-node` has had since version 0.1.0. The module `command_line` adds the newer ones.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,7 +1,8 @@
-//! The start of a node: its files are checked, systemd is notified, and then the node joins and opens its copies.
+//! Starts a `vector-node`. The node checks its files and notifies systemd that it is ready. It then joins the cluster and opens
+//! its copies.
 //!
-//! systemd is notified after the check, so that `systemctl start` fails for a wrong option. It is notified before the waits, so
-//! that `systemctl start` does not hang while the control nodes are unreachable.
+//! systemd is notified after the check, so that `systemctl start` fails for a wrong option. systemd is notified before the node
+//! joins, so that `systemctl start` does not hang while the control nodes are unreachable.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,16 +1,18 @@
-//! The database of one copy: ruvector-core, with each row stamped with the position of its write.
+//! Stores one copy's vectors in a ruvector-core database. Each vector is stored with its stamp, the position of its last write.
 //!
-//! According to the source of ruvector-core 2.4, `insert_batch` and each `delete` are one redb transaction, durable on return.
-//! The index is in memory, and is rebuilt on open. This module works around what it lacks:
+//! According to the source of ruvector-core 2.4, `insert_batch` and each `delete` are one transaction of the underlying store,
+//! redb, durable on return. The search index is in memory, and is rebuilt on open. This module works around what ruvector-core
+//! lacks:
 //!
-//! - It has no write positions. The stamp goes into the metadata, and so into the same transaction.
-//! - It has no write log, no atomicity across keys and no fast deletes. The client library's journal in front of it provides
-//!   them.
+//! - It has no write positions. The stamp goes into the vector's metadata, and so into the same transaction.
+//! - It has no write log, no atomicity across keys and no fast deletes. The write-ahead journal that `ruvector-cluster-data-node`
+//!   puts in front of the database provides them.
 //! - It does not overwrite cleanly. Its HNSW index keeps the old vector of an overwritten id and still returns it for that id,
-//!   and an insert without metadata keeps the old metadata. So this module uses the exact flat index, and gives every row
-//!   metadata.
+//!   and an insert without metadata keeps the old metadata. So this module uses the exact flat index, and stores metadata with
+//!   every vector.
 //!
-//! ruvector-core pools open databases by path while they are in use. The library gives each copy its own path.
+//! ruvector-core shares one open database among all users of the same path. That does no harm, because each copy gets its own
+//! path.
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,7 @@
-//! A member announces its cluster to seeds that are not members, since one may be an initial member that lost its disk.
+//! Periodically announces this member's cluster to those of its seeds (the configured addresses of control nodes) that are not
+//! members.
+//!
+//! Such a seed may be an initial member that lost its disk. Without the announcement, it could bootstrap a second cluster.
 //!
 //! [`super::announcements`] is the receiving side.
 

@@ -1,14 +1,17 @@
-//! Records evidence of a running cluster, so that a fresh node joins it instead of bootstrapping a second one.
+//! Records evidence of a running cluster, so that a control node with an empty data directory joins that cluster instead of
+//! bootstrapping a second one.
 //!
-//! An initial member that lost its disk may have its own address as its only seed, because all initial members were given that
-//! seed. It finds no peers, and could bootstrap a second cluster. But the other members know its address. They announce
-//! themselves to seeds that are not members (see [`super::announce`]). And until the old member is removed, messages for its Raft
-//! id arrive here and carry the cluster id.
+//! A node looks for peers at its *seeds*, the configured addresses of control nodes. If all initial members were given the same
+//! single seed, one of them has only its own address as a seed. If that node loses its disk, it finds no peers, and could
+//! bootstrap a second cluster. But the other members know its address, so two kinds of evidence reach it:
+//! - Members announce themselves to those of their seeds that are not members (see [`super::announce`]).
+//! - Until the node's old Raft id is removed from the membership, messages for that id arrive here, and carry the cluster id.
 //!
-//! So a fresh node with a single seed listens for [`LISTEN_PERIOD`] before it proposes a cluster or promises to join one. A node
-//! with several seeds learns of the cluster from them, and may have an address that another cluster used before.
+//! So a node with an empty directory and a single seed listens for [`LISTEN_PERIOD`] before it proposes a new cluster or agrees
+//! to another node's proposal. A node with several seeds skips this check: it learns of a running cluster from those seeds, and
+//! the messages that reach it may be from an unrelated cluster that used its address before.
 //!
-//! Caveat: if no member has this node as a seed, the cluster announces nothing once the old member is removed.
+//! Caveat: if no member has this node as a seed, no evidence arrives once the node's old Raft id is removed.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,5 +1,6 @@
-//! Bootstraps a new cluster. The fresh node with the lowest id proposes the initial membership, and every proposed member
-//! promises to join it (see [`super::promise`]).
+//! Bootstraps a new cluster from control nodes that belong to none yet. The node with the lowest Raft id proposes the initial
+//! membership. The cluster starts once every proposed member has durably promised to join it and no other (see
+//! [`super::promise`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

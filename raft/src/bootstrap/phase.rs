@@ -1,4 +1,5 @@
-//! The bootstrap phase of a node, and the errors of a bootstrap attempt.
+//! The types that report how far a control node is with creating or joining its cluster: whether it is still waiting and for
+//! what, and why an attempt failed.
 
 use super::promise::PromiseError;
 use crate::error::FatalError;

@@ -1,17 +1,25 @@
-//! A fresh node's durable promise to one proposer of an initial membership.
+//! Ensures that a control node helps to bootstrap at most one cluster, even if several nodes propose one at the same time.
+//!
+//! A *proposer* is a node that proposes a cluster id and the initial members. Each proposed member persists a *promise* to join
+//! that cluster and no other. The proposer starts the cluster only once all members have promised.
 //!
 //! Invariants:
 //! 1. A cluster id identifies one proposal, whose members never change.
-//! 2. A node holds at most one promise. Only the proposer can release it, by reporting that it withdrew the proposal.
+//! 2. A node has at most one promise at a time. Only the proposer can release the node from it, by reporting that it withdrew the
+//!    proposal.
 //! 3. A withdrawn proposal never starts: the proposer promises last, and only to a proposal that it has not withdrawn.
-//! 4. A node that is joining a running cluster holds no promise and makes none. Neither does a node that belongs to a cluster.
+//! 4. A node that is joining a running cluster has no outstanding promise and makes none. The same holds for a node that belongs
+//!    to a cluster.
 //!
 //! So at most one of the competing proposals collects promises from all its members, and no node can bootstrap two clusters.
 //!
-//! Two proposers would deadlock if each held a promise that the other needs. So a node that has promised keeps asking its
-//! proposer for a release. The proposer withdraws a proposal that it can no longer start, because it has promised to another
-//! proposer or belongs to a cluster. It also withdraws one that blocks a proposer with a lower id, or a node that found a running
-//! cluster. Among deadlocked proposers, the one with the lowest id never withdraws, and the others back off exponentially.
+//! Two proposers would deadlock if each had collected a promise that the other needs. So a node that has promised keeps asking
+//! its proposer for a release. The proposer withdraws its proposal in these cases:
+//! - The proposer can no longer start it, because the proposer has promised to another node or belongs to another cluster.
+//! - The asking node had to refuse a proposer with a lower Raft id.
+//! - The asking node has found a running cluster to join.
+//!
+//! Among deadlocked proposers, the one with the lowest id never withdraws, and the others back off exponentially.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

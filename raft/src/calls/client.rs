@@ -1,7 +1,8 @@
-//! The client side of a multiplexed stream. Tracks its calls and which of them were written, and routes the responses.
+//! The client side of a stream that multiplexes RPCs to another control node. It tracks which calls have been written to the
+//! stream, and passes each response to its caller.
 //!
 //! Nothing is written before the peer has accepted the stream. A call that is cancelled before it is written is never written. So
-//! the peer may have processed exactly those calls that are not in [`State::unwritten`].
+//! a call that is still in [`State::unwritten`] has certainly had no effect, while the peer may have processed any other call.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

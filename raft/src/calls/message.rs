@@ -1,7 +1,9 @@
-//! The wire format of a multiplexed stream: message type (one byte), call number (eight bytes, little-endian), body.
+//! The wire format of a stream that multiplexes RPCs between two control nodes. Each message has a type (one byte), a call number
+//! (eight bytes, little-endian) and a body.
 //!
-//! A request is a ping or an RPC. A response is a pong, a part of a response, its last part, or a refusal as JSON. The caller
-//! assigns call numbers, starting at 1. Pings and pongs don't use the number.
+//! A request is a ping or an RPC. A message in the other direction is a pong, a part of an RPC's response, the last part of that
+//! response, or a refusal of the RPC as JSON. The caller assigns call numbers, starting at 1. Pings and pongs don't use the
+//! number.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 

@@ -1,4 +1,5 @@
-//! The server side of a multiplexed stream. Runs calls concurrently, and responds to each when it completes.
+//! The server side of a stream that multiplexes RPCs from another control node. It runs the calls concurrently, and responds to
+//! each when it completes.
 
 use std::future::Future;
 use std::sync::Arc;

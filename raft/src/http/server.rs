@@ -1,4 +1,4 @@
-//! The server side of the HTTP/2 transport.
+//! The server side of the HTTP/2 transport between control nodes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Requests to other control nodes, and this node's hello response.
+//! Sends requests to other control nodes, and builds the response to `GET /v1/hello`, with which this node identifies itself.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Derives openraft's config from a node's. The settings that safety depends on are hard-coded here.
+//! Derives openraft's config from a control node's settings. The settings that safety depends on are hard-coded here.
 
 use openraft::SnapshotPolicy;
 

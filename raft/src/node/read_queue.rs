@@ -1,4 +1,4 @@
-//! The bounded queue of linearizable reads that wait for the next read-index round.
+//! The bounded queue of linearizable reads that wait for a read index. The next read-index request serves all of them at once.
 
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc, oneshot};

@@ -1,8 +1,10 @@
-//! Linearizable reads on any node. Many readers share one read-index round, which starts after all of them have arrived.
+//! Serves linearizable reads on any control node, with Raft's read index. Many readers share one *round*, which obtains one read
+//! index. A round starts only after all its readers have arrived, so its index covers every write that was acknowledged before
+//! any of them arrived.
 //!
-//! On the leader, a round confirms leadership with a quorum. On other nodes, it asks the leader to do so. The node then waits
-//! until it has published the read index. A few rounds may run concurrently, so a reader waits less than one round for its own to
-//! start.
+//! On the leader, a round confirms leadership with a quorum. On other nodes, a round asks the leader to do so. The node then
+//! waits until the entries up to the read index are applied and visible to readers. A few rounds may run concurrently, so a new
+//! reader need not wait for the previous round to finish.
 
 use std::sync::Arc;
 use std::time::Duration;

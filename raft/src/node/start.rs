@@ -1,15 +1,15 @@
 //! Starts a control node: recovers its files, opens its listener, starts openraft, and spawns the node's tasks.
 //!
-//! The tasks run in the node's scope, and stop with it. Besides openraft's own, there is one each to:
-//! - write rows,
+//! All tasks stop with the node. Besides openraft's own tasks, there is one each to:
+//! - write the state machine's changed key-value pairs to disk,
 //! - bootstrap or join the cluster,
-//! - publish the leadership,
+//! - notify subscribers of who the leader is,
 //! - transfer leadership when the disk is full,
-//! - run read-index rounds,
+//! - obtain read indices for linearizable reads,
 //! - promote learners while this node is the leader,
 //! - detect this node's removal,
-//! - record that this node was a member,
-//! - announce the cluster to seeds that are not members.
+//! - record in the data directory that this node has become a member,
+//! - announce the cluster to those seeds (configured addresses of control nodes) that are not members.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};

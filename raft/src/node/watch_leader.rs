@@ -1,4 +1,5 @@
-//! Publishes the leader and the members, and reports when openraft has stopped.
+//! Watches openraft's metrics, and passes changes of the leader and the members on to the rest of this control node. Also reports
+//! when openraft has stopped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,9 +2,10 @@
 //!
 //! - Reads see every write immediately.
 //! - A sync covers the writes made before it started.
-//! - [`SimDisk::crash`] keeps synced data. The seed decides which sectors of each unsynced write survive.
-//! - Directory changes behave like a journal: a prefix of the creations, renames and removals since the last `sync_dir` survives.
-//! - After a crash, calls on the old disk never return, like those of a killed process.
+//! - [`SimDisk::crash`] keeps synced data. Its random seed decides which sectors of each unsynced write survive.
+//! - Directory changes survive a crash in order: of the creations, renames and removals since the last `sync_dir`, some prefix
+//!   survives.
+//! - A crash yields a new disk for the next process. Calls on the old disk never return, like those of a killed process.
 //! - After a failed sync, the unsynced data stays readable. The next crash loses it, even if later syncs succeed.
 //!
 //! [`SimDisk::die_after`] schedules the crash at one file operation. That operation may take partial effect, and never returns.

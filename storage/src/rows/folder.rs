@@ -1,9 +1,11 @@
-//! sled's directory: tracks whether its files are safe to open, and waits until they are closed.
+//! Manages the directory of sled, the embedded database that stores the state machine's key-value pairs. Tracks whether sled's
+//! files are safe to open, and waits until sled has closed them.
 //!
 //! sled syncs its files only occasionally, regardless of what it reports as flushed. A killed process loses nothing by that,
 //! since the page cache survives. After a power failure the files may be inconsistent, and sled can panic on them, which ends the
-//! process. So the sibling file `rows.boot` records the boot id under which sled wrote. The marker needs no sync: whatever a
-//! power failure leaves of it won't match the next boot id.
+//! process. So the file `rows.boot`, next to the directory, records the operating system's boot id at the time when sled wrote.
+//! If the current boot id differs, the files count as suspect. `rows.boot` needs no sync: whatever a power failure leaves of it
+//! won't match the next boot id.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

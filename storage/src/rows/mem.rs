@@ -1,6 +1,7 @@
-//! An in-memory model of [`Rows`] for simulations, which loses data in a crash like the real store.
+//! Implements [`Rows`], the store of the state machine's key-value pairs, in memory for simulations. In a crash it loses data as
+//! the real store, sled, does.
 //!
-//! A killed process loses unwritten batches, since sled buffers them in memory. After a power failure, opening the rows may also
+//! A killed process loses unwritten batches, since sled buffers them in memory. After a power failure, opening the store may also
 //! fail permanently.
 
 use std::collections::BTreeMap;

@@ -1,11 +1,16 @@
-//! Implements [`Rows`] on one sled tree. This is the only module that uses sled.
+//! Implements [`Rows`], the store of the state machine's key-value pairs (*rows*), on one tree of the embedded database sled.
+//! This is the only module that uses sled.
 //!
 //! sled 0.34 has weak durability. Its `flush` is not an fsync on Linux. Values over about 128 KiB go to files that are never
-//! synced. A process killed while opening can leave a partial snapshot that the next open trusts. So this module splits large
-//! values into pieces, removes partial snapshots first, and verifies everything it reads against the running checksum.
+//! synced. A process killed while opening can leave one of sled's own snapshot files half written, and the next open trusts that
+//! file. So this module splits large values into pieces, removes such files before opening, and verifies everything it reads
+//! against a checksum over all rows.
 //!
-//! Opening corrupt files can even abort the process. So suspect files ([`super::folder`]) are opened only if nothing else holds
-//! the state.
+//! Opening corrupt files can even abort the process. So files that a power failure may have corrupted (see [`super::folder`]) are
+//! opened only if the state can't be rebuilt from a snapshot and the log.
+//!
+//! The tree has one metadata key, "m", and a key for each piece of a row. sled's keys are on the left, and their values on the
+//! right:
 //!
 //! ```text
 //! "m"                                    format u8 | valid u8 | applied u64 | rows u64 | sum u64 | crc32 u32 | position

@@ -1,4 +1,4 @@
-//! Format 1 of snapshot files, and a streaming verifier for it.
+//! Encodes version 1 of the snapshot file format, and verifies a file incrementally as its bytes arrive.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 

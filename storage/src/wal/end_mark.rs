@@ -1,4 +1,5 @@
-//! Records the number of frames that the log had at its last clean close.
+//! Records how many frames the write-ahead log had at its last clean close. A *frame* is a batch of records that is written and
+//! synced together.
 //!
 //! A log truncated at a frame boundary looks complete. This separately stored count lets the next open detect the missing frames.
 //! It is only a lower bound, because a killed process leaves the count from the previous close.

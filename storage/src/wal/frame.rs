@@ -1,4 +1,5 @@
-//! Format 1 of segment files. Integers are little-endian.
+//! Version 1 of the format of the write-ahead log's segment files. A segment holds *frames*, which are batches of records.
+//! Integers are little-endian.
 //!
 //! ```text
 //! segment: magic "ruvcwal" | format u8 | salt u64 | number u64 | crc32 of the 24 bytes before | 0 u32
@@ -7,8 +8,9 @@
 //! record:  format u8 | kind u8 | 0 u16 | body length u32 | index u64 | crc32 u32 | body
 //! ```
 //! Each frame takes one write and one sync, and the next frame is written only after that sync. So an unreadable frame is a torn
-//! write only if no valid frame follows it. Otherwise it had been synced, and is corrupt. Each frame's checksum includes the salt
-//! (the directory's Raft id), so neither a record's body nor a segment from another directory can be mistaken for a frame.
+//! write only if no valid frame follows it. If a valid frame follows, the unreadable one had been synced, and is corrupt. Each
+//! frame's checksum includes the salt, which is the Raft id of the data directory's node. So neither a record's body nor a
+//! segment from another directory can be mistaken for a frame.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -1,4 +1,5 @@
-//! Reads recent entries from the cache and older ones from their segments. Adjacent entries share one file read.
+//! Reads entries of the write-ahead log: recent ones from the cache in memory, and older ones from their segment files. Adjacent
+//! entries share one file read.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Recovers the log: finds its segments, replays their records, and truncates a torn last write.
+//! Recovers the write-ahead log at startup: finds its segment files, replays their records, and truncates a torn last write.
 
 use std::collections::BTreeMap;
 use std::io;

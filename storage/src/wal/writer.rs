@@ -1,4 +1,5 @@
-//! The log's writer task. It encodes all queued records as one frame, writes and syncs it, then runs their callbacks.
+//! The task that writes the write-ahead log. It encodes all queued records as one batch (a *frame*), writes and syncs the frame,
+//! and then runs the records' completion callbacks.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The heartbeat loop.
+//! The loop that sends a data node's heartbeats to the control nodes. They renew the node's lease, and report the state of its
+//! copies.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -1,4 +1,5 @@
-//! Long-polls for assignments, and installs them sequentially.
+//! Long-polls the control nodes for a data node's assignments, and puts them into effect on the node's copies (*installs* them),
+//! one update at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
-//! The node's lease. A grant counts from when its heartbeat was sent, and takes effect once its assignments are installed.
+//! Tracks when a data node's lease expires.
+//!
+//! The response to a heartbeat grants a lease, which counts from when that heartbeat was sent. The grant names a revision, and
+//! takes effect only once the node has applied its assignments up to that revision.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -1,12 +1,14 @@
 //! What a data node persists about its cluster, in case the control nodes are replaced or restored.
 //!
-//! - The control nodes that it has discovered. It tries them after a restart, when the configured ones may be gone.
-//! - The data nodes that it has shared a shard with, and the magnitude of its epochs. From these a restored cluster learns which
-//!   nodes joined after the backup, and which epochs are already used.
+//! - The control nodes that the data node has discovered. It tries them after a restart, when the configured ones may be gone.
+//! - The data nodes that it has shared a shard with (its *peers*), and a rough value of its highest epoch. From these a restored
+//!   cluster learns which nodes joined after the backup, and which epochs are already used.
 //!
-//! Invariant: a new peer is persisted before the assignments that name it are installed, and so before it can receive a write.
+//! Invariant: a new peer is persisted before the assignments that name it take effect, and so before that peer can receive a
+//! write.
 //!
-//! Caveat: if the file can't be written, the node logs that and continues. A full disk must not keep it from giving up copies.
+//! Caveat: if the file can't be written, the node logs that and continues. A full disk must not keep it from applying assignments
+//! that take copies away from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

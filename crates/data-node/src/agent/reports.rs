@@ -1,4 +1,5 @@
-//! Reports to the control nodes: a bounded queue that is sent in batches, one request at a time.
+//! Sends a data node's reports to the control nodes. The reports wait in a bounded queue, and go out in batches, one request at a
+//! time.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

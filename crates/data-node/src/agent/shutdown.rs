@@ -1,10 +1,11 @@
-//! Graceful shutdown: the node ends its lease early and reports that, so that no other node has to wait for the lease to expire.
+//! Shuts a data node down gracefully. The node ends its lease early and reports that, so that no other node has to wait for the
+//! lease to expire.
 //!
 //! 1. Requests in flight complete while heartbeats continue ([`ShardHost::finish`](super::ShardHost::finish)).
 //! 2. The lease ends, and the node serves nothing under it from then on.
-//! 3. The node reports that it has stopped. The control nodes mark it down immediately. They promote in-sync copies on other
-//!    nodes, and primaries stop waiting for its copies.
-//! 4. The node keeps responding to other nodes until its assignments show that none waits for it.
+//! 3. The node reports that it has stopped. The control nodes mark it down immediately. Where it was the primary, they promote an
+//!    in-sync copy on another node. Where it was a replica, the primary stops waiting for it.
+//! 4. The node keeps responding to other nodes until its assignments show that none of them waits for it.
 //!
 //! Steps 3 and 4 only save time. If the report is lost, the other nodes wait for the lease to expire, as after a crash.
 

@@ -1,7 +1,8 @@
-//! An adapter that runs the calls of a blocking store on tokio's blocking threads.
+//! Adapts a copy's storage backend with blocking calls to the async trait `CopyStore`, by running the calls on tokio's blocking
+//! threads.
 //!
-//! Caveats: a store's panics are caught only in builds that unwind; this workspace's release profile aborts. A call runs to
-//! completion even if its caller has cancelled. The shell always waits for the result.
+//! Caveats: a backend's panics are caught only in builds that unwind; this workspace's release profile aborts. A call runs to
+//! completion even if its caller has cancelled. `Copies`, which makes the calls in this crate, always waits for the result.
 
 use std::sync::Arc;
 

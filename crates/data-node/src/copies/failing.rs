@@ -1,4 +1,4 @@
-//! Temporary faults that keep a store from being written or read.
+//! Describes and classifies the temporary faults, such as a full disk, that keep a copy from being written or read.
 
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy};

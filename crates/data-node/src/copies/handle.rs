@@ -1,4 +1,4 @@
-//! The handle of a copy's task, for the rest of the node.
+//! The handle through which the rest of a data node sends client requests and other inputs to the task that runs one copy.
 
 use std::sync::Arc;
 

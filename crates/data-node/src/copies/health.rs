@@ -1,4 +1,5 @@
-//! Tracks whether a copy's store works. State changes are logged and reported, but individual failures are not.
+//! Tracks whether a copy's storage works. The start and the end of a fault are logged and reported, but individual failed
+//! operations are not.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

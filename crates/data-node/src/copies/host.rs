@@ -1,4 +1,5 @@
-//! The [`ShardHost`] that the agent drives.
+//! Connects a data node's copies to its `Agent`, the component that talks to the control nodes. Through the trait [`ShardHost`],
+//! the agent delivers assignments to the copies, and collects their state for heartbeats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The outcome of a client's request, as nodes return it to each other.
+//! The result of a client's request to one shard: executed, refused or unknown. The data node that handled a forwarded request
+//! returns this to the node that forwarded it.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::wire::NodeAddr;

@@ -1,4 +1,5 @@
-//! The transport to other data nodes and the runtime for tasks, as traits.
+//! The traits through which a data node's copies send messages to other data nodes and spawn tasks. A simulation substitutes its
+//! own implementations.
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;

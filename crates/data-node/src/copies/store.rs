@@ -1,4 +1,5 @@
-//! The store traits that the shell needs: one for each copy, and one for the node that holds all copies.
+//! The async storage traits that `Copies` needs to run a data node's copies: `CopyStore` holds the data of one copy, and
+//! `NodeStore` lists and opens all copies of the node.
 
 use std::collections::BTreeSet;
 

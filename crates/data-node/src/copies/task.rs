@@ -1,7 +1,8 @@
-//! The task that runs one shard's [`Replica`]. It feeds events to the replica one at a time, and executes its effects.
+//! The task that runs the replication state machine ([`Replica`]) of one copy, primary or not. The task feeds events to the state
+//! machine one at a time, and executes the effects that it returns.
 //!
-//! There are two queues. Results of the replica's own effects (store actions, calls, reports) have priority. Their number is
-//! bounded by what the replica has in flight. Incoming requests come second.
+//! The task has two input queues. The first has priority, and holds the results of earlier effects: storage operations, calls to
+//! other copies, and reports. The number of effects in flight bounds its length. The second queue holds incoming requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,6 +1,7 @@
-//! The two tasks of a copy's store: one executes the replica's actions in order, the other runs maintenance.
+//! The two tasks that access a copy's storage. One executes the storage operations (*actions*) that the copy's replication state
+//! machine requests, in order. The other runs the storage's background maintenance.
 //!
-//! Queued actions go to the store as a batch, so that they can share an fsync. An action that fails temporarily is retried with
+//! Queued actions go to the storage as a batch, so that they can share an fsync. An action that fails temporarily is retried with
 //! backoff.
 
 use std::sync::Arc;

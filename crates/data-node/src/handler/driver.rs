@@ -1,7 +1,9 @@
-//! Calls the handler, and sends the reports of its shards.
+//! Calls the methods of a `ShardHandler`, the trait that a data node with its own replication implements, and reports their
+//! results to the coordinator.
 //!
-//! Each shard is reconciled independently ([`HandlerHost::reconcile`]): the driver starts the task that the assignment requires,
-//! and sends the shard's reports. That happens on every change, and periodically to catch changes without a notification.
+//! Each shard is handled independently ([`HandlerHost::reconcile`]): this module starts the call that the shard's assignment
+//! requires, and sends the shard's reports. It does so on every change. It also does so periodically, to catch changes of which
+//! it gets no notification.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;

@@ -1,4 +1,6 @@
-//! The [`ShardHost`] that the agent drives: it passes assignments on to the handler, and lists the copies for heartbeats.
+//! Connects a `ShardHandler`, the trait that a data node with its own replication implements, to the `Agent` that talks to the
+//! control nodes. Through the trait [`ShardHost`], the agent passes assignments to the handler, and lists the node's copies for
+//! heartbeats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! One shard's reports. They are recomputed from the current state each time, and repeated while they apply.
+//! Decides which reports about one shard go to the coordinator, for a data node that implements `ShardHandler` to do its own
+//! replication. The reports are recomputed from the current state each time, and each is repeated for as long as it applies.
 
 use std::collections::BTreeMap;
 

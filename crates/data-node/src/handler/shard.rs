@@ -1,4 +1,7 @@
-//! One shard's tasks: the running one, the result of the last one, and the one that is due. Pure: the driver makes the calls.
+//! Tracks one shard's *tasks*: the calls to the data node's `ShardHandler` that the shard's assignments require. It holds the
+//! running task, the result of the last one, and the task that is due next.
+//!
+//! This module only decides. The module `driver` makes the calls.
 
 use std::sync::Arc;
 

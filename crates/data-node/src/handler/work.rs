@@ -1,5 +1,8 @@
-//! The task that an assignment requires of this node, as a value. Two assignments require the same task exactly if these values
-//! are equal.
+//! Derives from an assignment the *task* that it requires of this data node: which method of the `ShardHandler` to call, and with
+//! which other nodes.
+//!
+//! The result is a comparable value. Two assignments require the same task exactly if their values are equal, and a running task
+//! then continues under the newer assignment.
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId};
 use ruvector_cluster_protocol::wire::{Assignment, Phase, Role};

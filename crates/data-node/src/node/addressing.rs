@@ -1,12 +1,14 @@
-//! Addresses calls between data nodes by cluster and node.
+//! Makes each call between data nodes name its target cluster and node, so that a different node at the same address rejects the
+//! call.
 //!
 //! Network addresses outlive nodes. Containers and DHCP reassign them to other nodes, which may belong to another cluster and may
 //! even have the same name. So a *named call* has its cluster and node in the path, `/peer/v1/at/{cluster}/{node}/...`, and any
-//! other node rejects it with 421. The names are in the path because authors' servers pass on only the path and the body.
+//! other node rejects it with 421. The names are in the path because the HTTP server, which the data node's author supplies,
+//! passes only the path and the body to this crate.
 //!
-//! Nodes of older builds respond to such a path with 404, and are then called at the plain path. If a node has accepted a named
-//! call before, a 404 has two possible causes: the node was downgraded, or it is dead and another server has its address. The
-//! control cluster knows which, since a downgraded node has registered again.
+//! Nodes of older builds respond to such a path with 404, and are then called at a path without the names. If a node has accepted
+//! a named call before, a 404 has two possible causes: the node was downgraded, or it is dead and another server has its address.
+//! The caller asks the control plane which it is, since a downgraded node has registered again.
 //!
 //! Caveat: if an address passes from one node of an older build to another, the two can't be distinguished.
 

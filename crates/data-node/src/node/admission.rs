@@ -1,4 +1,5 @@
-//! The checks that each request passes before a data node acts on it.
+//! The checks that each request passes before a data node acts on it: that it is meant for this node, that the caller is
+//! authorized, that it is not a cross-origin change from a browser, and that it fits the node's limits.
 
 use bytes::Bytes;
 use futures::stream::Stream;

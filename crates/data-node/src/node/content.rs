@@ -1,7 +1,11 @@
-//! A copy's in-memory index: its keys with their stamps, and the values that are not yet flushed to the database.
+//! The in-memory index of a copy on disk. It holds the copy's keys with their stamps, and the values that are not yet flushed to
+//! the copy's database.
 //!
-//! This module does no I/O. The journal can be replayed over a database that already has some of its effects, and yields the same
-//! content. That holds because the last record for a key wins, and its effect depends only on earlier records and older rows.
+//! Each change to the copy is first written to a write-ahead journal, and then applied to this index. This module does no I/O.
+//!
+//! After a restart, the journal can be replayed over a database that already has some of its effects, and yields the same
+//! content. That holds because the last journal record for a key wins, and its effect depends only on earlier records and on
+//! older values in the database.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

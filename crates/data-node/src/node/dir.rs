@@ -1,4 +1,4 @@
-//! The data directory: its identity, and its lock against other processes.
+//! Opens a data node's data directory, locks it against other processes, and stores which node and cluster it belongs to.
 //!
 //! The random `store_id` is generated with the directory, so a node that returns with another disk has a different id.
 

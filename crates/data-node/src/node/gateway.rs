@@ -1,9 +1,11 @@
-//! The gateway routes client requests by the cached map. It executes them locally or forwards them to the primary, and holds them
-//! for a bounded time while a shard has no responsive primary.
+//! The *gateway*, which routes the client requests that a data node receives, using the cached map. If this node is the shard's
+//! primary, the gateway executes the request locally. Otherwise it forwards the request to the primary. While a shard has no
+//! responsive primary, the request waits for a bounded time.
 //!
 //! A write is retried only if a refusal or a failed connection proves that it had no effect. If its outcome is unknown, the
-//! client gets that as the error, and may repeat the write. Reads are always retried. So neither a hand-over nor a failover that
-//! completes in time fails a request, except for writes that were in flight at a primary that died.
+//! client gets that as the error, and may repeat the write. Reads are always retried. So neither a handover nor a failover fails
+//! a request, provided that it completes before the request's deadline. The exception is a write that was in flight at a primary
+//! that died.
 
 mod search;
 mod write;

@@ -1,4 +1,5 @@
-//! The [`ShardHost`] that the node's agent drives. It exposes the node's copies, and which other nodes are unreachable.
+//! Connects a `DataNode` to its `Agent`, the component that talks to the control nodes. Through the trait [`ShardHost`], the
+//! agent delivers assignments to the node's copies, and learns their state and which other data nodes are unreachable.
 
 use std::sync::Arc;
 

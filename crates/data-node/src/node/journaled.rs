@@ -1,14 +1,15 @@
-//! One shard copy on disk: a write-ahead journal in front of the author's database.
+//! Stores one copy on disk: a write-ahead journal in front of the database that the data node's author supplies.
 //!
-//! Every action becomes a journal record, and is durable once its frame is fsynced. Queued actions share a frame. The action is
-//! then applied to the in-memory content, where readers see it. Changes are flushed to the database later, in batches,
-//! concurrently with further actions. A long journal is replaced by a new one that starts with the unflushed rows.
+//! Every change that replication requests (an *action*) becomes a journal record. Queued actions are written together as one
+//! *frame*, and are durable once that frame is fsynced. They are then applied to an index in memory, where readers see them. The
+//! changes are flushed to the database later, in batches, concurrently with further actions. A long journal is replaced by a new
+//! one that starts with the values that are not yet flushed.
 //!
-//! A copy's directory contains the file `journal` and the database, whose random name is in the journal's base record. Creation
+//! A copy's directory contains the file `journal` and the database, whose random name is in the journal's first record. Creation
 //! writes the journal last, and deletion renames the directory first, so a copy exists completely or not at all.
 //!
-//! Invariants: everything that a reader sees is durable. A key's row in the database is valid only if the in-memory content says
-//! so.
+//! Invariants: everything that a reader sees is durable. The database's value for a key may be outdated, so it is used only if
+//! the index in memory says that it is current.
 //!
 //! System errors (no space, no file descriptors, an I/O error) lose no data, since memory holds everything that is durable but
 //! unflushed. After a failed fsync, the journal's state on disk is unknown, so a new journal is written before the next action. A

@@ -1,12 +1,14 @@
 //! A data node's concurrency limits, independent of the HTTP server.
 //!
-//! The number and total size of client requests are bounded. So are those of the requests that other nodes forward for their
-//! clients. A request over a limit is rejected before it has any effect. Replication messages have only a separate byte limit, so
-//! replication never waits for clients. Client reads and searches run on dedicated threads ([`threads`]).
+//! The number and total size of client requests are bounded. The same holds, separately, for client requests that other nodes
+//! forward to this one. A request over a limit is rejected before it has any effect. Replication messages have only a separate
+//! byte limit, so replication never waits for clients. Client reads and searches run on dedicated threads ([`threads`]).
 //!
-//! Invariant: a request that holds a permit never waits for a permit of the same kind at another node. A search holds
-//! one of its node's search permits, and waits for store threads, locally and on other nodes. A request that holds a store thread
-//! waits only for the store.
+//! A running request holds a *permit* of the limit for its kind.
+//!
+//! Invariant: a request that holds a permit never waits for a permit of the same kind at another node, so nodes can't deadlock. A
+//! search holds one of its node's search permits, and then waits only for the dedicated threads, locally and on other nodes. A
+//! request that runs on such a thread waits only for the copy's storage.
 
 mod bodies;
 mod open_files;

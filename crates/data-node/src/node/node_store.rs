@@ -1,4 +1,5 @@
-//! Implements the node's store on the data directory, and runs client reads and searches on a copy.
+//! Implements `NodeStore`, the trait that lists and opens a data node's copies, on the node's data directory. Also runs clients'
+//! reads and searches on a local copy.
 
 use std::marker::PhantomData;
 use std::sync::Arc;

@@ -3,8 +3,9 @@
 //! There are two kinds: replication messages between the copies of a shard (docs/reference/protocol.md), and client requests that
 //! are forwarded one hop to the primary. Every call has a timeout, and its caller decides what a failure means.
 //!
-//! Each call names its target cluster and node, since addresses outlive nodes ([`Addressing`]). If a different node rejects it,
-//! the target counts as not reached. A message times out when it makes no progress for a while, not because a link is slow.
+//! Each call names its target cluster and node, since addresses outlive nodes ([`Addressing`]). If a different node has the
+//! address and rejects the call, the target counts as not reached. A replication message times out when no bytes are transferred
+//! for a while, so a slow link alone doesn't fail it.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

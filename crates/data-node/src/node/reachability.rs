@@ -1,8 +1,9 @@
 //! Checks whether other data nodes can be reached at the addresses that they registered.
 //!
 //! A node whose heartbeats arrive may still be unreachable for other nodes, because of a firewall, a mistyped address or a
-//! reassigned address. So every second, each node checks its successors in a ring ordered by name. Each node is checked by
-//! [`CHECKED`] others, whether or not it has copies. Heartbeats report unreachable nodes, and the leader decides what to do.
+//! reassigned address. So every second, each node checks the next nodes in a ring of the data nodes, ordered by name. Each node
+//! is thus checked by [`CHECKED`] others, whether or not it has copies. Heartbeats report unreachable nodes, and the leader
+//! decides what to do.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

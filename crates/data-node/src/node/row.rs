@@ -1,4 +1,4 @@
-//! The rows that shard databases store.
+//! `Row`, the unit that a copy's database stores: a key, its value, and the position of the write that set the value.
 
 use ruvector_cluster_protocol::ids::Position;
 

@@ -1,4 +1,5 @@
-//! Graceful shutdown of a node. Other nodes take over first. Then the server closes and completes the requests in flight.
+//! Shuts a data node down gracefully. First, other nodes take over the shards of which it is the primary. Then its HTTP server
+//! stops accepting connections, and completes the requests in flight.
 
 use std::io;
 use std::sync::{Arc, OnceLock};

@@ -1,4 +1,5 @@
-//! Applies assignments, and reconciles the other copies with a new primary.
+//! Applies a new assignment to a copy's replication state machine. If the copy becomes the primary, this module also starts to
+//! make the shard's other copies equal to it.
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position};
 use ruvector_cluster_protocol::wire::{Assignment, Phase, Role};

@@ -1,4 +1,5 @@
-//! The shard's assignment, in the form that the replica uses.
+//! This data node's latest assignment for one shard, converted from the API's form to the form that the copy's replication state
+//! machine keeps.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Client requests. Each waits in a queue until it starts, is refused, or times out.
+//! Handles clients' reads and writes in a copy's replication state machine. Each request waits in a queue until the copy starts
+//! it as primary, refuses it, or times it out.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::wire::{Phase, Role};

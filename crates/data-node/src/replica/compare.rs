@@ -1,13 +1,17 @@
-//! Compares key ranges, so that a copy that is being filled receives only the entries that it lacks.
+//! Compares key ranges between a copy that is being filled and its source, so that the source sends only the entries that the
+//! copy lacks. An *entry* is a key with its stamp and value.
 //!
-//! The copy reads its next range ([`Own`]) and sends one digest of all its entries. The source reads the same range, up to the
-//! chunk size, and responds `same` if the digests match. Otherwise it responds `differs`, and the copy sends a digest for each
-//! entry. The source then returns the entries that the copy lacks, and lists those that both have. So scattered changes cost
-//! about their own size, plus 11 characters for each entry of a differing range.
+//! The copy reads its next range ([`Own`]) and sends one hash (*digest*) of all entries in that range. The source reads the same
+//! range, up to the size limit of one transfer, and responds `same` if the digests match. Otherwise the source responds
+//! `differs`, and the copy sends a digest for each entry. The source then returns the entries that the copy lacks, and lists
+//! those that both have. So if changes are scattered, the bytes transferred are about the size of the changed entries, plus 11
+//! for each entry of a differing range.
 //!
-//! Stores take no part in the comparison. Each range between unchanged entries becomes a separate chunk ([`Own::parts`]).
+//! The copy's storage takes no part in the comparison. A fill stores whole key ranges (*chunks*), so each range between unchanged
+//! entries becomes a separate chunk ([`Own::parts`]).
 //!
-//! `fill` explains why an entry that matched when it was read may be kept, even though writes are forwarded concurrently.
+//! The module `fill` explains why an entry that matched when it was read may be kept, even though the primary forwards new writes
+//! concurrently.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The replica's view of its copy: the state of the store once all emitted actions have completed.
+//! What a copy's replication state machine knows about the copy's storage, such as its adopted epoch and last position. This runs
+//! ahead of the disk: it is the state once all requested storage operations have completed.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 

@@ -1,4 +1,4 @@
-//! Lists of digests as base64 inside JSON: 8 bytes for each digest, little endian, which is 11 characters.
+//! Encodes a list of 64-bit hashes as base64 in JSON. Each hash takes 8 bytes, little-endian, which is about 11 characters.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,4 @@
-//! Encodes values as base64 in JSON. An array of numbers would take four times the space.
+//! Encodes the binary values in replication messages as base64 in JSON. A JSON array of numbers would take four times the space.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,5 @@
-//! The events that a replica takes, and the effects that it returns.
+//! The inputs (*events*) and outputs (*effects*) of `Replica`, the replication state machine of one copy. Its caller delivers the
+//! events and executes the effects.
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position};
 use ruvector_cluster_protocol::wire::{Assignment, NodeAddr, Report};

@@ -1,11 +1,12 @@
-//! Handles a copy whose store is failing temporarily, or could not be opened yet.
+//! Decides how a copy behaves while its storage is failing temporarily, or could not be opened yet.
 //!
-//! The shell retries the store actions in order until they succeed. Meanwhile the copy responds to other nodes that it isn't
-//! full, so that its primary continues without it. Every build understands that response. Only the first such response in an
-//! epoch is sent immediately. Later ones are delayed, to keep the primary from polling in a tight loop.
+//! The caller of the replication state machine retries the storage operations in order until they succeed. Meanwhile the copy
+//! tells other nodes that it isn't a full copy, so that the primary continues without it. Older builds understand that response
+//! too. The copy sends only the first such response in an epoch immediately. It delays later ones, to keep the primary from
+//! polling in a tight loop.
 //!
-//! A primary whose store is failing starts no writes, and hands over without waiting for those in flight. It still serves reads
-//! under its lease.
+//! A primary whose storage is failing starts no new writes. If it hands over the primary role, it doesn't wait for the writes in
+//! flight. It still serves reads under its lease.
 
 use std::collections::VecDeque;
 

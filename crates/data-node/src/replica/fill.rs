@@ -1,25 +1,35 @@
-//! Fills a copy. The copy pulls the entries that it lacks from a source, one key range at a time, while the primary forwards new
-//! writes.
+//! Fills a copy with a shard's data. The copy pulls the entries (keys with their stamps and values) that it lacks from a source
+//! copy, one key range at a time. Meanwhile the primary forwards new writes to it, in one gapless *stream*.
 //!
-//! Entries left by an earlier fill or process are compared with the source (`compare`). So a fill that starts over (after a gap,
-//! a restart or a new epoch) skips existing data without having to persist its progress.
+//! Entries left by an earlier fill or process are compared with the source (see the module `compare`). So a fill that starts over
+//! (after a gap in the stream, a restart or a new epoch) skips existing data without having to persist its progress.
 //!
-//! Why the copy ends up equal to the source: let V(k, x) be the value of key k according to the primary's log up to position x.
-//! Writes after `base` are forwarded and applied here in order, and a chunk doesn't overwrite them. The source is at position
-//! `at`, not before `base`, and has V(k, at). Let L(k) be the local entry of k, possibly none, read when the copy was at position
-//! p. Assume that it equals the source's entry.
-//! - If k was forwarded between `base` and p, then L(k) is V(k, p), and the writes forwarded after p make it V(k, last).
-//! - Otherwise, if k is forwarded after p, the last forwarded write is V(k, last).
-//! - Otherwise k was not written between `base` and `last`. The fill ends only when `last` is not before `at`, so V(k, at) = V(k,
-//!   base) = V(k, last).
+//! The copy ends up equal to the source even though it keeps the entries that match. The proof uses these names:
+//! - `V(k, x)`: the value of key `k` according to the primary's log up to position `x`.
+//! - `base`: the position after which the stream starts. Forwarded writes are applied here in order, and a pulled range doesn't
+//!   overwrite them.
+//! - `at`: the source's position when it read the range. So the source has `V(k, at)`, and `at >= base`.
+//! - `last`: this copy's position when the fill ends. The fill ends only when `last >= at`.
+//! - `L(k)`: this copy's entry of `k`, possibly none, as read when this copy was at position `p`.
 //!
-//! So the `at` of a `same` response counts too. It does not matter how long ago in this stream L(k) was read, or how late the
-//! response arrives. Entries read during another stream are not used. Tombstones are not compared. Tombstones from an earlier
-//! stream don't block a chunk, since their stamp is not from this stream, and they are dropped at the end.
+//! Assume that `L(k)` equals the source's entry, so that the copy keeps it. In each case, the copy ends with `V(k, last)`:
+//! - If a write of `k` was forwarded between `base` and `p`, then `L(k) = V(k, p)`, and the writes forwarded after `p` make it
+//!   `V(k, last)`.
+//! - Otherwise, if a write of `k` is forwarded after `p`, the last such write is `V(k, last)`.
+//! - Otherwise `k` was not written between `base` and `last`, so `L(k) = V(k, at) = V(k, base) = V(k, last)`.
 //!
-//! Bounds: at most one request, one read and two range writes are in flight. Each side reads at most one chunk size at a time. If
-//! the source's part of a range is larger, its response ends earlier. The transfer size adapts to the link (`pace`). Ranges that
-//! are only compared grow to the chunk size, since a digest is small on any link.
+//! The last case needs `last >= at` even if the source only responded that the range is identical (`same`). It does not matter
+//! how long ago in this stream `L(k)` was read, or how late the response arrives. Entries read during another stream are not
+//! used.
+//!
+//! A forwarded delete leaves a tombstone, so that a pulled range doesn't bring the key back. Tombstones are not compared. Those
+//! from an earlier stream don't keep a pulled range from setting the key, since their stamp is not from this stream. All
+//! tombstones are dropped when the fill ends.
+//!
+//! Bounds: at most one request, one read and two range writes are in flight. `Limits::chunk_bytes` limits how much each side
+//! reads at a time. If the source has more than that in the range, its response covers only the start of the range. The transfer
+//! size adapts to the link (see the module `pace`). Ranges that are only compared grow to `chunk_bytes`, since their hash is
+//! small on any link.
 
 use std::collections::VecDeque;
 

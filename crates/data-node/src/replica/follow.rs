@@ -1,4 +1,7 @@
-//! Handles requests from other copies: adopting an epoch, aligning, starting a fill, accepting writes and serving chunks.
+//! Handles the requests that a copy receives from the shard's other copies.
+//!
+//! The primary asks the copy to adopt an epoch, to apply changes that make it equal to the primary (*align*), to start being
+//! filled, or to store forwarded writes. A copy that is being filled asks this copy, as its source, for a range of keys.
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, Position};

@@ -1,8 +1,9 @@
-//! The in-sync set as its primary sees it: the committed set, sets that may have been committed, and the next proposal.
+//! Tracks a shard's in-sync set on its primary. The primary proposes changes of the set to the coordinator, and doesn't always
+//! learn the outcome. So it tracks the committed set, the proposed sets that may have been committed, and the next proposal.
 //!
-//! Invariant: [`InSync::required`] contains every set that the coordinator may have committed. So a write that is on all required
-//! copies is on every in-sync copy. A proposal with an unknown outcome stays in doubt until the committed set's version has
-//! passed it.
+//! Invariant: [`InSync::required`] contains the members of every set that the coordinator may have committed. So a write that is
+//! on all those copies is on every in-sync copy. If a proposal's outcome is unknown, its members stay required until the
+//! committed set has a higher version than the one that the proposal was to replace.
 
 use std::collections::BTreeSet;
 

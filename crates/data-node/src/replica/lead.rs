@@ -1,12 +1,16 @@
-//! The primary of one epoch. It reconciles the in-sync copies with its own, then orders writes and forwards them.
+//! The state and decisions of a shard's primary during one epoch. The primary first makes the in-sync copies equal to its own. It
+//! then assigns positions to writes, and forwards them.
+//!
+//! A copy is *required* if writes wait for it: it is in the in-sync set, or in a proposed set that may yet be committed.
 //!
 //! Invariants:
-//! - The primary serves nothing until every required copy is equal (`opened`).
-//! - It stores a write locally only once the write is durable on every required copy.
-//! - Each position is assigned once. So a process never leads an epoch that it did not start, and assigns no position before the
-//!   epoch is durable (`adopted`).
-//! - Until the epoch is durable, no copy is aligned or opened for filling. Other copies are only asked to adopt the epoch,
-//!   against a log that is durable locally. If the local adoption fails, the next attempt sends the same request.
+//! - The primary serves nothing until every required copy equals its own (the field `opened`).
+//! - The primary stores a write locally only once the write is durable on every other required copy.
+//! - Each position is assigned once. So a process acts as primary only in an epoch that this same process adopted, never in one
+//!   that it finds on disk after a restart. It also assigns no position before the epoch is durable (the field `adopted`).
+//! - Until the epoch is durable, the primary neither changes another copy's content nor starts to fill one. It only asks the
+//!   other copies to adopt the epoch, and to compare their logs with a log that is durable on the primary. So if the primary
+//!   fails to persist the epoch, its next attempt sends the same request.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

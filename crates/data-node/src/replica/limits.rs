@@ -1,4 +1,4 @@
-//! The limits and timeouts of a replica.
+//! The size limits and timeouts of a copy's replication state machine.
 
 /// The maximum size of one write's key and value, in bytes. Encoded as base64 and appended to a full batch, they still fit into
 /// the largest request body between nodes (`node::MAX_PEER_BODY_BYTES`).

@@ -1,4 +1,5 @@
-//! An in-memory store: the minimal implementation of the store contract, for tests, models and comparison with real stores.
+//! Stores one copy in memory. This is the minimal implementation of the storage trait `ReplicaStore`, for tests, for the model
+//! checker, and for comparison with implementations on disk.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

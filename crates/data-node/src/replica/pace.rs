@@ -1,7 +1,7 @@
-//! Adapts the transfer size, so that each transfer takes about a second on any link.
+//! Adapts the size of the messages that carry data between copies, so that each takes about a second on any network link.
 //!
-//! A transfer that exceeds the transport's timeout would be retried for ever, and small transfers cost round trips. Short
-//! messages say nothing about the speed of a link.
+//! A message that is too large would exceed the transport's timeout, and be retried for ever. Small messages cost more round
+//! trips. The time that a short message takes says nothing about the speed of the link.
 
 /// The target duration of a transfer, in milliseconds.
 const AIM_MS: u64 = 1_000;

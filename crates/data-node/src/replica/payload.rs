@@ -1,4 +1,5 @@
-//! The payloads of replication messages and store actions: writes, alignments and key ranges.
+//! The data that copies send to each other and pass to their storage: single writes, the changes that make a copy equal to the
+//! primary (an *alignment*), and the content of a key range (a *chunk*).
 
 use ruvector_cluster_protocol::ids::Position;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,6 @@
-//! Reports to the coordinator. Each step recomputes them from the state, and they are repeated while they apply.
+//! Decides which reports a copy sends to the coordinator, such as a completed migration phase or a proposed in-sync set. After
+//! each event, the copy's state machine recomputes the reports from its state. It repeats a report for as long as the report
+//! applies.
 
 use std::collections::BTreeMap;
 

@@ -2,15 +2,16 @@
 //!
 //! Such a copy looks intact, and the in-sync set may still name it. Two rules keep it from discarding acknowledged writes:
 //!
-//! 1. A copy is *rolled back* if it is below its shard's checkpoint, which the node receives at registration. It
-//!    reports itself as lost, and neither leads nor serves until an assignment shows that it has left the in-sync set. It keeps
-//!    its content for the operator.
-//! 2. Checkpoints lag behind writes. So a primary that has accepted no write since its process started never truncates a longer
-//!    log. It stops serving, and *yields* the primary role to that copy. This is also safe if no disk was rolled back, since the
-//!    longer log then only adds writes with an unknown outcome.
+//! 1. A copy counts as *rolled back* if its last position is below its shard's checkpoint, which the node receives at
+//!    registration. The copy reports itself as lost. It neither acts as primary nor serves requests until an assignment shows
+//!    that it has left the in-sync set. It keeps its content for the operator.
+//! 2. Checkpoints lag behind writes, so rule 1 misses a short rollback. A primary that has accepted no write since its process
+//!    started therefore never truncates the log of another copy that is ahead of it. Instead it stops serving, and asks the
+//!    coordinator to make that copy the primary (it *yields*). This is also safe if no disk was rolled back, since the longer log
+//!    then only adds writes with an unknown outcome.
 //!
-//! Caveat: once the primary has accepted a write, it can't distinguish a longer log from an unacknowledged tail, and truncates
-//! it.
+//! Caveat: once the primary has accepted a write, it can't tell whether another copy's additional writes were ever acknowledged,
+//! and it truncates them.
 
 use std::collections::BTreeSet;
 

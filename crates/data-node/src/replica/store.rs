@@ -1,8 +1,9 @@
-//! The durable state of a copy, and the contract of its store.
+//! `ReplicaStore`, the trait for the storage of one copy, and the state that this storage must persist.
 //!
-//! The replica decides, and the store executes. [`StoreAction`]s run sequentially, in the replica's order. Each is atomic, and
-//! durable before its result is returned. Several queued actions may share an fsync, provided that no result is returned before
-//! it. A store knows nothing about roles, leases or other nodes.
+//! The copy's replication state machine decides what to store, and requests it as [`StoreAction`]s. The storage executes them one
+//! at a time, in that order. Each action is atomic, and durable before its result is returned. Several queued actions may share
+//! an fsync, provided that none of their results is returned before that fsync. The storage knows nothing about roles, leases or
+//! other nodes.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 

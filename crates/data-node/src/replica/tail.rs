@@ -1,8 +1,8 @@
-//! The recent part of a copy's log: which keys were written at which positions.
+//! A copy's tail, the recent part of its log: which keys were written at which positions.
 //!
-//! The tail holds no values. To reconcile two copies, the primary finds the last position that both have. Every key written after
-//! it on either side is then set to the primary's value. As in Raft, two logs that share a position are equal up to it, because a
-//! copy accepts a write only directly after its predecessor.
+//! The tail holds no values. To make another copy equal to its own, the primary finds the last position that both have. Every key
+//! written after that position on either side is then set to the primary's value. As in Raft, two logs that share a position are
+//! equal up to it, because a copy accepts a write only directly after the preceding write.
 
 use std::collections::VecDeque;
 

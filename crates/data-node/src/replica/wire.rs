@@ -1,4 +1,4 @@
-//! The messages between the nodes of a shard's copies, as JSON. docs/reference/protocol.md has the rules.
+//! The JSON messages that the copies of a shard send to each other. docs/reference/protocol.md specifies the protocol.
 //!
 //! Every request carries the sender's epoch. A copy that knows a higher one responds [`Answer::StaleEpoch`] and does nothing.
 

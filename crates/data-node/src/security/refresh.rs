@@ -1,4 +1,5 @@
-//! One round of a data node's security maintenance: refreshing its files, certificate and roster.
+//! Keeps a data node's credentials up to date. Each periodic round rereads the node's security files, renews its certificate if
+//! that is due, and updates its roster.
 
 use std::cmp::Ordering;
 use std::sync::Arc;

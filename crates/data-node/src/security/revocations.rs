@@ -1,4 +1,5 @@
-//! Reports to a restored cluster which of its tokens and keys had been revoked before the restore.
+//! Tells a cluster that was restored from a backup which of its tokens and data node keys had been revoked before the restore.
+//! The data node finds them by comparing the restored roster with the one that it has cached.
 
 use ruvector_cluster_protocol::control::{ControlClient, ControlError};
 use ruvector_cluster_protocol::ids::{NodeId, Revision};

@@ -1,4 +1,5 @@
-//! The file `security.json` in a data node's directory. It holds the key, certificate and roster, and is replaced as a whole.
+//! The file `security.json` in a data node's directory. It holds the node's private key, its certificate and the cached roster,
+//! and is replaced as a whole.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Which node holds which shard: roles, assignments and their history.
+//! Computes each data node's assignments in the mock control plane, and records when they changed, so that a node can fetch only
+//! the changes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Injectable faults of the mock coordinator and of the network to it.
+//! The faults that a test can inject into the mock control plane and into the network to it, such as lost or delayed requests.
 
 use std::time::Duration;
 

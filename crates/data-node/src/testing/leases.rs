@@ -1,4 +1,5 @@
-//! Registration, heartbeats, leases and node liveness (docs/internals/design.md, "Leases").
+//! Handles registrations and heartbeats in the mock control plane: grants leases, and tracks which data nodes are alive
+//! (docs/internals/design.md, "Leases").
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Migrations and failovers (docs/internals/design.md, "Ownership of shards"; docs/concepts/migration.md).
+//! Runs migrations and failovers in the mock control plane (docs/internals/design.md, "Ownership of shards";
+//! docs/concepts/migration.md).
 
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};

@@ -1,4 +1,4 @@
-//! Request routing and responses of the mock coordinator.
+//! Dispatches HTTP requests to the handlers of the mock control plane, and builds the responses.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The state of the mock coordinator, and the revisions of its changes.
+//! The state of the mock control plane: one record (*row*) for each data node, shard and migration, and the revisions at which
+//! they changed.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The client-facing views of the rows, and the watch events for their changes.
+//! Converts the state of the mock control plane to the API's types, and builds the watch events for its changes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Parses values in the forms that users type, and that the command line and the dashboard print.
+//! Parses option values such as durations (`1.5h`), sizes (`10MB`) and ratios (`85%`). It accepts the forms that users type, and
+//! those that the command line and the dashboard print.
 //!
 //! Case and spaces between a number and its unit don't matter. Each error shows the expected form.
 

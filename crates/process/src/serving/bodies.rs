@@ -1,4 +1,5 @@
-//! Body wrappers that track whether their request is in progress.
+//! Wraps the bodies of HTTP requests and responses, to track whether a connection has a request in progress. The server never
+//! evicts such a connection to make space for a new one.
 
 use std::pin::Pin;
 use std::sync::Arc;

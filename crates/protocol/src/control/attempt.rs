@@ -1,4 +1,5 @@
-//! The result of one attempt at one control node.
+//! Classifies the result of sending a request once to one control node: a success, a failure after which another control node may
+//! succeed, or a rejection that every control node would repeat.
 
 use http::header::HeaderMap;
 use http::{HeaderName, StatusCode, header};

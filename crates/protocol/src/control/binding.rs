@@ -1,16 +1,18 @@
 //! Binds a client to one cluster, so that it accepts no response from the control nodes of another.
 //!
 //! Addresses outlive clusters: containers and DHCP reuse them, and a control node that lost its disk bootstraps a new cluster at
-//! its old address. So each request carries the client's cluster id, and each response the control node's. Older control nodes
-//! neither check nor send the id. The client requests their cluster id before it sends anything else, and again after each
-//! failure.
+//! its old address. So each request carries the client's cluster id, and each response carries the control node's cluster id.
+//! Control nodes of older versions neither check nor send the id. The client asks such a node for its cluster id before it sends
+//! anything else, and again after each failure.
 //!
-//! A restored cluster has a new id. If it is a successor of the client's cluster, its responses say so, and the client switches
-//! to it.
+//! A cluster that is restored from a backup has a new id. If it descends from the client's cluster, its responses say so, and the
+//! client binds to the new id.
 //!
-//! Invariant: a bound client without TLS sends only `GET /v1/cluster` to a URL until it has verified the URL's cluster.
+//! Invariant: a client that is bound to a cluster and doesn't use TLS sends only `GET /v1/cluster` to a URL until it has verified
+//! the URL's cluster.
 //!
-//! Caveat: the client doesn't notice if another cluster takes over an older control node's address without any request failing.
+//! Caveat: the client doesn't notice if another cluster takes over the address of a control node of an older version without any
+//! request failing.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

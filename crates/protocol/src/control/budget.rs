@@ -1,4 +1,5 @@
-//! The retry budget: a token bucket that all calls of a client share.
+//! Limits how often a client retries calls to the control nodes, with a token bucket that all its calls share (the *retry
+//! budget*).
 //!
 //! Each call adds a fraction of a token, the bucket also refills over time, and each retry takes one token. While the control
 //! nodes are healthy the bucket is full, which is enough to ride out an election or the loss of a control node. During an outage,

@@ -1,4 +1,4 @@
-//! Typed calls for data nodes and for clients that cache the shard map.
+//! The methods of `ControlClient` for individual API routes: those that data nodes call, and those that fetch the shard map.
 
 mod compat;
 

@@ -1,4 +1,9 @@
-//! Client support for what a data node persists about its cluster: the member list and the node's history.
+//! The methods of `ControlClient` for what a data node remembers about its cluster across restarts.
+//!
+//! - The node saves the addresses of the control nodes and sets them again after a restart, since the configured ones may be
+//!   gone.
+//! - After the cluster is restored from a backup, the node sends its *history*: the cluster id, generation, epoch and peers that
+//!   it has stored.
 
 use http::{HeaderName, Method};
 

@@ -1,12 +1,14 @@
-//! Validates incoming datagrams before chitchat sees them.
+//! Validates incoming gossip datagrams before they reach chitchat, the crate that implements the gossip protocol.
 //!
 //! chitchat trusts its input. Some well-formed packets make it panic, which would abort a control node, and it remembers every
-//! member that a packet names. So this module parses each datagram first (chitchat 0.13, protocol version 1), and accepts it only
-//! if:
+//! node (*member*) that a packet names.
+//!
+//! Each member publishes key-value pairs, and numbers its changes to them with versions. This module parses each datagram first
+//! (chitchat 0.13, protocol version 1), and accepts it only if:
 //! - names and values have a bounded length;
 //! - versions ascend and stay far from overflow;
 //! - nothing is deleted or reset;
-//! - it doesn't set the values of the local node;
+//! - the datagram doesn't set the values of the local node;
 //! - there are at most [`MAX_MEMBERS`] members in total.
 //!
 //! This bounds chitchat's memory, since a member has at most one value per version. The module does no I/O.

@@ -1,4 +1,4 @@
-//! Runs one chitchat generation, from opening its socket until it ends.
+//! Runs one instance of chitchat, the crate that implements the gossip protocol, from opening its socket until the instance ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

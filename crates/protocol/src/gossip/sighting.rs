@@ -1,4 +1,5 @@
-//! The live nodes according to gossip, built from the values that members publish. The values are validated and bounded.
+//! `Sighting`, the list of nodes that appear to be alive according to gossip. It is built from the values that each node
+//! publishes about itself, such as its name and address. Those values are validated, and their size is bounded.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
-//! chitchat's UDP socket, behind the datagram filter ([`super::datagram`]).
+//! The UDP socket for gossip. It validates each incoming datagram ([`super::datagram`]) before passing it to chitchat, the crate
+//! that implements the gossip protocol.
 //!
-//! Only chitchat's own socket can parse and create its messages. So that socket is bound to a private loopback address, and a
-//! relay forwards datagrams between it and the outer socket. This costs two more system calls per datagram, on the order of ten
-//! microseconds.
+//! Only chitchat's own socket can parse and create chitchat's messages. So that socket is bound to a private loopback address,
+//! and a relay forwards datagrams between it and the socket that other nodes send to. This costs two more system calls per
+//! datagram, on the order of ten microseconds.
 
 use std::collections::BTreeSet;
 use std::io;

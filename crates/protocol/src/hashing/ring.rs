@@ -1,8 +1,9 @@
 //! A consistent hash ring with the same points as libketama, for comparison with clusters that were laid out by it.
 //!
-//! This version uses integers where libketama uses floats. Among `n` nodes of total weight `W`, a node of weight `w` gets
-//! floor(40 w n / W) digests. libketama multiplies a rounded quotient, so it may get one digest fewer when the exact result is an
-//! integer: each of 61 equal nodes gets 39. memcached's clients compensate by adding a small constant. This version is exact.
+//! Each MD5 digest of a node's name yields four points on the ring. Among `n` nodes of total weight `W`, a node of weight `w`
+//! gets `floor(40 * w * n / W)` digests. This module computes that exactly, with integers. libketama uses floats and multiplies a
+//! rounded quotient, so it may get one digest fewer when the exact result is an integer: with 61 equal nodes, it gives each 39
+//! instead of 40. memcached's clients compensate by adding a small constant.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! JSON schemas for the types with custom serialization.
+//! JSON schemas for the identifier and decimal types that have custom serialization.
 
 use std::borrow::Cow;
 

@@ -2,7 +2,8 @@
 //!
 //! Invariant: applying all changes up to revision R yields the same map as reading it at R.
 //!
-//! Caveat: `in_sync` is a set. This form lists it in the order of the copies, and [`CompactMap::to_wire`] sorts it by node id.
+//! Caveat: the order of a shard's in-sync set (`in_sync`) has no meaning. This form lists the set in the order of the shard's
+//! copies, while [`CompactMap::to_wire`] sorts it by node id.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The node table of a map. It interns node ids as small integers: each node has a slot, and rows refer to its index.
+//! The table of data nodes in the client's cached shard map. Each node has a slot in the table, so that a shard's entry can refer
+//! to the node by a small integer, the slot's index.
 //!
 //! Every node that has a copy gets a slot, even if the node is not registered. A slot is never reused within one map. When too
 //! many slots belong to unregistered nodes, the map is rebuilt.

@@ -1,4 +1,4 @@
-//! Fetches a newer map on demand. All waiting callers share one request at a time.
+//! Fetches a newer shard map when a caller finds that the cached one is stale. All waiting callers share one request at a time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

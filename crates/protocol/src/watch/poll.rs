@@ -1,4 +1,4 @@
-//! Updates the cached map by polling, without a stream.
+//! Updates the client's cached shard map by polling the control nodes, for when no event stream works.
 
 use crate::control::{Changed, ControlClient, ControlError};
 use crate::map::{MapCache, MapVersion, Way};

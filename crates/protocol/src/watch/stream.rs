@@ -1,4 +1,4 @@
-//! One event stream of `GET /v1/watch`.
+//! Reads one event stream of `GET /v1/watch` until it ends, and applies its changes to the client's cached shard map.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Shards and migrations with the reports that they wait for. These types may gain fields.
+//! API responses that show a shard or a migration together with the reports from data nodes that it needs to make progress. Later
+//! versions may add fields to these types.
 
 use serde::{Deserialize, Serialize};
 

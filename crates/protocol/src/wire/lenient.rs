@@ -1,7 +1,8 @@
 //! Deserializers for the optional fields of heartbeats and reports.
 //!
-//! A rejected heartbeat costs the node its lease, and no safety rule depends on a size or a rate. So these deserializers accept
-//! any JSON number, and treat `null` as an absent field. Epochs, positions and revisions are still parsed strictly.
+//! These fields are statistics, such as sizes and rates, on which no safety rule depends. Rejecting a heartbeat over one of them
+//! would cost the data node its lease. So these deserializers accept any JSON number, and treat `null` as an absent field.
+//! Epochs, positions and revisions are still parsed strictly.
 
 use serde::{Deserialize, Deserializer};
 use serde_json::Number;

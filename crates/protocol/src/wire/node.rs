@@ -1,4 +1,4 @@
-//! Data nodes: their records, their registration, and the parts of their heartbeats.
+//! API types about data nodes: a node as clients see it, its registration, and parts of its heartbeat and of the response.
 
 use std::collections::BTreeMap;
 

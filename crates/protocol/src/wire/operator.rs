@@ -1,6 +1,8 @@
-//! Responses for operators: health with remedies, cluster status, and nodes and events with all their fields.
+//! API responses for operators: the cluster's health with a remedy for each problem, the cluster's status, and the detailed forms
+//! of data nodes and events.
 //!
-//! These types may gain fields. The smaller types in [`super`] deserialize the same responses.
+//! Later versions may add fields to these types. The types in [`super`] that have fewer fields can deserialize the same
+//! responses.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Tokens, certificates, and the state of security (docs/operating/security.md).
+//! API types for tokens, certificates, and the cluster's security status (docs/operating/security.md).
 
 use ruvector_cluster_security::{Credentials, Validity};
 pub use ruvector_cluster_security::{Digest, Refused, Role, Roster, Stage, TokenRecord, Trust};

@@ -1,4 +1,5 @@
-//! A data node's heartbeat, and the problems that it reports: copies with storage errors, unreachable peers, and its own shutdown.
+//! The body of a data node's heartbeat, including the problems that the node reports in the field `trouble`: copies with storage
+//! errors, unreachable peers, and the node's own shutdown.
 //!
 //! The field `trouble` is absent if there is no problem, and in heartbeats of older versions. Older control nodes ignore it.
 

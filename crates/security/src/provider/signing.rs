@@ -1,4 +1,4 @@
-//! Private keys that sign handshakes: the cluster's own, and those that operators bring with `--tls-key`.
+//! Private keys that sign handshakes: those of the cluster's own certificates, and those that operators supply with `--tls-key`.
 
 use std::fmt;
 use std::sync::Arc;

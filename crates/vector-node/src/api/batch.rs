@@ -1,4 +1,5 @@
-//! Batches of points or ids. An error names the point that caused it, and says what was written.
+//! Validates and executes a request that writes several *points* (vectors with their id and metadata) or deletes several ids. An
+//! error names the point that caused it, and says what was written.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The files of the simulated disk: their visible content, their durable content, and which pending changes survive a crash.
+//! The files of the simulated disk: their visible content, their durable content, and which unsynced changes survive a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

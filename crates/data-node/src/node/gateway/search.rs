@@ -1,4 +1,5 @@
-//! Searches across all shards. One call covers all shards with the same primary.
+//! Runs a client's search on all shards. The data node that received the search groups the shards by primary, and makes one call
+//! to each of those nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! Writes and deletes. A batch is split by shard, and all its parts share one deadline.
+//! Routes a client's writes and deletes to the primaries of their shards. A batch is split by shard, and all its parts share one
+//! deadline.
 //!
-//! A write that is in flight at the deadline gets a bounded grace period. Abandoning it would turn a plain refusal into an
-//! unknown outcome.
+//! A write that is in flight at the deadline gets a bounded grace period. The primary may be about to refuse it, which tells the
+//! client that it had no effect. If the write were abandoned, the client would get an unknown outcome instead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

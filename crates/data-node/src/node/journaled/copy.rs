@@ -1,4 +1,5 @@
-//! An open copy: the journal, the content in memory, and the database behind them.
+//! The state of a copy whose files are open: its write-ahead journal, its index in memory, and the database to which the
+//! journaled changes are flushed.
 
 mod compaction;
 mod flush;

@@ -1,4 +1,5 @@
-//! Recovers a copy from system errors, and tracks the fault that the copy reports in the meantime.
+//! Recovers a copy from system errors in its journal or database, such as a full disk. Until the copy works again, tracks the
+//! fault that the data node reports for it.
 
 use std::io;
 use std::path::Path;

@@ -1,7 +1,8 @@
-//! Limits on request bodies: the size of each, and memory budgets for all that are held at a time.
+//! Limits the request bodies that a data node accepts: the size of each, and the total size of those that are in memory at one
+//! time.
 //!
-//! A rejected body is still drained, up to a bound. Otherwise a client that is still sending would see a broken connection
-//! instead of the response.
+//! A rejected body is still read and discarded, up to a bound. Otherwise a client that is still sending would see a broken
+//! connection instead of the response.
 
 use std::ops::Deref;
 use std::pin::pin;

@@ -1,4 +1,5 @@
-//! The process's limit on open files. Each shard needs some, and each connection one.
+//! Raises a data node's limit on open files, and checks that a new copy leaves enough file descriptors free. Each copy needs
+//! several, and each connection needs one.
 
 use std::fs::File;
 use std::io;

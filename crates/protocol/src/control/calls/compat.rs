@@ -1,4 +1,4 @@
-//! Superseded calls. [`ControlClient::send_heartbeat`] replaces both.
+//! The two deprecated methods for sending a data node's heartbeat. [`ControlClient::send_heartbeat`] replaces both.
 
 #![allow(deprecated, reason = "defines the deprecated calls")]
 

@@ -1,4 +1,5 @@
-//! Recovery from a backup: the ids of restored clusters, and what data nodes report about the time after the backup.
+//! API types for a cluster that is restored from a backup: the form of its new cluster id, and the request in which a data node
+//! reports what it has stored about the cluster, which may be newer than the backup.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Checkpoints that the control cluster stores for each data node, so that the node can detect a rollback of its disk.
+//! API types for the checkpoints that a data node receives when it registers. A copy that is behind its shard's checkpoint shows
+//! the node that its disk was rolled back.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,12 +1,14 @@
-//! Compaction: moves a copy into a new database when most rows of the old one are deleted.
+//! Compacts a copy: moves it into a new database when most rows of the old database are deleted. A *row* is a key with its value
+//! and stamp.
 //!
-//! Databases retain the space of deleted rows, on disk and in memory. They also delete slowly, since each row may be a
-//! transaction. So compaction copies the live rows into a new database. The old one does not change meanwhile: new writes go only
-//! to the journal. Then a new journal refers to the new database, and the old one is removed.
+//! Databases retain the space of deleted rows, on disk and in memory. They also delete slowly, since each deletion may be a
+//! transaction of its own. So compaction copies the live rows into a new database. The old one does not change meanwhile: new
+//! writes go only to the copy's write-ahead journal. Then a new journal refers to the new database, and the old database is
+//! removed.
 //!
-//! Invariants: whichever journal survives a crash, it and the database that it refers to hold all data. The next open removes any
-//! other database. Nothing is flushed to the new database until the last reader of the old one has finished, so until then both
-//! have the live rows.
+//! Invariants: after a crash, either the old or the new journal is in place. That journal and the database that it refers to hold
+//! all data. The next open removes any other database. Nothing is flushed to the new database until the last reader of the old
+//! one has finished, so until then both have the live rows.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};

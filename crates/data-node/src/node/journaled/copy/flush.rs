@@ -1,4 +1,5 @@
-//! Flushes a copy's pending changes to its database, and isolates the values that the database rejects.
+//! Flushes the changes in a copy's write-ahead journal to its database. If the database rejects a batch, this module finds the
+//! individual values that it rejects, and keeps those in memory and in the journal.
 
 use super::*;
 

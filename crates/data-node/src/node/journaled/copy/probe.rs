@@ -1,7 +1,7 @@
-//! Checks whether a database can be read at all.
+//! Checks, after a failed read, whether a copy's database can be read at all.
 //!
 //! A read may fail because of its query or a single value, and then fails on every copy. That must not take a copy out of
-//! service, so the probe reads other rows.
+//! service, so this check reads a sample of other keys.
 
 use std::io;
 use std::sync::atomic::Ordering;
