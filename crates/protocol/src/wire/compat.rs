@@ -8,6 +8,7 @@ use super::{FullHeartbeat, HeldShard, Trouble};
 use crate::ids::{Incarnation, Revision};
 
 /// The request body of `POST /v1/nodes/{id}/heartbeat`.
+#[deprecated(note = "use `FullHeartbeat`")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeartbeatRequest {
     /// The incarnation that the node received at registration.
@@ -26,6 +27,7 @@ pub struct HeartbeatRequest {
 }
 
 /// The request body of `POST /v1/nodes/{id}/heartbeat`, including the node's problems.
+#[deprecated(note = "use `FullHeartbeat`")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// As in [`HeartbeatRequest`].
