@@ -11,6 +11,7 @@
 
 mod app;
 mod caller;
+mod compat;
 mod error;
 mod extract;
 mod handlers;
@@ -29,6 +30,8 @@ use ruvector_cluster_protocol::origin::AllowedOrigins;
 
 pub use app::App;
 pub(crate) use app::Setup;
+#[allow(deprecated, reason = "a released path")]
+pub use compat::news;
 pub use error::{ApiError, Code, no_place};
 pub use limits::{Limits, Place};
 pub use openapi::shapes::{Events, File, Metrics, Page};
@@ -36,8 +39,6 @@ pub use peers::codec::{answer_forwarded, is_urgent};
 pub use routes::ROUTES;
 pub use routes::entry::{AnsweredBy, Query, Route};
 pub use wakeups::wakeups;
-#[doc(hidden)]
-pub use wakeups::wakeups as news;
 
 /// Builds the router with all endpoints.
 pub fn router(app: Arc<App>) -> Router {

@@ -19,8 +19,10 @@ mod verdicts;
 pub use crate::leader_view::{HeardOf, LastHeartbeat, LeaderView, Now, Progress};
 #[allow(deprecated, reason = "released paths")]
 pub use crate::leader_view::{Soft, SoftNode};
+#[allow(deprecated, reason = "a released path")]
+pub use compat::observe_heartbeat;
 pub use decide::{Decision, Scope, decide};
-pub use driver::{Control, Coordinator, HeartbeatError, aside, observe_heartbeat};
+pub use driver::{Control, Coordinator, HeartbeatError, aside, record_heartbeat};
 pub use explain::explain;
 pub use resume::{ResumePlan, plan_resume};
 

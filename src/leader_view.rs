@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Position, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{HeartbeatRequest, HeldShard, Phase, Report};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard, Phase, Report};
 use serde::{Deserialize, Serialize};
 
 use crate::liveness::Liveness;
@@ -199,11 +199,11 @@ impl LeaderView {
 
     /// Returns whether this heartbeat could complete a migration: the node has installed newer assignments, or begun to serve as
     /// primary.
-    pub fn is_news(&self, node: &NodeId, beat: &HeartbeatRequest) -> bool {
+    pub fn may_complete_migration(&self, node: &NodeId, beat: &FullHeartbeat) -> bool {
         let Some(reported) = self.nodes.get(node) else { return true };
         let began =
             |held: &HeldShard| !held.begins && reported.held.get(&held.id).is_some_and(|was| was.begins);
-        beat.installed_revision > reported.installed_revision || beat.shards.iter().any(began)
+        beat.installed_revision > reported.installed_revision || beat.copies().iter().any(began)
     }
 
     /// Returns what the node reported about its copy of `shard`.
@@ -213,10 +213,10 @@ impl LeaderView {
 
     /// Records a heartbeat. Returns whether the node must list all its copies in the next one. Ignores shard ids from
     /// `num_shards` on, since partial heartbeats could otherwise accumulate billions of entries.
-    pub fn observe_heartbeat(
+    pub fn record_heartbeat(
         &mut self,
         node: &NodeId,
-        beat: &HeartbeatRequest,
+        beat: &FullHeartbeat,
         num_shards: u32,
         wall_ms: u64,
     ) -> bool {
@@ -247,7 +247,7 @@ impl LeaderView {
             last.held.clear();
             last.complete = true;
         }
-        let known = beat.shards.iter().filter(|held| held.id.0 < num_shards);
+        let known = beat.copies().iter().filter(|held| held.id.0 < num_shards);
         last.held.extend(known.map(|held| (held.id, *held)));
         !last.complete
     }
@@ -401,27 +401,23 @@ impl LeaderView {
 mod tests {
     use super::*;
 
-    fn beat(incarnation: u64, partial: bool, shards: &[u32]) -> HeartbeatRequest {
+    fn beat(incarnation: u64, partial: bool, shards: &[u32]) -> FullHeartbeat {
         let shards =
             shards.iter().map(|id| HeldShard { id: ShardId(*id), size_bytes: 10, ..HeldShard::default() });
-        HeartbeatRequest {
-            incarnation: Incarnation(incarnation),
-            installed_revision: Default::default(),
-            partial,
-            shards: shards.collect(),
-            disk_free_bytes: None,
-        }
+        let mut beat = FullHeartbeat::new(Incarnation(incarnation), Default::default(), shards.collect());
+        beat.partial = partial;
+        beat
     }
 
     #[test]
     fn full_list_is_requested_until_an_incarnation_sends_it() {
         let (mut leader_view, node) = (LeaderView::default(), NodeId::new("a").unwrap());
-        assert!(leader_view.observe_heartbeat(&node, &beat(1, true, &[1]), 10, 5));
-        assert!(!leader_view.observe_heartbeat(&node, &beat(1, false, &[2, 3]), 10, 6));
-        assert!(!leader_view.observe_heartbeat(&node, &beat(1, true, &[4]), 10, 7));
+        assert!(leader_view.record_heartbeat(&node, &beat(1, true, &[1]), 10, 5));
+        assert!(!leader_view.record_heartbeat(&node, &beat(1, false, &[2, 3]), 10, 6));
+        assert!(!leader_view.record_heartbeat(&node, &beat(1, true, &[4]), 10, 7));
         assert_eq!(leader_view.nodes[&node].size_bytes(), 30);
         assert!(
-            leader_view.observe_heartbeat(&node, &beat(2, true, &[]), 10, 8),
+            leader_view.record_heartbeat(&node, &beat(2, true, &[]), 10, 8),
             "a new incarnation must list its copies again"
         );
         assert_eq!(leader_view.nodes[&node].held.len(), 0);
@@ -432,7 +428,7 @@ mod tests {
         let (mut leader_view, node) = (LeaderView::default(), NodeId::new("a").unwrap());
         for begin in (0..5_000).step_by(100) {
             let some: Vec<u32> = (begin..begin + 100).collect();
-            leader_view.observe_heartbeat(&node, &beat(1, true, &some), 64, 5);
+            leader_view.record_heartbeat(&node, &beat(1, true, &some), 64, 5);
         }
         let held: Vec<u32> = leader_view.nodes[&node].held.keys().map(|shard| shard.0).collect();
         assert_eq!(held, (0..64).collect::<Vec<u32>>());

@@ -267,11 +267,6 @@ impl App {
         self.coordinator.leader_view().filter(|_| self.leads())
     }
 
-    #[doc(hidden)]
-    pub fn soft(&self) -> Option<Arc<LeaderView>> {
-        self.leader_view()
-    }
-
     /// Borrows the leader view without cloning it, for a response about one row. Returns `None` on a follower.
     pub(crate) fn with_leader_view<T>(&self, look: impl FnOnce(&LeaderView) -> T) -> Option<T> {
         if self.leads() { self.coordinator.look(look) } else { None }

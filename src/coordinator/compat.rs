@@ -1,8 +1,15 @@
-//! A deprecated alias that keeps a renamed method of the coordinator reachable under the name of earlier releases.
+//! Deprecated wrappers that keep the coordinator's functions reachable under the names and signatures of earlier releases.
+
+#![allow(deprecated, reason = "defines the deprecated items")]
 
 use std::sync::Arc;
 
-use super::{Coordinator, LeaderView};
+use ruvector_cluster_protocol::ids::NodeId;
+use ruvector_cluster_protocol::wire::{FullHeartbeat, HeartbeatRequest, HeartbeatResponse};
+
+use super::{Coordinator, HeartbeatError, LeaderView, Now, record_heartbeat};
+use crate::liveness::Grant;
+use crate::metadata::Metadata;
 
 impl Coordinator {
     /// The former name of [`Coordinator::leader_view`].
@@ -10,4 +17,32 @@ impl Coordinator {
     pub fn soft(&self) -> Option<Arc<LeaderView>> {
         self.leader_view()
     }
+
+    /// Calls [`Coordinator::renew_lease`] with a superseded request type.
+    ///
+    /// # Errors
+    /// [`HeartbeatError`], in which case no lease is extended.
+    #[deprecated(note = "use `renew_lease` with a `FullHeartbeat`")]
+    pub async fn heartbeat(
+        &self,
+        node: &NodeId,
+        request: &HeartbeatRequest,
+    ) -> Result<HeartbeatResponse, HeartbeatError> {
+        self.renew_lease(node, &FullHeartbeat::from(request)).await
+    }
+}
+
+/// Calls [`record_heartbeat`] with a superseded request type.
+///
+/// # Errors
+/// [`HeartbeatError`], in which case no lease is extended.
+#[deprecated(note = "use `record_heartbeat` with a `FullHeartbeat`")]
+pub fn observe_heartbeat(
+    metadata: &Metadata,
+    leader_view: &mut LeaderView,
+    node: &NodeId,
+    request: &HeartbeatRequest,
+    received: Now,
+) -> Result<(HeartbeatResponse, Grant), HeartbeatError> {
+    record_heartbeat(metadata, leader_view, node, &FullHeartbeat::from(request), received)
 }

@@ -24,7 +24,7 @@ use async_trait::async_trait;
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
 use ruvector_cluster_protocol::wire::{
-    HeartbeatRequest, HeartbeatResponse, Phase, Report, ReportResult, Trouble,
+    FullHeartbeat, HeartbeatResponse, Phase, Report, ReportResult, Trouble,
 };
 use ruvector_cluster_raft::{Leadership, LeadershipState, MemberInfo, ProposeError, ReadError};
 use tokio::sync::{Notify, watch};
@@ -177,10 +177,10 @@ impl Coordinator {
     ///
     /// # Errors
     /// [`HeartbeatError`], in which case no lease is extended.
-    pub async fn heartbeat(
+    pub async fn renew_lease(
         &self,
         node: &NodeId,
-        request: &HeartbeatRequest,
+        request: &FullHeartbeat,
     ) -> Result<HeartbeatResponse, HeartbeatError> {
         let shared = &self.shared;
         let received = shared.now();
@@ -195,12 +195,11 @@ impl Coordinator {
         };
         leading.observe_confirmation(shared.clock.boot_ms());
         let metadata = shared.published.borrow().clone();
-        let is_news = leading.leader_view.is_news(node, request);
-        let (answer, grant) =
-            observe_heartbeat(&metadata, &mut leading.leader_view, node, request, received)?;
+        let is_progress = leading.leader_view.may_complete_migration(node, request);
+        let (answer, grant) = record_heartbeat(&metadata, &mut leading.leader_view, node, request, received)?;
         shared.checkpoints.observe_positions(&metadata, &leading.leader_view, node);
         let may_end = |row: &MigrationRow| row.phase == Phase::HandingOver;
-        if grant == Grant::Returning || (is_news && metadata.active_migrations().any(may_end)) {
+        if grant == Grant::Returning || (is_progress && metadata.active_migrations().any(may_end)) {
             shared.wake_up.notify_one();
         }
         Ok(answer)
@@ -337,11 +336,11 @@ impl Coordinator {
 ///
 /// # Errors
 /// [`HeartbeatError`], in which case no lease is extended.
-pub fn observe_heartbeat(
+pub fn record_heartbeat(
     metadata: &Metadata,
     leader_view: &mut LeaderView,
     node: &NodeId,
-    request: &HeartbeatRequest,
+    request: &FullHeartbeat,
     received: Now,
 ) -> Result<(HeartbeatResponse, Grant), HeartbeatError> {
     let (Some(founded), Some(row)) = (metadata.founded(), metadata.node(node)) else {
@@ -350,7 +349,7 @@ pub fn observe_heartbeat(
     if row.incarnation != request.incarnation {
         return Err(HeartbeatError::StaleIncarnation { current: row.incarnation });
     }
-    let is_incomplete = leader_view.observe_heartbeat(node, request, metadata.num_shards(), received.wall_ms);
+    let is_incomplete = leader_view.record_heartbeat(node, request, metadata.num_shards(), received.wall_ms);
     let want_all = is_incomplete || leader_view.is_at_odds(metadata, node);
     leader_view.observe_load(metadata, node, received.boot_ms);
     let beat = Beat {

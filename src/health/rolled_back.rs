@@ -45,7 +45,7 @@ fn recovery_advice(state: &Metadata, leader_view: &LeaderView, row: &ShardRow) -
     if !row.lost {
         return format!("Start {in_sync}: shard {shard} then recovers automatically");
     }
-    let intact = format!("If the current disk of {in_sync} still exists, restart the node with it");
+    let intact = format!("If the up-to-date disk of {in_sync} still exists, restart the node with it");
     let is_unreported = |node: &&NodeId| !state.is_alive(node) || !leader_view.nodes.contains_key(*node);
     let unreported: Vec<&NodeId> = row.copies().filter(is_unreported).collect();
     if !unreported.is_empty() {

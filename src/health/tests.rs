@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
 use ruvector_cluster_protocol::wire::{
-    CopyFault, FailingCopy, HealthStatus, HeartbeatRequest, HeldShard, Member, MemberRole,
+    CopyFault, FailingCopy, FullHeartbeat, HealthStatus, HeldShard, Member, MemberRole,
     Trouble as ReportedTrouble, UnreachableNode,
 };
 
@@ -65,15 +65,13 @@ fn beat(
 ) {
     for now_ms in [1_000, 2_000, 3_000, 4_000] {
         for row in state.nodes() {
-            let request = HeartbeatRequest {
-                incarnation: Incarnation(1),
-                installed_revision: state.revision(),
-                partial: false,
-                shards: vec![HeldShard { size_bytes, ..HeldShard::default() }],
-                disk_free_bytes: None,
-            };
+            let request = FullHeartbeat::new(
+                Incarnation(1),
+                state.revision(),
+                vec![HeldShard { size_bytes, ..HeldShard::default() }],
+            );
             let now = crate::leader_view::Now { boot_ms: now_ms, wall_ms: now_ms };
-            crate::coordinator::observe_heartbeat(state, leader_view, &row.id, &request, now).unwrap();
+            crate::coordinator::record_heartbeat(state, leader_view, &row.id, &request, now).unwrap();
             let reported = findings.iter().find(|(node, _)| *node == row.id.as_str());
             let reported = reported.map(|(_, reported)| reported.clone()).unwrap_or_default();
             leader_view.liveness.observe_trouble(&row.id, Incarnation(1), reported, now_ms);

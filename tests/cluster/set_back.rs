@@ -119,7 +119,7 @@ async fn shards_whose_last_in_sync_copy_was_set_back_wait_for_an_operator() {
     })
     .await;
 
-    // The current disk is accepted when it returns.
+    // The up-to-date disk is accepted when it returns.
     nodes[0].stop().await;
     nodes[0].wipe();
     copy_directory(&current, nodes[0].folder());

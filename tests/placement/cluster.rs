@@ -1,7 +1,7 @@
-//! A cluster as an operator would describe it, from which the state is made by the commands that make one in service.
+//! A declarative description of a cluster. Its replicated state is built with the same commands as in production.
 //!
-//! The golden scripts of this folder and `bench/placement/` share it, so that what is measured is what is tested: a plan
-//! from the replicated state and from what heartbeats said.
+//! The golden scripts of this folder and `bench/placement/` share it, so the benchmark measures what the tests check:
+//! planning from the replicated state and the leader view.
 
 use std::collections::BTreeMap;
 
@@ -12,24 +12,24 @@ use ruvector_cluster::metadata::{
 use ruvector_cluster::placement::Planned;
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, MigrationKind, Move, PatchNodeRequest, Report,
+    FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, MigrationKind, Move, PatchNodeRequest, Report,
 };
 
 /// When the state's last command was applied, in milliseconds since 1970.
 pub(crate) const NOW_MS: u64 = 1_000_000_000;
 
-/// How a node is.
+/// A node's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Condition {
     /// Alive and schedulable.
     Up,
-    /// An operator empties it.
+    /// Draining.
     Draining,
-    /// An operator said that it will be away.
+    /// In maintenance.
     Maintenance,
     /// Down, since [`NOW_MS`].
     Down,
-    /// The same, and an operator empties it.
+    /// Down and draining.
     DownAndDraining,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Node {
     pub(crate) capacity: Thousandths,
     pub(crate) capacity_bytes: Option<u64>,
     pub(crate) condition: Condition,
-    /// Gossip tells that it is alive.
+    /// Whether gossip reports the node as alive.
     pub(crate) heard: bool,
 }
 
@@ -68,22 +68,22 @@ impl Node {
     }
 }
 
-/// A shard and what each of its copies is.
+/// A shard and the state of its copies.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shard {
-    /// Places in [`Cluster::nodes`]; the primary first. None before the first assignment.
+    /// Indexes into [`Cluster::nodes`]; the primary first. None before the first assignment.
     pub(crate) copies: Vec<usize>,
-    /// Nodes that are replicas and say that they lost their copy.
+    /// Replicas that report their copy as lost.
     pub(crate) lost: Vec<usize>,
     /// Bytes of one copy.
     pub(crate) size_bytes: u64,
-    /// Reads a second, which the primary is told to serve.
+    /// Reads per second, reported by the primary.
     pub(crate) reads_per_s: Thousandths,
-    /// Writes a second, which each copy takes.
+    /// Writes per second, applied by every copy.
     pub(crate) writes_per_s: Thousandths,
 }
 
-/// The description.
+/// The description of a cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
@@ -127,12 +127,12 @@ impl Cluster {
         NodeId::new(&self.nodes[node].name).expect("names are legal")
     }
 
-    /// The place of the node of that name.
+    /// Returns the index of the node with this name.
     pub(crate) fn place_of(&self, name: &str) -> Option<usize> {
         self.nodes.iter().position(|node| node.name == name)
     }
 
-    /// The node comes to be so. Primaries that go down are replaced, as the coordinator would before it plans anything.
+    /// Sets the node's status. Primaries that go down are replaced, as the coordinator would before it plans anything.
     pub(crate) fn set_condition(&mut self, place: usize, condition: Condition) {
         self.nodes[place].condition = condition;
         let is_up = |node: &usize| !self.nodes[*node].condition.is_down();
@@ -144,7 +144,7 @@ impl Cluster {
         }
     }
 
-    /// The node comes back without what it held. Others lead what it led.
+    /// Restarts the node with an empty disk. Other nodes take over its primary roles.
     pub(crate) fn wipe(&mut self, place: usize) {
         for shard in self.shards.iter_mut().filter(|shard| shard.copies.contains(&place)) {
             shard.copies.retain(|node| *node != place);
@@ -152,7 +152,7 @@ impl Cluster {
         }
     }
 
-    /// The replicated state, made by commands, and what the nodes' heartbeats said.
+    /// Builds the replicated state from commands, and the leader view from heartbeats.
     pub(crate) fn state(&self) -> (Metadata, LeaderView) {
         let mut log = Log { metadata: Metadata::new(), index: 0 };
         log.apply(Command::Found {
@@ -257,22 +257,16 @@ impl Cluster {
         }
         let mut soft = LeaderView::default();
         for (place, shards) in held.into_iter().enumerate() {
-            let beat = HeartbeatRequest {
-                incarnation: Incarnation(1),
-                installed_revision: Revision(0),
-                partial: false,
-                shards,
-                disk_free_bytes: None,
-            };
+            let beat = FullHeartbeat::new(Incarnation(1), Revision(0), shards);
             let num_shards = u32::try_from(self.shards.len()).unwrap();
-            soft.observe_heartbeat(&self.id(place), &beat, num_shards, NOW_MS);
+            soft.record_heartbeat(&self.id(place), &beat, num_shards, NOW_MS);
         }
         let heard = self.nodes.iter().enumerate().filter(|(_, node)| node.heard);
         soft.heard_of = heard.map(|(place, node)| (self.id(place), format!("store-{}", node.name))).collect();
         soft
     }
 
-    /// The cluster once everything planned is done. Answers what each move did wrong, if anything, in sentences.
+    /// Applies all planned moves to the cluster. Returns a description of each rule that a move violated.
     pub(crate) fn carry_out(&mut self, planned: &Planned) -> Vec<String> {
         let places: BTreeMap<NodeId, usize> =
             (0..self.nodes.len()).map(|node| (self.id(node), node)).collect();

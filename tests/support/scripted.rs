@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    Assignment, AssignmentsResponse, Heartbeat, HeartbeatRequest, HeartbeatResponse, HeldShard, InSyncMember,
+    Assignment, AssignmentsResponse, FullHeartbeat, HeartbeatResponse, HeldShard, InSyncMember,
     InSyncProposal, NodeAddr, Phase, RegisterResponse, Report, ReportsRequest, ReportsResponse, Role,
     Trouble,
 };
@@ -139,14 +139,13 @@ impl Speaker {
                     let (reads_per_s, writes_per_s) = (Thousandths(reads), Thousandths(writes));
                     HeldShard { id: *id, reads_per_s, writes_per_s, ..HeldShard::default() }
                 };
-                let request = HeartbeatRequest {
-                    incarnation: state.incarnation,
-                    installed_revision: state.installed,
-                    partial: false,
-                    shards: state.held.iter().map(held).collect(),
-                    disk_free_bytes: None,
-                };
-                Heartbeat::new(request, state.trouble.clone())
+                let mut request = FullHeartbeat::new(
+                    state.incarnation,
+                    state.installed,
+                    state.held.iter().map(held).collect(),
+                );
+                request.trouble = state.trouble.clone();
+                request
             };
             let body = serde_json::to_value(&request).unwrap();
             let path = format!("/v1/nodes/{}/heartbeat", self.id);

@@ -5,8 +5,8 @@
 //! [`agent`](crate::agent) calls [`NodeSecurity::open`] and [`NodeSecurity::join`], passes [`NodeSecurity::control`] to its
 //! agent, and keeps [`NodeSecurity::run`] running.
 //!
-//! Invariants: the node's key pair is persisted before its public key is sent for signing. A key that the cluster has forgotten
-//! is never signed again.
+//! Invariants: the node's key pair is persisted before its public key is sent for signing. If the cluster no longer accepts
+//! the node's key, for example because the node was removed, the node never has that key signed again: it generates a new one.
 //!
 //! Caveat: a node that can't reach a control node keeps using its cached roster.
 

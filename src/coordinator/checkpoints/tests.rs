@@ -1,5 +1,5 @@
 use ruvector_cluster_protocol::ids::Epoch;
-use ruvector_cluster_protocol::wire::{HeartbeatRequest, HeldShard};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard};
 use serde_json::{Value, json};
 
 use super::*;
@@ -81,14 +81,12 @@ impl Leader {
     fn heartbeat(&mut self, name: &str, position: Position) {
         let held =
             HeldShard { id: SHARD, epoch: position.epoch, position: position.n, ..HeldShard::default() };
-        let request = HeartbeatRequest {
-            incarnation: self.state.node(&id(name)).unwrap().incarnation,
-            installed_revision: self.state.revision(),
-            partial: false,
-            shards: vec![held],
-            disk_free_bytes: None,
-        };
-        self.leader_view.observe_heartbeat(&id(name), &request, 1, 0);
+        let request = FullHeartbeat::new(
+            self.state.node(&id(name)).unwrap().incarnation,
+            self.state.revision(),
+            vec![held],
+        );
+        self.leader_view.record_heartbeat(&id(name), &request, 1, 0);
         self.pending.observe_positions(&self.state, &self.leader_view, &id(name));
     }
 

@@ -122,14 +122,8 @@ impl Control for Alone {
     }
 }
 
-fn request() -> HeartbeatRequest {
-    HeartbeatRequest {
-        incarnation: Incarnation(1),
-        installed_revision: Revision(1_000_000),
-        partial: false,
-        shards: Vec::new(),
-        disk_free_bytes: None,
-    }
+fn request() -> FullHeartbeat {
+    FullHeartbeat::new(Incarnation(1), Revision(1_000_000), Vec::new())
 }
 
 async fn until_leading(coordinator: &Coordinator) {
@@ -151,7 +145,7 @@ async fn nodes_are_assigned_shards_and_silent_ones_lose_them() {
         let (coordinator, node) = (coordinator.clone(), node.clone());
         tokio::spawn(async move {
             loop {
-                coordinator.heartbeat(&node, &request()).await.unwrap();
+                coordinator.renew_lease(&node, &request()).await.unwrap();
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         })
@@ -162,10 +156,10 @@ async fn nodes_are_assigned_shards_and_silent_ones_lose_them() {
     alone.until("b is down", |state| !state.is_alive(&b)).await;
     alone.until("a leads all", |state| state.primaries_of(&a) == 8).await;
     assert!(alone.published.borrow().is_alive(&a));
-    let returning = coordinator.heartbeat(&b, &request()).await.unwrap();
+    let returning = coordinator.renew_lease(&b, &request()).await.unwrap();
     assert_eq!(returning.lease_ms, 0, "a node that is down is granted nothing");
     alone.until("b is back", |state| state.is_alive(&b)).await;
-    assert_eq!(coordinator.heartbeat(&b, &request()).await.unwrap().lease_ms, 1_000);
+    assert_eq!(coordinator.renew_lease(&b, &request()).await.unwrap().lease_ms, 1_000);
     beating_a.abort();
     shutdown.cancel();
 }
@@ -174,15 +168,15 @@ async fn nodes_are_assigned_shards_and_silent_ones_lose_them() {
 async fn unconfirmed_or_deposed_leader_grants_no_lease() {
     let (alone, coordinator, shutdown) = Alone::start(60_000);
     let node = alone.register("a");
-    let not_leading = coordinator.heartbeat(&node, &request()).await;
+    let not_leading = coordinator.renew_lease(&node, &request()).await;
     assert!(matches!(not_leading, Err(HeartbeatError::NotLeader { .. })));
     alone.lead(Some(1));
     until_leading(&coordinator).await;
-    assert_eq!(coordinator.heartbeat(&node, &request()).await.unwrap().lease_ms, 60_000);
+    assert_eq!(coordinator.renew_lease(&node, &request()).await.unwrap().lease_ms, 60_000);
     alone.confirms.send_replace(false);
     let beat = {
         let (coordinator, node) = (coordinator.clone(), node.clone());
-        tokio::spawn(async move { coordinator.heartbeat(&node, &request()).await })
+        tokio::spawn(async move { coordinator.renew_lease(&node, &request()).await })
     };
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!beat.is_finished(), "it waits for the quorum");
@@ -208,7 +202,7 @@ async fn regaining_quorum_restarts_the_lease_timers() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     alone.confirms.send_replace(true);
-    assert_eq!(coordinator.heartbeat(&live, &request()).await.unwrap().lease_ms, 1_000);
+    assert_eq!(coordinator.renew_lease(&live, &request()).await.unwrap().lease_ms, 1_000);
     alone.until("the silent one is down after all", |state| !state.is_alive(&dead)).await;
     shutdown.cancel();
 }
@@ -219,10 +213,10 @@ async fn unknown_nodes_and_stale_incarnations_are_rejected() {
     alone.lead(Some(1));
     until_leading(&coordinator).await;
     let stranger = NodeId::new("z").unwrap();
-    assert!(matches!(coordinator.heartbeat(&stranger, &request()).await, Err(HeartbeatError::NotFound)));
+    assert!(matches!(coordinator.renew_lease(&stranger, &request()).await, Err(HeartbeatError::NotFound)));
     let node = alone.register("a");
     alone.register("a");
-    let stale = coordinator.heartbeat(&node, &request()).await;
+    let stale = coordinator.renew_lease(&node, &request()).await;
     assert!(matches!(stale, Err(HeartbeatError::StaleIncarnation { current: Incarnation(2) })));
     assert_eq!(coordinator.lease_over(&node), None, "its lease may last");
     shutdown.cancel();
@@ -308,7 +302,7 @@ fn beating(coordinator: &Coordinator, node: &NodeId) -> tokio::task::JoinHandle<
     let (coordinator, node) = (coordinator.clone(), node.clone());
     tokio::spawn(async move {
         loop {
-            coordinator.heartbeat(&node, &request()).await.unwrap();
+            coordinator.renew_lease(&node, &request()).await.unwrap();
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     })

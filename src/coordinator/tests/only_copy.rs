@@ -2,11 +2,11 @@
 //! survives.
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{HeartbeatRequest, HeldShard, MigrationKind, Phase};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard, MigrationKind, Phase};
 
 use super::super::LeaderView;
 use super::super::decide::{Scope, decide};
-use super::super::driver::observe_heartbeat;
+use super::super::driver::record_heartbeat;
 use super::world::World;
 use crate::metadata::{Change, Command, NewMigration, ShardRow};
 
@@ -101,14 +101,10 @@ fn primary_must_report_its_copy() {
     let heard = |reported: &[(Revision, bool, &[HeldShard])], idle_ms| {
         let mut leader_view = LeaderView::default();
         for (installed_revision, partial, shards) in reported {
-            let request = HeartbeatRequest {
-                incarnation: world.nodes[&from].incarnation,
-                installed_revision: *installed_revision,
-                partial: *partial,
-                shards: shards.to_vec(),
-                disk_free_bytes: None,
-            };
-            leader_view.observe_heartbeat(&from, &request, 1, 0);
+            let mut request =
+                FullHeartbeat::new(world.nodes[&from].incarnation, *installed_revision, shards.to_vec());
+            request.partial = *partial;
+            leader_view.record_heartbeat(&from, &request, 1, 0);
         }
         leader_view.has_heard_primary(&world.metadata, shard(&world), idle_ms)
     };
@@ -127,16 +123,10 @@ fn only_a_filled_target_is_trusted_without_listing_copies() {
         let (mut leader_view, incarnation) =
             (LeaderView::default(), world.metadata.node(node).unwrap().incarnation);
         let installed_revision = world.metadata.revision();
-        let request = HeartbeatRequest {
-            incarnation,
-            installed_revision,
-            partial: false,
-            shards: Vec::new(),
-            disk_free_bytes: None,
-        };
+        let request = FullHeartbeat::new(incarnation, installed_revision, Vec::new());
         leader_view.observe_registration(node, incarnation, 0);
         for lists_copies in listings {
-            leader_view.observe_heartbeat(node, &request, 1, 0);
+            leader_view.record_heartbeat(node, &request, 1, 0);
             leader_view.liveness.observe_listing(node, incarnation, *lists_copies);
         }
         leader_view.has_heard_primary(&world.metadata, shard(world), 0)
@@ -157,14 +147,12 @@ fn only_a_filled_target_is_trusted_without_listing_copies() {
 fn goes(world: &World, node: &NodeId, installed_revision: Revision, epoch: Epoch) -> bool {
     let mut leader_view = world.leader_view.clone();
     leader_view.nodes.remove(node);
-    let request = HeartbeatRequest {
-        incarnation: world.nodes[node].incarnation,
+    let request = FullHeartbeat::new(
+        world.nodes[node].incarnation,
         installed_revision,
-        partial: false,
-        shards: vec![HeldShard { id: SHARD, epoch, ..HeldShard::default() }],
-        disk_free_bytes: None,
-    };
-    leader_view.observe_heartbeat(node, &request, 1, 0);
+        vec![HeldShard { id: SHARD, epoch, ..HeldShard::default() }],
+    );
+    leader_view.record_heartbeat(node, &request, 1, 0);
     let decision = decide(&world.metadata, &leader_view, world.now(), Scope::Patient);
     let goes = |change: &Change| matches!(change, Change::Retire { node: of, .. } if *of == *node);
     let decided =
@@ -201,14 +189,10 @@ fn mismatch_with_assignments_requests_a_full_list() {
     let held = HeldShard { id: SHARD, epoch: shard(&world).epoch, ..HeldShard::default() };
     let (metadata, now) = (world.metadata.clone(), world.now());
     let mut wants_all = |node: &NodeId, partial: bool, shards: &[HeldShard]| {
-        let request = HeartbeatRequest {
-            incarnation: world.nodes[node].incarnation,
-            installed_revision: metadata.revision(),
-            partial,
-            shards: shards.to_vec(),
-            disk_free_bytes: None,
-        };
-        observe_heartbeat(&metadata, &mut world.leader_view, node, &request, now).unwrap().0.want_all
+        let mut request =
+            FullHeartbeat::new(world.nodes[node].incarnation, metadata.revision(), shards.to_vec());
+        request.partial = partial;
+        record_heartbeat(&metadata, &mut world.leader_view, node, &request, now).unwrap().0.want_all
     };
     assert!(!wants_all(&to, false, &[held]) && !wants_all(&to, true, &[]));
     assert!(wants_all(&to, false, &[]), "without its copy");

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Revision, ShardId, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, MigrationKind, PatchNodeRequest, Phase,
+    FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, MigrationKind, PatchNodeRequest, Phase,
     RebalancePolicy, Report, Role, Trouble,
 };
 
-use super::super::driver::observe_heartbeat;
+use super::super::driver::record_heartbeat;
 use super::super::{LeaderView, Now, Scope, decide};
 use crate::liveness::Grant;
 use crate::metadata::{
@@ -249,16 +249,11 @@ impl World {
             writes_per_s: Thousandths(load(*shard).1),
             ..HeldShard::default()
         });
-        let request = HeartbeatRequest {
-            incarnation: data.incarnation,
-            installed_revision: self.metadata.revision(),
-            partial: self.reports_no_sizes,
-            shards: held.collect(),
-            disk_free_bytes: None,
-        };
+        let mut request = FullHeartbeat::new(data.incarnation, self.metadata.revision(), held.collect());
+        request.partial = self.reports_no_sizes;
         let now = self.now();
         let (answer, grant) =
-            observe_heartbeat(&self.metadata, &mut self.leader_view, node, &request, now).unwrap();
+            record_heartbeat(&self.metadata, &mut self.leader_view, node, &request, now).unwrap();
         let (incarnation, trouble) = (data.incarnation, data.trouble.clone());
         self.leader_view.liveness.observe_trouble(node, incarnation, trouble, self.now_ms);
         let granted = matches!(grant, Grant::Granted(_)) && !self.metadata.is_suspended();

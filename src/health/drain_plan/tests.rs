@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{Incarnation, Thousandths};
 use ruvector_cluster_protocol::wire::{
-    HeartbeatRequest, HeldShard, InSyncMember, InSyncProposal, PatchNodeRequest, RebalancePolicy, Report,
+    FullHeartbeat, HeldShard, InSyncMember, InSyncProposal, PatchNodeRequest, RebalancePolicy, Report,
 };
 
 use super::*;
@@ -71,14 +71,8 @@ impl Cluster {
         for node in names {
             let held = cluster.state.shards_of(&node);
             let held = held.map(|id| HeldShard { id, size_bytes: 100, ..HeldShard::default() });
-            let beat = HeartbeatRequest {
-                incarnation: Incarnation(1),
-                installed_revision: cluster.state.revision(),
-                partial: false,
-                shards: held.collect(),
-                disk_free_bytes: None,
-            };
-            cluster.leader_view.observe_heartbeat(&node, &beat, cluster.state.num_shards(), NOW_MS);
+            let beat = FullHeartbeat::new(Incarnation(1), cluster.state.revision(), held.collect());
+            cluster.leader_view.record_heartbeat(&node, &beat, cluster.state.num_shards(), NOW_MS);
         }
         cluster
     }

@@ -51,7 +51,7 @@ impl Session<'_> {
         self.agent.lease.reset();
         self.agent.host.pause().await;
         if timeout(LEAVE_WAIT, self.leave()).await.is_err() {
-            tracing::warn!(node = %self.agent.config.node, "stopping before other nodes have taken over; they may wait until the lease expires");
+            tracing::warn!(node = %self.agent.config.node, "stopping before other nodes have taken over this node's shards; the shards may be unavailable until this node's lease expires");
         }
         Ok(SessionEnd::Stopped)
     }

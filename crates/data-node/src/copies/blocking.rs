@@ -32,7 +32,7 @@ pub trait BlockingStore: ReplicaStore + 'static {
                 Ok(result) => results.push(result),
                 Err(StoreError::Full) => break,
                 Err(error) => {
-                    tracing::error!(%error, "a store action failed, so the copy will be reported as lost");
+                    tracing::error!(%error, "cannot read or write the shard copy, so it will be reported as lost");
                     results.push(StoreResult::Failed);
                 }
             }

@@ -1,3 +1,5 @@
+//! Randomized, exponentially growing delays between retries.
+
 /// Exponential backoff with full jitter ("Exponential Backoff And Jitter", AWS Architecture Blog, 2015). Each delay is random,
 /// between 0 and a bound that doubles up to a maximum, so that clients that failed together don't retry together.
 #[derive(Clone, Debug)]

@@ -1,3 +1,5 @@
+//! Describes one request to the control nodes.
+
 use http::Method;
 use ruvector_cluster_security::Token;
 use serde::Serialize;

@@ -48,7 +48,7 @@ impl ControlClient {
             Err(error) if matches!(error.status(), Some(404 | 405)) => Ok(None),
             // A retry would be rejected too, and it is better for the node to serve its copies than to stay out.
             Err(error) if matches!(error.status(), Some(400 | 413 | 422)) => {
-                tracing::warn!(%node, %error, "the control nodes rejected this node's history; continuing without it");
+                tracing::warn!(%node, %error, "the control nodes rejected this node's report of its stored cluster id, generation, epoch and peers; continuing without the report, and no data is dropped");
                 Ok(None)
             }
             Err(error) => Err(error),

@@ -1,3 +1,5 @@
+//! Passes the control nodes that gossip discovers to the control client.
+
 use tokio_util::sync::CancellationToken;
 
 use super::Gossip;

@@ -1,3 +1,5 @@
+//! A filter on gossip destinations, with which tests simulate network partitions.
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,3 +1,5 @@
+//! Describes how the cached shard map is updated, and how recent it is.
+
 use tokio::time::Instant;
 
 use super::MapVersion;

@@ -1,3 +1,5 @@
+//! Wire types for administrative requests, such as placement and rebalancing.
+
 use serde::{Deserialize, Serialize};
 
 use super::MigrationKind;

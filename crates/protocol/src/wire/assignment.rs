@@ -1,3 +1,5 @@
+//! Wire types for the shard assignments that the control nodes give to a data node.
+
 use serde::{Deserialize, Serialize};
 
 use super::{MigrationKind, Phase, lenient};

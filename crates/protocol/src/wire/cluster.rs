@@ -1,3 +1,5 @@
+//! Wire types that describe the cluster as a whole and its control nodes.
+
 mod recovery;
 
 pub use recovery::*;

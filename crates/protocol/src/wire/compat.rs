@@ -64,6 +64,12 @@ impl Heartbeat {
     }
 }
 
+impl From<&HeartbeatRequest> for FullHeartbeat {
+    fn from(request: &HeartbeatRequest) -> Self {
+        Heartbeat::new(request.clone(), Trouble::default()).into()
+    }
+}
+
 impl From<Heartbeat> for FullHeartbeat {
     fn from(heartbeat: Heartbeat) -> Self {
         let Heartbeat { incarnation, installed_revision, partial, shards, disk_free_bytes, trouble } =

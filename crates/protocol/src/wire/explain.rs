@@ -1,3 +1,5 @@
+//! Wire types that explain the placement of a shard's copies.
+
 use serde::{Deserialize, Serialize};
 
 use super::{MigrationKind, Move, Phase, Role};

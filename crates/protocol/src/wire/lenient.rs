@@ -44,7 +44,7 @@ fn scaled(number: &Number, factor: f64) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{FullHeartbeat, Heartbeat, HeldShard, Report};
+    use crate::wire::{FullHeartbeat, HeldShard, Report};
 
     fn held(fields: &str) -> serde_json::Result<HeldShard> {
         serde_json::from_str(&format!(r#"{{"id": 0, "epoch": 1, "position": 2, {fields}}}"#))
@@ -91,8 +91,7 @@ mod tests {
             "disk_free_bytes": -1, "disk_total_bytes": 10.4, "trouble": {"failing": null, "unreachable": null}}"#;
         let full: FullHeartbeat = serde_json::from_str(text).unwrap();
         assert_eq!((full.disk_total_bytes, full.lists_copies()), (Some(10), false));
-        let beat = Heartbeat::from(full);
-        assert!(beat.disk_free_bytes.is_none() && beat.trouble.is_none() && !beat.partial);
+        assert!(full.disk_free_bytes.is_none() && full.trouble.is_none() && !full.partial);
     }
 
     #[test]

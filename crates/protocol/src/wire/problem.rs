@@ -1,3 +1,5 @@
+//! The body of an error response (RFC 9457).
+
 use serde::{Deserialize, Serialize};
 
 /// An error response (RFC 9457), sent as `application/problem+json`.

@@ -1,3 +1,5 @@
+//! Wire types for shards and the shard map.
+
 mod checkpoint;
 
 use std::collections::BTreeMap;

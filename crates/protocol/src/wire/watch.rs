@@ -1,3 +1,5 @@
+//! Wire types for the events of `GET /v1/watch`.
+
 use serde::{Deserialize, Serialize};
 
 use super::{Migration, Node, Shard};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use http::request::Parts;
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::{FullHeartbeat, Heartbeat, HeartbeatRequest, HeartbeatResponse};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, HeartbeatResponse};
 use serde::Serialize;
 
 use crate::api::app::App;
@@ -71,7 +71,8 @@ pub(crate) async fn heartbeat(
     let node = node_id(&id)?;
     let disk_total_bytes = write.body.disk_total_bytes.filter(|bytes| *bytes > 0);
     let (lists_copies, stored_incarnation) = (write.body.lists_copies(), write.body.stored_incarnation);
-    let (mut request, trouble) = Heartbeat::from(write.body).split();
+    let mut request = write.body;
+    let trouble = std::mem::take(&mut request.trouble);
     if request.installed_revision > app.published().revision() {
         Box::pin(check_revision(&app, &node, &mut request)).await?;
     }
@@ -80,7 +81,7 @@ pub(crate) async fn heartbeat(
         // Record the stop first, so that the final heartbeat doesn't revive a node that is committed as down.
         app.coordinator.observe_trouble(&node, request.incarnation, trouble.clone());
     }
-    let mut response = app.coordinator.heartbeat(&node, &request).await?;
+    let mut response = app.coordinator.renew_lease(&node, &request).await?;
     app.coordinator.observe_trouble(&node, request.incarnation, trouble);
     app.coordinator.observe_inventory(&node, request.incarnation, lists_copies, disk_total_bytes);
     if let Some(incarnation) = stored_incarnation.filter(|stored| *stored == request.incarnation) {
@@ -100,7 +101,7 @@ pub(crate) async fn heartbeat(
 /// get leases for shards of which it is no longer the primary.
 ///
 /// The read is linearizable, because the node may have its assignments from a control node that is ahead of this one.
-async fn check_revision(app: &App, node: &NodeId, request: &mut HeartbeatRequest) -> Result<(), ApiError> {
+async fn check_revision(app: &App, node: &NodeId, request: &mut FullHeartbeat) -> Result<(), ApiError> {
     let state = app.read_linearizable().await?;
     let (installed, current) = (request.installed_revision, state.revision());
     let is_registered = state.node(node).is_some_and(|row| row.incarnation == request.incarnation);
@@ -130,8 +131,8 @@ mod tests {
         let HeartbeatWrite(write) =
             HeartbeatWrite::parse(&parts, &Caller::client(None), body.as_bytes()).unwrap();
         assert_eq!(write.body.disk_total_bytes, None);
-        let beat = Heartbeat::from(write.body);
-        assert_eq!((beat.shards[0].reads_per_s.0, beat.shards[0].writes_per_s.0), (0, 0));
+        let beat = write.body;
+        assert_eq!((beat.copies()[0].reads_per_s.0, beat.copies()[0].writes_per_s.0), (0, 0));
         assert_eq!(beat.trouble.failing[0].detail, r#""NaN" is bad\"#);
     }
 }

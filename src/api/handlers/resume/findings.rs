@@ -24,7 +24,7 @@ pub(crate) fn wrong_disks(state: &Metadata, leader_view: &LeaderView) -> Option<
         "data nodes have returned with an empty disk, or one that is older than the backup: {}",
         some(&nodes)
     );
-    let advice = "Restart them with their current disks, which may have the latest writes. Then";
+    let advice = "Restart them with their up-to-date disks, which may have the latest writes. Then";
     Some(
         Finding::new(Unavailable, "wrong_disks", detail)
             .about(nodes)

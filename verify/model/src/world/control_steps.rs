@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use ruvector_cluster::coordinator::{Scope, observe_heartbeat};
+use ruvector_cluster::coordinator::{Scope, record_heartbeat};
 use ruvector_cluster::metadata::{Answer, Command, NewMigration, Outcome, Register, view};
 use ruvector_cluster_data_node::replica::ReportId;
 use ruvector_cluster_data_node::replica::event::ReportOutcome;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
-use ruvector_cluster_protocol::wire::{HeartbeatRequest, PEER_AHEAD, Report};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, PEER_AHEAD, Report};
 
 use super::{Message, NODES, World};
 use crate::control::leader_now;
@@ -139,15 +139,10 @@ impl World {
         let node = self.node(at);
         node.beat = (now_ms, node.installed);
         let (name, run) = (node.name.clone(), node.run);
-        let request = HeartbeatRequest {
-            incarnation: run,
-            installed_revision: node.installed,
-            partial: false,
-            shards: node.held(),
-            disk_free_bytes: Some(1 << 40),
-        };
+        let mut request = FullHeartbeat::new(run, node.installed, node.held());
+        request.disk_free_bytes = Some(1 << 40);
         let control = self.control();
-        let answered = observe_heartbeat(
+        let answered = record_heartbeat(
             &control.metadata,
             &mut control.leader_view,
             &name,
