@@ -65,7 +65,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: ruvector-cluster}
       containers:
         - name: ruvector-cluster
-          image: ruvector-cluster:0.1.1
+          image: ruvector-cluster:0.1.2
           command: [ruvector-cluster]
           args:
             - server

@@ -12,7 +12,6 @@ use crate::client::Client;
 use crate::clusters::{self, Cluster, DATA_NODES};
 use crate::figures::{median, ms, rounded, table};
 use crate::load::{self, Measured, Requests, grpc, http_request};
-use crate::machine;
 
 /// The numbers of concurrent clients.
 const CLIENTS: [usize; 3] = [1, 64, 256];
