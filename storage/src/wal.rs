@@ -28,6 +28,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use crate::disk::{Disk, DiskFile};
 use crate::error::Damage;
 
+mod active;
 #[cfg(test)]
 mod crash_tests;
 mod end_mark;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::oneshot;
 
+use super::active::Active;
 use super::end_mark::EndMark;
 use super::frame::{self, Record, SEGMENT_HEADER_BYTES};
 use super::index::{Extent, Location};
@@ -33,12 +34,6 @@ pub(super) struct Writer {
     /// The preallocated next segment.
     spare: Option<(u64, Segment)>,
     end_mark: EndMark,
-}
-
-struct Active {
-    number: u64,
-    segment: Segment,
-    offset: u64,
 }
 
 /// One frame's worth of work.
@@ -68,17 +63,15 @@ impl Writer {
         end_mark: EndMark,
     ) -> Result<Self, WalError> {
         let mut next_number = recovered.next_number;
-        let (active, fresh) = match recovered
-            .end
-            .and_then(|(n, at)| recovered.segments.get(&n).map(|s| (n, at, s)))
-        {
-            Some((number, offset, segment)) => (Active { number, segment: segment.clone(), offset }, false),
-            None => {
-                let segment = create(&disk, next_number, options.segment_bytes).await?;
-                next_number += 1;
-                (Active { number: next_number - 1, segment, offset: 0 }, true)
-            }
-        };
+        let (active, fresh) =
+            match recovered.end.and_then(|(n, at)| recovered.segments.get(&n).map(|s| (n, at, s))) {
+                Some((number, offset, segment)) => (Active::new(number, segment.clone(), offset), false),
+                None => {
+                    let segment = create(&disk, next_number, options.segment_bytes).await?;
+                    next_number += 1;
+                    (Active::new(next_number - 1, segment, 0), true)
+                }
+            };
         let mut writer = Self {
             disk,
             salt: options.salt,
@@ -215,10 +208,11 @@ impl Writer {
             // The new segment's first frame took the sequence number.
             (bytes, offsets) = frame::encode_frame(self.salt, self.sequence, records);
         }
-        self.write_waiting_for_space(shared, self.active.offset, bytes.clone()).await?;
+        let (start, len) = (self.active.offset, bytes.len() as u64);
+        let padded = self.active.zeros.pad(bytes, start, self.segment_bytes);
+        self.write_waiting_for_space(shared, start, padded).await?;
         self.sequence += 1;
-        let start = self.active.offset;
-        self.active.offset += bytes.len() as u64;
+        self.active.offset += len;
         for record in records {
             if !self.written.apply(record) {
                 tracing::error!(
@@ -269,7 +263,7 @@ impl Writer {
             }
         }
         let Some((number, segment)) = self.spare.take() else { return Ok(()) };
-        self.active = Active { number, segment: segment.clone(), offset: 0 };
+        self.active = Active::new(number, segment.clone(), 0);
         let begin = self.encode_segment_start();
         self.write_waiting_for_space(shared, 0, begin.clone()).await?;
         self.active.offset = begin.len() as u64;

@@ -1,0 +1,70 @@
+//! The segment that the writer appends to, and the zeros that it writes ahead of its frames.
+//!
+//! The first write to a preallocated block makes the file system sync its own journal too, which doubles the time of a sync.
+//! With zeros ahead, only one small frame in many pays for that. Preallocated blocks also read as zeros, so recovery sees no
+//! difference.
+
+use bytes::{Bytes, BytesMut};
+
+use super::Segment;
+
+/// Enough for hundreds of small frames, and still written within the time of one sync.
+const ZEROS_BYTES: u64 = 128 << 10;
+/// Larger frames are not padded: they would use up the zeros too soon to repay them.
+const SMALL_FRAME_BYTES: u64 = ZEROS_BYTES / 4;
+
+pub(super) struct Active {
+    pub(super) number: u64,
+    pub(super) segment: Segment,
+    /// Where the next frame starts.
+    pub(super) offset: u64,
+    pub(super) zeros: Zeros,
+}
+
+impl Active {
+    pub(super) fn new(number: u64, segment: Segment, offset: u64) -> Self {
+        Self { number, segment, offset, zeros: Zeros::default() }
+    }
+}
+
+/// Tracks how far a segment has been filled with zeros.
+#[derive(Default)]
+pub(super) struct Zeros {
+    end: u64,
+}
+
+impl Zeros {
+    /// Returns the bytes to write for a frame at `offset`. A small frame that ends beyond the zeros gets more of them appended,
+    /// within `segment_bytes`.
+    pub(super) fn pad(&mut self, frame: Bytes, offset: u64, segment_bytes: u64) -> Bytes {
+        let frame_end = offset + frame.len() as u64;
+        if frame_end <= self.end || frame.len() as u64 > SMALL_FRAME_BYTES {
+            return frame;
+        }
+        self.end = (frame_end + ZEROS_BYTES).min(segment_bytes).max(frame_end);
+        let mut padded = BytesMut::from(frame);
+        padded.resize(usize::try_from(self.end - offset).unwrap_or(padded.len()), 0);
+        padded.freeze()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_frames_are_padded_rarely_and_within_the_segment() {
+        let mut zeros = Zeros::default();
+        let mut written = |len: u64, offset| {
+            let frame = Bytes::from(vec![1; len as usize]);
+            let padded = zeros.pad(frame.clone(), offset, 2 * ZEROS_BYTES);
+            assert!(padded.starts_with(&frame) && padded[frame.len()..].iter().all(|byte| *byte == 0));
+            padded.len() as u64
+        };
+        assert_eq!(written(SMALL_FRAME_BYTES + 1, 0), SMALL_FRAME_BYTES + 1);
+        assert_eq!(written(100, 0), 100 + ZEROS_BYTES);
+        assert_eq!(written(100, ZEROS_BYTES), 100);
+        assert_eq!(written(100, ZEROS_BYTES + 1), ZEROS_BYTES - 1, "up to the segment's end");
+        assert_eq!(written(100, 2 * ZEROS_BYTES - 1), 100, "a frame is never cut");
+    }
+}
