@@ -8,6 +8,7 @@
 //! - [`LeadershipState::mine`] says that this node is the leader. It is set only while the node holds every acknowledged write.
 //! - A fatal error is reported once, and the node handles no requests after it.
 
+mod batcher;
 pub(crate) mod core;
 mod full_disk;
 mod membership_query;

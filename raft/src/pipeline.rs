@@ -14,6 +14,10 @@
 //! response to all requests up to its entry, as if the follower had answered the last of them. A request that only carries the
 //! commit index ends at the same entry as its predecessor. The predecessor's response could then confirm a leader that was paused
 //! and replaced between the two requests.
+//!
+//! Under steady writes, a request that only carries the commit index is deferred for [`COMMIT_DELAY`]. The next request with
+//! entries carries that index too, and replaces it. That halves the messages of a busy leader. A deferred request counts as in
+//! flight for the rule above.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -36,6 +40,10 @@ use crate::types::{LogId, TypeConfig};
 const MAX_IN_FLIGHT: usize = 32;
 /// A follower responds after its fsync. Slow disks take hundreds of milliseconds under load, so a longer wait means a dead one.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Writes count as steady if the last two requests with entries were less than this apart.
+const STEADY_GAP: Duration = Duration::from_millis(10);
+/// How long the commit index waits for entries to travel with, under steady writes.
+const COMMIT_DELAY: Duration = Duration::from_millis(1);
 
 /// openraft's result of one request.
 pub(crate) type Response = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
@@ -56,6 +64,11 @@ struct Pipeline<S> {
     has_responded: bool,
     /// The deadline of the oldest request in flight.
     deadline: Instant,
+    /// When the last request with entries was sent.
+    entries_sent: Option<Instant>,
+    is_steady: bool,
+    /// A request without entries that is not sent yet, and when it is due.
+    deferred: Option<(AppendEntriesRequest<TypeConfig>, Instant)>,
     ended: bool,
 }
 
@@ -75,6 +88,9 @@ where
         in_flight: VecDeque::new(),
         has_responded: false,
         deadline: Instant::now(),
+        entries_sent: None,
+        is_steady: false,
+        deferred: None,
         ended: false,
     };
     futures::stream::unfold(pipeline, |mut pipeline| async {
@@ -87,6 +103,7 @@ where
 enum Step {
     Request(Option<AppendEntriesRequest<TypeConfig>>),
     Response(Option<Result<Bytes, crate::transport::TransportError>>),
+    DeferredIsDue,
     TimedOut,
 }
 
@@ -99,19 +116,33 @@ where
             let limit = if self.has_responded { MAX_IN_FLIGHT } else { 1 };
             let may_send = self.send.is_some() && self.in_flight.len() < limit;
             let waiting = !self.in_flight.is_empty();
+            let due = self.deferred.as_ref().map(|(_, due)| *due);
             let step = tokio::select! {
                 biased;
                 response = self.responses.next() => Step::Response(response),
                 request = self.requests.next(), if may_send => Step::Request(request),
+                () = tokio::time::sleep_until(due.unwrap_or(self.deadline)), if due.is_some() => Step::DeferredIsDue,
                 () = tokio::time::sleep_until(self.deadline), if waiting => Step::TimedOut,
             };
             match step {
+                Step::Request(Some(request)) if self.may_defer(&request) => {
+                    self.deferred = Some((request, due.unwrap_or_else(|| Instant::now() + COMMIT_DELAY)));
+                }
                 Step::Request(Some(request)) => {
+                    self.deferred = None;
                     if let Some(error) = self.send_request(request).await {
                         return Some(Err(self.end(error)));
                     }
                 }
+                Step::DeferredIsDue => {
+                    if let Some(error) = self.send_deferred().await {
+                        return Some(Err(self.end(error)));
+                    }
+                }
                 Step::Request(None) => {
+                    if let Some(error) = self.send_deferred().await {
+                        return Some(Err(self.end(error)));
+                    }
                     self.send = None;
                     self.ended = self.in_flight.is_empty();
                 }
@@ -119,7 +150,8 @@ where
                     let end = self.in_flight.front().cloned();
                     let response = self.receive(response);
                     let is_full_success = !self.ended && matches!(response, Some(Ok(Ok(_))));
-                    if !is_full_success || self.in_flight.front() != end.as_ref() {
+                    let deferred_end = self.deferred.as_ref().map(|(request, _)| &request.prev_log_id);
+                    if !is_full_success || self.in_flight.front().or(deferred_end) != end.as_ref() {
                         return response;
                     }
                 }
@@ -136,11 +168,25 @@ where
         None
     }
 
+    /// Returns whether a request has no entries, and everything before it is committed. No write then waits for a response.
+    fn may_defer(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+        self.is_steady && request.entries.is_empty() && request.leader_commit >= request.prev_log_id
+    }
+
+    async fn send_deferred(&mut self) -> Option<RPCError<TypeConfig>> {
+        let (request, _) = self.deferred.take()?;
+        self.send_request(request).await
+    }
+
     async fn send_request(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Option<RPCError<TypeConfig>> {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        if !request.entries.is_empty() {
+            let now = Instant::now();
+            self.is_steady = self.entries_sent.replace(now).is_some_and(|before| now - before < STEADY_GAP);
+        }
         let message = match codec::encode_append(&request) {
             Ok(message) => message,
             Err(error) => return Some(error.into()),
@@ -199,6 +245,8 @@ where
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
     use crate::types::{Entry, Payload, Vote};
 
@@ -283,6 +331,53 @@ mod tests {
         let results: Vec<_> =
             run(requests, send, responses.chain(futures::stream::pending()).boxed()).collect().await;
         assert_eq!(results.len(), 1);
+    }
+
+    /// Returns the request that only tells the follower that `index` is committed.
+    fn commit(index: u64) -> AppendEntriesRequest<TypeConfig> {
+        let request = request(index + 1);
+        AppendEntriesRequest { entries: vec![], leader_commit: request.prev_log_id, ..request }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn commit_index_travels_with_the_next_entries_under_steady_writes() {
+        let (send, mut messages) = channel();
+        let (respond, responses) = mpsc::channel(8);
+        let (submit, requests) = mpsc::channel(8);
+        let mut results =
+            run(ReceiverStream::new(requests), send, ReceiverStream::new(responses).map(Ok).boxed());
+        // Returns the number of entries in each message that is then sent, and the responses that openraft gets.
+        let mut step = async |request: Option<_>, response: Option<u64>| {
+            if let Some(request) = request {
+                submit.send(request).await.unwrap();
+            }
+            if let Some(index) = response {
+                respond.send(matched(index)).await.unwrap();
+            }
+            let mut returned = Vec::new();
+            while let Some(result) = results.next().now_or_never() {
+                returned.push(result.unwrap().unwrap().unwrap().unwrap().index());
+            }
+            let sent = std::iter::from_fn(|| messages.next().now_or_never().flatten());
+            (
+                sent.map(|message| codec::decode_append(message).unwrap().entries.len()).collect::<Vec<_>>(),
+                returned,
+            )
+        };
+        assert_eq!(step(Some(request(4)), None).await, (vec![1], vec![]));
+        assert_eq!(step(Some(commit(4)), Some(4)).await, (vec![0], vec![4]), "a single write is not delayed");
+        assert_eq!(step(Some(request(5)), Some(4)).await, (vec![1], vec![4]));
+        assert_eq!(step(Some(commit(5)), None).await, (vec![], vec![]));
+        assert_eq!(
+            step(None, Some(5)).await,
+            (vec![], vec![]),
+            "openraft would credit it to the deferred request"
+        );
+        assert_eq!(step(Some(request(6)), None).await, (vec![1], vec![]));
+        assert_eq!(step(Some(commit(6)), Some(6)).await, (vec![], vec![6]));
+        tokio::time::sleep(COMMIT_DELAY).await;
+        assert_eq!(step(None, None).await, (vec![0], vec![]));
+        assert_eq!(step(None, Some(6)).await, (vec![], vec![6]));
     }
 
     #[tokio::test(start_paused = true)]

@@ -30,9 +30,9 @@ use crate::runtime::blocking;
 /// The minimum pause between batches, which coalesces frequent changes to a row. A restart replays that much more of the log.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 /// The pause after a batch is this multiple of its write time, but at least [`MIN_PAUSE`].
-const PAUSE_FACTOR: u32 = 10;
+const PAUSE_FACTOR: u32 = 40;
 /// The maximum pause between batches.
-const MAX_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(4);
 
 /// Why rows were not stored.
 #[derive(Debug, thiserror::Error)]

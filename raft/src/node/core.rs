@@ -15,9 +15,10 @@ use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use ruvector_cluster_storage::{SnapshotStore, Space, Storage, Wal};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
+use super::batcher;
 use super::read_queue::ReadQueue;
 use crate::bootstrap::announcements::Announcements;
 use crate::bootstrap::messages::{Hello, Opaque, Proposal};
@@ -75,6 +76,7 @@ pub(crate) struct Core {
     pub(super) stopping: watch::Sender<bool>,
     /// A permit for each proposal in flight.
     pub(super) proposals: Semaphore,
+    pub(super) batcher: mpsc::Sender<batcher::Proposal>,
     pub(super) read_queue: ReadQueue,
     pub(super) rows_writer: RowsWriter,
     pub(super) files: Mutex<Option<Files>>,

@@ -6,9 +6,11 @@ use bytes::Bytes;
 use openraft::errors::{ClientWriteError, ForwardToLeader};
 use openraft::impls::ProgressResponder;
 use ruvector_cluster_storage::Space;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::Instant;
 
 use super::Node;
+use super::batcher::Proposal;
 use crate::error::ProposeError;
 use crate::machine::Outcome;
 use crate::member::Leadership;
@@ -81,7 +83,6 @@ impl Node {
         let deadline = begun + Duration::from_millis(core.config.timing.propose_timeout_ms);
         let mut stopping = core.stopping.subscribe();
         loop {
-            // Before each attempt: a leader with a full disk relies on an unchanged log when it picks a successor.
             if *core.space.borrow() == Space::Full {
                 return Err(ProposeError::DiskFull);
             }
@@ -104,15 +105,14 @@ impl Node {
         let core = &self.core;
         let command = Command { stamp_ms: (core.config.wall_clock)(), body };
         let (responder, outcome) = ProgressResponder::<TypeConfig, _>::complete_only();
-        let request = core.raft.write(command, responder, fence.map(|leadership| leadership.term));
-        // Both steps can block: the core's queue is bounded, and the outcome needs a quorum.
-        let sent = tokio::time::timeout_at(deadline, request).await;
-        let outcome = match sent {
-            Ok(Ok(())) => tokio::time::timeout_at(deadline, outcome).await,
-            Ok(Err(_fatal)) => return Attempt::Failed(ProposeError::Unknown),
-            Err(_) => return Attempt::Failed(ProposeError::Unknown),
-        };
-        match outcome {
+        let fence = fence.map(|leadership| leadership.term);
+        match core.batcher.try_send(Proposal { command, fence, responder }) {
+            Ok(()) => {}
+            // The queue also holds proposals whose proposers have stopped waiting.
+            Err(TrySendError::Full(_)) => return Attempt::Failed(ProposeError::Overloaded),
+            Err(TrySendError::Closed(_)) => return Attempt::Failed(ProposeError::Unknown),
+        }
+        match tokio::time::timeout_at(deadline, outcome).await {
             Ok(Ok(Ok(written))) => Attempt::Done(Committed {
                 index: written.log_id.index(),
                 time_ms: written.data.time_ms,

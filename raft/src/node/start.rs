@@ -1,6 +1,7 @@
 //! Starts a control node: recovers its files, opens its listener, starts openraft, and spawns the node's tasks.
 //!
 //! All tasks stop with the node. Besides openraft's own tasks, there is one each to:
+//! - submit proposals in batches,
 //! - write the state machine's changed key-value pairs to disk,
 //! - bootstrap or join the cluster,
 //! - notify subscribers of who the leader is,
@@ -21,7 +22,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use super::core::{AppHandler, Core, Files};
 use super::propose::MAX_PROPOSALS;
 use super::read_queue::{ReadQueue, Reader};
-use super::{Node, full_disk, raft_config, reads, removed, watch_leader};
+use super::{Node, batcher, full_disk, raft_config, reads, removed, watch_leader};
 use crate::bootstrap::announcements::Announcements;
 use crate::bootstrap::phase::Phase;
 use crate::bootstrap::promise::BootstrapState;
@@ -102,6 +103,7 @@ impl Node {
         let bootstrap =
             BootstrapState::open(identity.raft_id, settings, diff, identity_file, promise, draft).await;
         let (read_queue, readers) = ReadQueue::new();
+        let (batcher, proposals) = mpsc::channel(MAX_PROPOSALS);
         let core = Arc::new(Core {
             raft_id: identity.raft_id,
             raft,
@@ -124,6 +126,7 @@ impl Node {
             fatal: watch::Sender::new(None),
             stopping,
             proposals: Semaphore::new(MAX_PROPOSALS),
+            batcher,
             read_queue,
             rows_writer: recovered.rows_writer,
             wal: storage.wal.clone(),
@@ -133,18 +136,23 @@ impl Node {
             config,
         });
         service.set(core.clone());
-        spawn_tasks(&core, readers);
+        spawn_tasks(&core, proposals, readers);
         Ok(Self { core })
     }
 }
 
-fn spawn_tasks(core: &Arc<Core>, readers: mpsc::Receiver<Reader>) {
+fn spawn_tasks(
+    core: &Arc<Core>,
+    proposals: mpsc::Receiver<batcher::Proposal>,
+    readers: mpsc::Receiver<Reader>,
+) {
     let scope = &core.scope;
     let storing = core.clone();
     scope.spawn(async move {
         let error = storing.rows_writer.run(storing.wal.clone()).await;
         storing.stop_with(FatalError::Storage(error.to_string()));
     });
+    scope.spawn(batcher::run(core.clone(), proposals));
     scope.spawn(watch_leader::run(core.clone()));
     scope.spawn(full_disk::run(core.clone()));
     scope.spawn(removed::run(core.clone()));

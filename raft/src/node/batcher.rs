@@ -1,0 +1,54 @@
+//! Submits proposals to openraft in batches.
+//!
+//! A batch costs a sync on each node and a message to each follower, which is many times the cost of an entry. So proposals that
+//! arrive while a batch is in flight wait until it is applied, and then form the next batch. A proposal on an idle leader doesn't
+//! wait, and none waits longer than [`MAX_WAIT`] for its predecessors.
+//!
+//! Invariant: proposals reach openraft in the order of their arrival.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
+use openraft::raft::responder::Responder;
+use openraft::type_config::alias::WriteResponderOf;
+use ruvector_cluster_storage::Space;
+use tokio::sync::mpsc;
+
+use super::core::Core;
+use super::propose::MAX_PROPOSALS;
+use crate::types::{Command, TypeConfig};
+
+/// How long the next batch waits for the previous one. With a slower disk or network, several batches are in flight.
+const MAX_WAIT: Duration = Duration::from_millis(5);
+
+/// A command that waits to be submitted.
+pub(super) struct Proposal {
+    pub(super) command: Command,
+    /// The term in which this node must still lead.
+    pub(super) fence: Option<u64>,
+    pub(super) responder: WriteResponderOf<TypeConfig>,
+}
+
+/// Submits proposals until openraft stops. A proposal that is dropped then has an unknown outcome.
+pub(super) async fn run(core: Arc<Core>, mut proposals: mpsc::Receiver<Proposal>) {
+    let (mut applied, mut batch) = (core.applied.clone(), Vec::new());
+    while proposals.recv_many(&mut batch, MAX_PROPOSALS).await > 0 {
+        applied.mark_unchanged();
+        for Proposal { command, fence, responder } in batch.drain(..) {
+            // A leader with a full disk relies on an unchanged log when it picks a successor.
+            if *core.space.borrow() == Space::Full {
+                responder.on_complete(Err(retry_later()));
+            } else if core.raft.write(command, responder, fence).await.is_err() {
+                return;
+            }
+        }
+        // A batch that openraft rejects is never applied, and waits for the timeout.
+        drop(tokio::time::timeout(MAX_WAIT, applied.changed()).await);
+    }
+}
+
+/// Returns the error that makes a proposer check the node's state and try again. Nothing was appended.
+fn retry_later() -> ClientWriteError<TypeConfig> {
+    ForwardToLeader { leader_id: None, leader_node: None, reason: ForwardReason::LeaseExpired }.into()
+}
