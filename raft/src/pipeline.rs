@@ -67,6 +67,8 @@ struct Pipeline<S> {
     /// When the last request with entries was sent.
     entries_sent: Option<Instant>,
     is_steady: bool,
+    /// When openraft last got a response.
+    last_returned: Instant,
     /// A request without entries that is not sent yet, and when it is due.
     deferred: Option<(AppendEntriesRequest<TypeConfig>, Instant)>,
     ended: bool,
@@ -90,6 +92,7 @@ where
         deadline: Instant::now(),
         entries_sent: None,
         is_steady: false,
+        last_returned: Instant::now(),
         deferred: None,
         ended: false,
     };
@@ -152,6 +155,7 @@ where
                     let is_full_success = !self.ended && matches!(response, Some(Ok(Ok(_))));
                     let deferred_end = self.deferred.as_ref().map(|(request, _)| &request.prev_log_id);
                     if !is_full_success || self.in_flight.front().or(deferred_end) != end.as_ref() {
+                        self.last_returned = Instant::now();
                         return response;
                     }
                 }
@@ -170,7 +174,12 @@ where
 
     /// Returns whether a request has no entries, and everything before it is committed. No write then waits for a response.
     fn may_defer(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
-        self.is_steady && request.entries.is_empty() && request.leader_commit >= request.prev_log_id
+        // Deferring discards an outstanding response. If that always happened, a slow follower would seem to make no progress.
+        let may_discard = self.in_flight.is_empty() || self.last_returned.elapsed() < STEADY_GAP;
+        self.is_steady
+            && may_discard
+            && request.entries.is_empty()
+            && request.leader_commit >= request.prev_log_id
     }
 
     async fn send_deferred(&mut self) -> Option<RPCError<TypeConfig>> {
@@ -378,6 +387,19 @@ mod tests {
         tokio::time::sleep(COMMIT_DELAY).await;
         assert_eq!(step(None, None).await, (vec![0], vec![]));
         assert_eq!(step(None, Some(6)).await, (vec![], vec![6]));
+
+        // A follower that always responds after the commit still reports its progress.
+        let mut reported = 6;
+        step(Some(request(7)), None).await;
+        for index in 7..100 {
+            tokio::time::sleep(COMMIT_DELAY).await;
+            let (sent, _) = step(Some(commit(index)), None).await;
+            for _ in 0..=sent.len() {
+                reported = step(None, Some(index)).await.1.pop().unwrap_or(reported);
+            }
+            assert!(index - reported <= 11, "{reported} was reported at {index}");
+            step(Some(request(index + 1)), None).await;
+        }
     }
 
     #[tokio::test(start_paused = true)]

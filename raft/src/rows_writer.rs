@@ -13,7 +13,7 @@
 //! Caveat: a write failure stops the node. The rows are only a cache, but a disk that fails for them will soon fail for the log.
 //! A full disk doesn't stop the node: the writer discards further changes, and the next start has to replay more of the log.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ struct Newest {
 
 #[derive(Default)]
 struct Pending {
-    keys: BTreeSet<Vec<u8>>,
+    keys: HashSet<Vec<u8>>,
     newest: Option<Newest>,
     /// The highest queued index.
     pushed: u64,
@@ -221,6 +221,9 @@ impl RowsWriter {
             }
         }
         let rows = blocking(move || {
+            // Sorted, so that a simulation repeats exactly.
+            let mut keys = Vec::from_iter(keys);
+            keys.sort_unstable();
             keys.into_iter()
                 .map(|key| {
                     let row = state.row(&key);

@@ -20,7 +20,7 @@ use super::propose::MAX_PROPOSALS;
 use crate::types::{Command, TypeConfig};
 
 /// How long the next batch waits for the previous one. With a slower disk or network, several batches are in flight.
-const MAX_WAIT: Duration = Duration::from_millis(5);
+pub(super) const MAX_WAIT: Duration = Duration::from_millis(15);
 
 /// A command that waits to be submitted.
 pub(super) struct Proposal {
@@ -34,7 +34,8 @@ pub(super) struct Proposal {
 pub(super) async fn run(core: Arc<Core>, mut proposals: mpsc::Receiver<Proposal>) {
     let (mut applied, mut batch) = (core.applied.clone(), Vec::new());
     while proposals.recv_many(&mut batch, MAX_PROPOSALS).await > 0 {
-        applied.mark_unchanged();
+        // Too low if earlier entries are still in flight, which only shortens the wait.
+        let batch_end = *applied.borrow() + batch.len() as u64;
         for Proposal { command, fence, responder } in batch.drain(..) {
             // A leader with a full disk relies on an unchanged log when it picks a successor.
             if *core.space.borrow() == Space::Full {
@@ -44,7 +45,7 @@ pub(super) async fn run(core: Arc<Core>, mut proposals: mpsc::Receiver<Proposal>
             }
         }
         // A batch that openraft rejects is never applied, and waits for the timeout.
-        drop(tokio::time::timeout(MAX_WAIT, applied.changed()).await);
+        drop(tokio::time::timeout(MAX_WAIT, applied.wait_for(|applied| *applied >= batch_end)).await);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Clusters in one process, over the in-memory network and over real sockets.
 
 mod address_change;
+mod batching;
 mod bootstrap;
 mod cluster;
 mod damage;

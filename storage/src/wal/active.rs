@@ -10,8 +10,6 @@ use super::Segment;
 
 /// Enough for hundreds of small frames, and still written within the time of one sync.
 const ZEROS_BYTES: u64 = 128 << 10;
-/// Larger frames are not padded: they would use up the zeros too soon to repay them.
-const SMALL_FRAME_BYTES: u64 = ZEROS_BYTES / 4;
 
 pub(super) struct Active {
     pub(super) number: u64,
@@ -38,10 +36,12 @@ impl Zeros {
     /// within `segment_bytes`.
     pub(super) fn pad(&mut self, frame: Bytes, offset: u64, segment_bytes: u64) -> Bytes {
         let frame_end = offset + frame.len() as u64;
-        if frame_end <= self.end || frame.len() as u64 > SMALL_FRAME_BYTES {
+        let zeros = ZEROS_BYTES.min(segment_bytes / 4);
+        // Large frames would use up the zeros too soon to repay them.
+        if frame_end <= self.end || frame.len() as u64 > zeros / 4 {
             return frame;
         }
-        self.end = (frame_end + ZEROS_BYTES).min(segment_bytes).max(frame_end);
+        self.end = (frame_end + zeros).min(segment_bytes).max(frame_end);
         let mut padded = BytesMut::from(frame);
         padded.resize(usize::try_from(self.end - offset).unwrap_or(padded.len()), 0);
         padded.freeze()
@@ -57,14 +57,14 @@ mod tests {
         let mut zeros = Zeros::default();
         let mut written = |len: u64, offset| {
             let frame = Bytes::from(vec![1; len as usize]);
-            let padded = zeros.pad(frame.clone(), offset, 2 * ZEROS_BYTES);
+            let padded = zeros.pad(frame.clone(), offset, 4 * ZEROS_BYTES);
             assert!(padded.starts_with(&frame) && padded[frame.len()..].iter().all(|byte| *byte == 0));
             padded.len() as u64
         };
-        assert_eq!(written(SMALL_FRAME_BYTES + 1, 0), SMALL_FRAME_BYTES + 1);
+        assert_eq!(written(ZEROS_BYTES / 2, 0), ZEROS_BYTES / 2);
         assert_eq!(written(100, 0), 100 + ZEROS_BYTES);
         assert_eq!(written(100, ZEROS_BYTES), 100);
-        assert_eq!(written(100, ZEROS_BYTES + 1), ZEROS_BYTES - 1, "up to the segment's end");
-        assert_eq!(written(100, 2 * ZEROS_BYTES - 1), 100, "a frame is never cut");
+        assert_eq!(written(100, 3 * ZEROS_BYTES + 1), ZEROS_BYTES - 1, "up to the segment's end");
+        assert_eq!(written(100, 4 * ZEROS_BYTES - 1), 100, "a frame is never cut");
     }
 }
