@@ -5,6 +5,7 @@
 //! and never from node or shard ids, so the number of series is bounded. Gauges are read from the replicated state at scrape
 //! time.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,15 +24,15 @@ use ruvector_cluster_protocol::wire::ShardCounts;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Request {
-    method: String,
-    route: String,
+    method: &'static str,
+    route: Cow<'static, str>,
     status: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Route {
-    method: String,
-    route: String,
+    method: &'static str,
+    route: Cow<'static, str>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -270,14 +271,22 @@ impl Default for Metrics {
 impl Metrics {
     /// Counts a completed request. `route` is the route's pattern, not the actual path.
     pub fn observe_request(&self, route: &str, method: &Method, status: StatusCode, elapsed: Duration) {
+        self.observe_route(route.to_owned().into(), method, status, elapsed);
+    }
+
+    /// Like [`Metrics::observe_request`], without copying a static route.
+    pub(crate) fn observe_route(
+        &self,
+        route: Cow<'static, str>,
+        method: &Method,
+        status: StatusCode,
+        elapsed: Duration,
+    ) {
         // Collapse unknown methods, or any client could create new label values.
-        let known = [Method::GET, Method::PUT, Method::POST, Method::PATCH, Method::DELETE, Method::HEAD];
-        let method = if known.contains(method) { method.as_str() } else { "other" };
-        let (method, route) = (method.to_owned(), route.to_owned());
+        let known = ["GET", "PUT", "POST", "PATCH", "DELETE", "HEAD"];
+        let method = known.into_iter().find(|known| *known == method.as_str()).unwrap_or("other");
         let seconds = elapsed.as_secs_f64();
-        self.request_seconds
-            .get_or_create(&Route { method: method.clone(), route: route.clone() })
-            .observe(seconds);
+        self.request_seconds.get_or_create(&Route { method, route: route.clone() }).observe(seconds);
         let request = Request { method, route, status: u64::from(status.as_u16()) };
         self.requests.get_or_create(&request).inc();
     }

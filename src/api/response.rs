@@ -36,7 +36,9 @@ pub(crate) fn ok(revision: Revision, body: &impl Serialize) -> HandlerResult {
 /// # Errors
 /// 500 if `body` can't be serialized, which is a bug.
 pub(crate) fn json(status: StatusCode, revision: Revision, body: &impl Serialize) -> HandlerResult {
-    let bytes = serde_json::to_vec(body)
+    // Enough for a single resource, so that the buffer doesn't grow in steps.
+    let mut bytes = Vec::with_capacity(1_024);
+    serde_json::to_writer(&mut bytes, body)
         .map_err(|e| ApiError::new(Code::Internal, format!("cannot encode the response as JSON: {e}")))?;
     Ok(json_bytes(status, revision, bytes.into()))
 }
@@ -46,6 +48,8 @@ pub(crate) fn json_bytes(status: StatusCode, revision: Revision, bytes: Bytes) -
     let mut response = Response::new(Body::from(bytes));
     *response.status_mut() = status;
     let headers = response.headers_mut();
+    // Also for the headers that the middleware adds.
+    headers.reserve(8);
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert(CLUSTER_REVISION, HeaderValue::from(revision.0));
     response

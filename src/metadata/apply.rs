@@ -34,6 +34,7 @@ use super::applied::{Applied, Changed};
 use super::check::check_applied;
 use super::command::{Change, Command, Envelope};
 use super::entry::{Entry, Extension, Operation};
+use super::node::NodeRow;
 use super::outcome::{Answer, Outcome, Rejection, RejectionCode};
 use super::rows::RowKey;
 use super::state::Metadata;
@@ -105,14 +106,8 @@ fn is_final(operation: &Operation, outcome: &Outcome) -> bool {
 /// Replaces the rows in `answer` with the stored ones, which have their new revisions.
 fn as_stored(state: &Metadata, answer: Answer) -> Answer {
     match answer {
-        Answer::Registered { node } => {
-            let node = state.node(&node.id).cloned().unwrap_or(node);
-            Answer::Registered { node }
-        }
-        Answer::Node { node } => {
-            let node = state.node(&node.id).cloned().unwrap_or(node);
-            Answer::Node { node }
-        }
+        Answer::Registered { node } => Answer::Registered { node: stored_node(state, node) },
+        Answer::Node { node } => Answer::Node { node: stored_node(state, node) },
         Answer::Shard { shard } => {
             let shard = state.shard(shard.id).cloned().unwrap_or(shard);
             Answer::Shard { shard }
@@ -122,6 +117,13 @@ fn as_stored(state: &Metadata, answer: Answer) -> Answer {
             answer
         }
     }
+}
+
+/// Returns the stored version of `row`. Usually only its revision differs, which saves a copy.
+fn stored_node(state: &Metadata, mut row: NodeRow) -> NodeRow {
+    let Some(stored) = state.node(&row.id) else { return row };
+    row.revision = stored.revision;
+    if row == *stored { row } else { stored.clone() }
 }
 
 impl Tx<'_> {

@@ -205,7 +205,13 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
 
     /// Returns the entry with the lowest key.
     pub(super) fn first(&self) -> Option<(&K, &V)> {
-        self.iter().next()
+        let mut node = &*self.root;
+        loop {
+            match node {
+                Node::Inner(children) => node = &children.first()?.1,
+                Node::Leaf(entries) => return entries.first().map(|(key, value)| (key, value)),
+            }
+        }
     }
 
     /// Iterates over all entries in key order.

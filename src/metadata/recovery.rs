@@ -189,7 +189,7 @@ impl Metadata {
     }
 
     /// Whether the copies that a node reports to a suspended cluster show that its disk is older than the backup, or is a new and
-    /// empty one. The node's current disk may have writes that no other node has.
+    /// empty one. The node's up-to-date disk may have writes that no other node has.
     pub(crate) fn has_wrong_disk(&self, node: &NodeId, held: &BTreeMap<ShardId, HeldShard>) -> bool {
         let is_behind = |held: &HeldShard| {
             let was_in_sync = self.shard(held.id).is_some_and(|row| {

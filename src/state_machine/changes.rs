@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use ruvector_cluster_protocol::ids::Revision;
 use ruvector_cluster_protocol::wire::WatchEvent;
+use smallvec::SmallVec;
 
 use crate::metadata::view::Noted;
 use crate::metadata::{Changed, Metadata, NodeRow};
@@ -36,7 +37,8 @@ const PATH_BYTES: usize = 4 << 10;
 #[derive(Debug)]
 pub struct Logged {
     revision: Revision,
-    changes: Vec<Noted>,
+    /// Most entries have one change, which then needs no allocation of its own.
+    changes: SmallVec<[Noted; 1]>,
     bytes: usize,
     json: OnceLock<String>,
 }
@@ -152,7 +154,7 @@ impl ChangeLog {
             bytes = bytes.saturating_add(bytes_of(state, change));
             Some(noted)
         });
-        let changes: Vec<Noted> = captured.collect();
+        let changes: SmallVec<_> = captured.collect();
         if changes.is_empty() {
             return;
         }

@@ -24,7 +24,9 @@ pub enum CodecError {
 /// # Errors
 /// [`CodecError::Json`] if it can't be serialized.
 pub fn encode(value: &impl serde::Serialize) -> Result<Bytes, CodecError> {
-    let mut bytes = vec![FORMAT_JSON];
+    // Enough for most commands, so that the buffer doesn't grow in steps.
+    let mut bytes = Vec::with_capacity(256);
+    bytes.push(FORMAT_JSON);
     serde_json::to_writer(&mut bytes, value)?;
     Ok(bytes.into())
 }

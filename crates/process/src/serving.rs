@@ -288,9 +288,10 @@ pub(crate) async fn serve_after(
             Some(slot) => {
                 configure(&stream);
                 let connection = Connection::new(&connections, id, slot);
+                // Each poll locks its token, so connections must not share one.
                 let running =
-                    run(stream, tls.clone(), connection, router.clone(), builder.clone(), stop.clone());
-                tokio::spawn(dropped.clone().run_until_cancelled_owned(running));
+                    run(stream, tls.clone(), connection, router.clone(), builder.clone(), stop.child_token());
+                tokio::spawn(dropped.child_token().run_until_cancelled_owned(running));
             }
             None => {
                 if let Ok(permit) = refusals.clone().try_acquire_owned() {

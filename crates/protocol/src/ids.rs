@@ -6,6 +6,7 @@
 #[cfg(feature = "schema")]
 mod schema;
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -17,8 +18,32 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub const MAX_NODE_ID_BYTES: usize = 64;
 
 /// The name of a data node or control node: 1 to 64 characters of `A-Z a-z 0-9 . _ -`. Cloning is cheap.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct NodeId(Arc<str>);
+
+/// The order of the strings. Ids are short, so an inlined loop is faster than the call to `memcmp` that `str` makes.
+impl Ord for NodeId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        let (mut a, mut b) = (self.0.as_bytes(), other.0.as_bytes());
+        while let (Some((x, rest_a)), Some((y, rest_b))) =
+            (a.split_first_chunk::<8>(), b.split_first_chunk::<8>())
+        {
+            if x != y {
+                return u64::from_be_bytes(*x).cmp(&u64::from_be_bytes(*y));
+            }
+            (a, b) = (rest_a, rest_b);
+        }
+        a.iter().cmp(b)
+    }
+}
+
+impl PartialOrd for NodeId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 /// The error for a string that is not a valid [`NodeId`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -264,6 +289,14 @@ impl<'de> Deserialize<'de> for Thousandths {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn node_ids_sort_like_their_strings(prefix in "[a-b]{0,17}", a in "[a-b.]{1,10}", b in "[a-b.]{1,10}") {
+            let (a, b) = (format!("{prefix}{a}"), format!("{prefix}{b}"));
+            assert_eq!(NodeId::new(&a).unwrap().cmp(&NodeId::new(&b).unwrap()), a.cmp(&b));
+        }
+    }
 
     #[test]
     fn node_ids_outside_the_alphabet_are_refused() {

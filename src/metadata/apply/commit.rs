@@ -303,7 +303,8 @@ impl Tx<'_> {
 
     /// Returns the keys of the changed rows.
     fn stored_rows(&self) -> Vec<RowKey> {
-        let mut stored = Vec::new();
+        // Enough for a typical command, including its events and the head.
+        let mut stored = Vec::with_capacity(8);
         if self.founded {
             stored.push(RowKey::Founded);
         }

@@ -78,8 +78,8 @@ impl Tx<'_> {
         if_match: Option<Revision>,
         patch: &PatchNodeRequest,
     ) -> Result<Answer, Rejection> {
-        let before = self.node(id)?;
-        let mut row = before.clone();
+        let before = self.shared_node(id)?;
+        let mut row = NodeRow::clone(&before);
         check_match(if_match, row.revision)?;
         check_domain("zone", patch.zone.as_deref())?;
         check_domain("rack", patch.rack.as_deref())?;

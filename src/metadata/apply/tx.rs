@@ -86,7 +86,12 @@ impl<'a> Tx<'a> {
     }
 
     pub(super) fn node(&self, id: &NodeId) -> Result<NodeRow, Rejection> {
-        let row = self.state.node(id).cloned();
+        self.shared_node(id).map(Arc::unwrap_or_clone)
+    }
+
+    /// Like [`Tx::node`], without copying the row.
+    pub(super) fn shared_node(&self, id: &NodeId) -> Result<Arc<NodeRow>, Rejection> {
+        let row = self.state.nodes.get(id).cloned();
         row.ok_or_else(|| reject(RejectionCode::NotFound, format!("there is no node {id}")))
     }
 
