@@ -16,6 +16,7 @@
 
 mod blocking;
 mod checkpoints;
+mod compat;
 mod rounds;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
