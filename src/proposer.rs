@@ -1,9 +1,9 @@
 //! Proposes commands to Raft and returns their outcomes.
 //!
 //! This is the only way into the log, so it also checks each command's *version*, which says what a build must support to apply
-//! the command. A control node stops at a command whose version it doesn't support. So this module rejects a command whose
-//! version is above the one in force for the cluster. Only [`propose_upgrade`] and the bootstrap of a secure cluster raise the
-//! version in force.
+//! the command. A control node stops at a command whose version it doesn't support. So the cluster has a version *in force*,
+//! which all its control nodes support, and this module rejects any command with a higher version. Only [`propose_upgrade`] and
+//! the bootstrap of a secure cluster raise the version in force.
 
 use bytes::Bytes;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
@@ -98,8 +98,8 @@ fn too_new(entry: &Entry, in_force: u32) -> Option<Outcome> {
     let needed = entry.version.max(entry.operation.since());
     let detail = || {
         format!(
-            "this needs command version {needed}, and version {in_force} is in force until all control nodes run a build that knows \
-             the newer one: upgrade them, and ask again"
+            "this request needs command version {needed}, and version {in_force} is in force until all control nodes run a \
+             build that knows the newer one: upgrade them, and retry"
         )
     };
     // The bootstrapping nodes have connected over TLS, so all their builds support this command.

@@ -160,9 +160,9 @@ impl Security {
         let ours = dir.authority.trust();
         (ours != theirs && state.security().is_enforced()).then(|| {
             format!(
-                "the security directory has the trust id {ours}, but the cluster has {theirs}: use the cluster's own directory; if that \
-                 is lost, `ruvector-cluster security enforce --off --security-dir DIR` switches to this one and drops all existing \
-                 tokens and keys"
+                "the security directory has the trust id {ours}, but the cluster has {theirs}: use the cluster's own \
+                 directory; if that directory is lost, `ruvector-cluster security enforce --off --security-dir DIR` switches \
+                 the cluster to this directory and drops all existing tokens and keys"
             )
         })
     }

@@ -15,15 +15,16 @@
 //!
 //! Nodes with different seeds may produce several proposers. All but one then withdraw.
 //!
-//! The seeds may yield neither a running cluster nor enough fresh nodes, since a node may have only one seed. The node then also
-//! queries the addresses from [`Node::set_more_seeds`](crate::Node::set_more_seeds), and those of members that have contacted it
-//! (see the module `announcements`). It uses the nodes found this way as follows:
-//! - It counts a fresh node as an initial member only if `bootstrap_expect`, the expected number of initial members, is set. All
-//!   initial members must still agree to the proposal.
-//! - It joins through a member of a running cluster only if no seed other than the node itself responds.
+//! If the seeds yield neither a running cluster nor enough fresh nodes, as can happen with a single seed, the node queries
+//! *additional addresses*: those from [`Node::set_more_seeds`](crate::Node::set_more_seeds), and those of members that have
+//! contacted it (see the module `announcements`). Two restrictions apply to them:
+//! - A fresh node at an additional address counts as an initial member only if `bootstrap_expect`, the expected number of initial
+//!   members, is set. All initial members must still agree to the proposal.
+//! - A running cluster at an additional address is ignored if any seed responds. The node's own response doesn't count.
 //!
-//! A removed member doesn't rejoin automatically, because an operator decided to remove it. The data directory records whether
-//! the node was ever a member, and a leader confirmed by a quorum reports whether it still is.
+//! A removed member doesn't rejoin automatically, because an operator decided to remove it. To detect a removal, the node records
+//! in its data directory that it has become a member. After a restart, it asks the leader whether it is still a member. The
+//! leader confirms its leadership with a quorum before it responds.
 //!
 //! The procedure resumes after a crash at any point, as long as the initial members keep their addresses. If a proposer restarts
 //! with a bound directory and an empty log, it initializes Raft from the proposal in its own promise. After a crash at an earlier

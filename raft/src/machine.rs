@@ -9,9 +9,9 @@
 //!    strictly, and the command's timestamp (`time_ms`) never decreases.
 //! 2. `publish`, which makes the state visible to readers, follows each batch of `apply` calls, and precedes every response to a
 //!    proposer in that batch. So a proposer can read its own write.
-//! 3. The rows that `apply` reports as changed are persisted in the background. Their values may come from a state that was
-//!    published later, but never from a state that includes entries which are not yet durable in the log. After a restart,
-//!    `restore` receives all rows as of some applied position, and the entries after it are applied again.
+//! 3. The rows that `apply` reports as changed are persisted in the background. The values written may come from a later
+//!    published state, but never reflect entries that are not yet durable in the log. After a restart, `restore` receives all
+//!    rows as of some applied position, and the entries after it are applied again.
 //!
 //! An implementation must not read clocks or random sources, nor iterate hash maps: two control nodes that apply the same
 //! commands must hold equal rows.

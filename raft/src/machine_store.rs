@@ -10,7 +10,7 @@
 //! - Applying never waits for the disk.
 //! - A snapshot is built from a copy of the rows, off the apply path.
 //! - A snapshot is built only once the entries after the last snapshot take as many bytes as that snapshot. Otherwise a large
-//!   state would be rewritten repeatedly to compact little log.
+//!   state would be rewritten repeatedly, each time to purge only a few entries.
 //!
 //! Caveat: openraft may apply entries that this node has appended to its log but not yet flushed. [`crate::rows_writer`] stores
 //! their effects only once they are flushed.

@@ -10,14 +10,15 @@
 //!   before each request until it sees one succeed.
 //! - The stream fails if a response is outstanding for longer than [`RESPONSE_TIMEOUT`].
 //!
-//! If several requests end at the same entry, only the response to the last one is returned. openraft (0.10.0-alpha.37) credits a
-//! response to all requests up to its entry, as if the follower had answered the last of them. A request that only carries the
-//! commit index ends at the same entry as its predecessor. The predecessor's response could then confirm a leader that was paused
-//! and replaced between the two requests.
+//! If several requests end at the same entry, only the response to the last one is returned. This prevents stale reads. openraft
+//! (0.10.0-alpha.37) matches responses to requests by their last entry, so it treats one response as acknowledging every request
+//! that ends at or before that entry. A request that only carries the commit index ends at the same entry as the previous
+//! request. Suppose that the leader was paused and replaced between sending the two. openraft would take the response to the
+//! first as a response to the second, and so as proof that this node still leads.
 //!
 //! Under steady writes, a request that only carries the commit index is deferred for [`COMMIT_DELAY`]. The next request with
-//! entries carries that index too, and replaces it. That halves the messages of a busy leader. A deferred request counts as in
-//! flight for the rule above.
+//! entries carries that index too, and replaces the deferred request. That halves the messages of a busy leader. While a request
+//! is deferred, the response to an earlier request that ends at the same entry is not returned either.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -129,8 +129,9 @@ async fn check_vote(log: &LogStore, storage: &Storage) -> Result<(), StartError>
         return Ok(());
     }
     let file = storage.disk.describe(&slot_names(VOTE)[0]);
-    let holds = voted
-        .map_or("neither copy holds a vote".to_owned(), |term| format!("it holds a vote of term {term}"));
+    let holds = voted.map_or("neither this file nor its second copy holds a vote".to_owned(), |term| {
+        format!("it holds a vote of term {term}")
+    });
     let why = format!(
         "{file} is damaged at byte 0: {holds}, but the log has an entry of term {term}; {REMEDY_REJOIN}"
     );

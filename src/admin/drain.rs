@@ -53,7 +53,7 @@ impl Drain {
                 note(&format!("{id} is draining."));
             } else {
                 let text = format!(
-                    "{id} is draining. Don't stop it yet: with --wait this command returns when that is safe."
+                    "{id} is draining. Don't stop it yet: with --wait this command returns once stopping it is safe."
                 );
                 target.output.print(&json, &View::done(id, &text))?;
             }

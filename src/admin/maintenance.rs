@@ -57,7 +57,7 @@ impl Maintenance {
             return target.output.print(&json, &View::done(id, &format!("{id} is not in maintenance.")));
         };
         let mut json = cluster.write(Method::POST, &path, &MaintenanceRequest { duration_ms }).await?;
-        let mut next = "Don't stop it yet: with --wait this command returns when that is safe.";
+        let mut next = "Don't stop it yet: with --wait this command returns once stopping it is safe.";
         if self.wait.wait {
             (json, next) = (
                 self.until_safe(cluster).await?,

@@ -75,7 +75,7 @@ impl Consent {
         if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
             return Err(Failure::new(
                 Exit::Usage,
-                "nothing was done: this can lose data, and needs --yes without a terminal",
+                "nothing was done: this command can lose data, and needs --yes when there is no terminal to confirm on",
             ));
         }
         write("Type yes to continue: ");

@@ -271,7 +271,7 @@ async fn run_data_node(
     let why = match tokio::spawn(part.run(control, state, stopping)).await {
         Ok(Ok(())) => return,
         Ok(Err(error)) => with_causes(&error),
-        Err(error) => format!("its handler failed: {error}"),
+        Err(error) => format!("the shard handler failed: {error}"),
     };
     tracing::error!(why, "the embedded data node has stopped");
     refused.send_replace(Some(why));

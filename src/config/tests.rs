@@ -128,7 +128,10 @@ fn advertised_addresses_need_a_host_and_a_port() {
         for addr in ["0.0.0.0:7000", "[::]:7000", "10.0.0.1:0"] {
             let error = refused(&[(key, addr)], &[], None);
             assert_eq!(error.key, format!("--{key}"));
-            assert!(error.why.ends_with("give the address and port at which others reach it"), "{error}");
+            assert!(
+                error.why.ends_with("give the address and port at which others reach the node"),
+                "{error}"
+            );
         }
     }
 }

@@ -5,8 +5,8 @@
 //! - The primary's position has the shard's current epoch. It qualifies at once, because a primary stores a write only after all
 //!   other in-sync copies have it.
 //! - The primary's position has an earlier epoch. It may belong to an unacknowledged write that the next primary truncates. So a
-//!   position qualifies only once every in-sync copy has reported reaching it, after its node installed the shard's current
-//!   assignment.
+//!   position qualifies only once every in-sync copy has reported reaching it. A copy's report counts only if its node had
+//!   already applied the shard's current assignment.
 //!
 //! Both rules hold under any leader, so uncommitted checkpoints stay valid after a leadership change.
 

@@ -12,7 +12,8 @@
 //! 2. The applied state is read under the same lock as the lease timers, so that a node's timers are never combined with an older
 //!    record of that node.
 //! 3. Every proposal is fenced: it is appended only if this node still leads in the term in which the command was decided.
-//! 4. Time in which the leader had no quorum doesn't count as silence of any data node, since no lease could be renewed.
+//! 4. A data node is not declared down for heartbeats that it missed while the leader had no quorum, since no lease could be
+//!    renewed during that time.
 
 mod blocking;
 mod checkpoints;

@@ -2,8 +2,10 @@
 //! copies that the data nodes report in their heartbeats.
 //!
 //! The copy with the highest (epoch, position) is chosen. It has every write that any reporting node acknowledged, because:
-//! - A primary has on disk what it acknowledged, and acknowledges nothing more once it has registered with the restored cluster.
-//! - Any later primary was in sync, so it has those writes too. The later primary's own writes carry a higher epoch.
+//! - A primary has stored every write that it acknowledged. It acknowledges no further writes once its node has registered with
+//!   the restored cluster.
+//! - If the shard had a later primary, that copy was in sync when it was promoted, so it has those writes too. The later
+//!   primary's own writes carry a higher epoch.
 //!
 //! A node's list of copies counts only if it comes from the incarnation that registered with the restored cluster.
 //!

@@ -52,7 +52,7 @@ pub(crate) fn redundancy(members: &[Member], failures_tolerated: u64, most_voter
             voters - 1
         );
         let advice = format!(
-            "{add}, if --max-voters allows it, or remove one with `members remove`. To list the members"
+            "{add}, if --max-voters allows it, or remove one voter with `members remove`. To list the members"
         );
         notices.push(Finding::new(Healthy, "even_voters", detail).remedy(&advice, "members list"));
     }

@@ -294,7 +294,7 @@ impl<'a> Shortage<'a> {
             |row| Room::fullest(row, self.leader_view, self.state.policy()).is_none_or(|limit| limit.is_disk);
         let mut remedies = Vec::new();
         if full.iter().any(|(row, _)| is_disk(row)) {
-            remedies.push("free that much on their disks".to_owned());
+            remedies.push("free the missing space on their disks".to_owned());
         }
         if !full.iter().all(|(row, _)| is_disk(row)) {
             remedies.push("register them with a higher capacity_bytes".to_owned());

@@ -176,7 +176,8 @@ pub(crate) fn stalled(state: &Metadata, node: &NodeId, blocked: &[BlockedShard])
     Some(if is_paused {
         finding.remedy("To let the drain continue", "rebalance resume")
     } else {
-        let advice = "Fix that, or cancel the drain with `nodes undrain`. To see why each node is ineligible";
+        let advice =
+            "Fix the cause, or cancel the drain with `nodes undrain`. To see why each node is ineligible";
         finding.remedy(advice, &format!("shards explain {shard}"))
     })
 }

@@ -12,16 +12,17 @@
 //! 3. A faulty node is unreachable if one of its reporters has a lower score than it has. Otherwise it is unclear which end of
 //!    the link is faulty. Such reports decide nothing, and are only shown to operators ([`Reach::disputed`]).
 //!
-//! So the leader doesn't believe a partitioned node that reports everybody. It also doesn't believe a node's only reporter if
-//! other nodes report that reporter. In a cluster of two data nodes, the leader believes a report unless each node reports the
-//! other.
+//! So the leader doesn't believe a partitioned node that reports everybody. If only node A reports node B, and other nodes report
+//! A, the leader doesn't believe A either. In a cluster of two data nodes, the leader believes a report unless each node reports
+//! the other.
 //!
 //! Two delays, counted in heartbeat intervals, keep the result from flapping:
 //!
-//! - A node is confirmed as unreachable only once heartbeats from both the node and a reporter arrive [`CONFIRMED_INTERVALS`]
-//!   after the first report. A dead process sends no heartbeat, so it is declared down when its lease expires instead.
+//! - A node is confirmed as unreachable only if, [`CONFIRMED_INTERVALS`] after the first report, heartbeats still arrive from
+//!   both the node and a reporter. A crashed node sends no heartbeats, so it is never confirmed. It is declared down when its
+//!   lease expires.
 //! - The node is *doubtful* from the first report until [`FORGOTTEN_INTERVALS`] after the last report. During that time it gets
-//!   no new copies or primaries, and if it was confirmed as unreachable, a new report needs no second confirmation.
+//!   no new copies or primaries. If it had been confirmed as unreachable, a new report during that time takes effect at once.
 //!
 //! Nothing is stored while there are no reports.
 

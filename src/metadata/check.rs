@@ -18,8 +18,9 @@
 //! 4. An initializing shard has no migration and is not lost. A lost shard has no migration, and only its primary is in sync.
 //! 5. A shard and its active migration refer to each other, and have the same epoch.
 //! 6. A migration's source has a copy. From `preparing` on, the target is a learner copy. Before `copying` began, both the target
-//!    and the primary reported that they were ready. In `handing_over` the target is in sync. The target is then also alive and
-//!    the source is the primary, unless the handover can be ended only by a report from the primary.
+//!    and the primary reported that they were ready. In `handing_over` the target is in sync. In that phase the target is also
+//!    alive, and the source is the primary. These last two conditions don't apply to a handover that must wait for a report from
+//!    the primary.
 //! 7. Every node named in a shard, a retiring copy or an active migration is registered.
 //! 8. A retiring copy is not among its shard's copies, and its epoch is not above the shard's.
 //! 9. The derived shard statuses, counts and lookup indexes agree with the records.

@@ -1,8 +1,9 @@
 //! The content of a Raft log entry: either a [`Command`], or a newer kind of command, called an [`Extension`].
 //!
-//! An [`Envelope`] wraps a `Command` with its sender and its idempotency key. Both types are exhaustive in a released public API,
-//! so a new variant or field would break other programs. The set of commands is versioned (`since.rs`), and [`Command`] has those
-//! of versions 1 to 4. Commands from version 5 on are in [`Extension`], which has one variant for each group of related commands.
+//! An [`Envelope`] wraps a `Command` with its sender and its idempotency key. `Envelope` and `Command` are exhaustive types of a
+//! released public API, so adding a field or variant to them would break other programs. The set of commands is versioned
+//! (`since.rs`), and [`Command`] has those of versions 1 to 4. Commands from version 5 on are in [`Extension`], which has one
+//! variant for each group of related commands.
 //!
 //! An entry with a `Command` is encoded exactly as its `Envelope`. An entry with an `Extension` has the field `extension` in
 //! place of `command`.

@@ -2,8 +2,8 @@
 //!
 //! API types evolve with the API, and many ignore unknown fields when they are decoded. That is unsafe in the Raft log: control
 //! nodes of different builds read the same entry, and a node that ignored a field would compute a different state. So this module
-//! lists the encoded fields of each such type, and an unknown field fails the decoding. A field added to the API type does not
-//! compile until it has an encoding here, and until `since.rs` says which version of the command set introduced it.
+//! lists the encoded fields of each such type, and an unknown field fails the decoding. If a field is added to the API type, the
+//! build fails until the field has an encoding here, and `since.rs` says which version of the command set introduced it.
 //!
 //! The API's fieldless enums (`Phase`, `MigrationKind`, `Intent`, `Strategy`) are used directly. Their variants are fixed, and
 //! serde already rejects unknown ones.

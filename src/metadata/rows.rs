@@ -23,9 +23,9 @@
 //!
 //! Numbers in keys are big-endian, so that keys sort by them.
 //!
-//! The last four lines show that there are two formats. Control nodes of other builds read snapshots and backups, so their format
-//! is fixed, and its values stay below 64 KiB. Local storage is written constantly, and each command adds events, so the local
-//! format groups several events in one row. Loading accepts both formats.
+//! As the last four lines of the table show, events and cached outcomes have two formats. Control nodes of other builds read
+//! snapshots and backups, so their format is fixed, and its values stay below 64 KiB. Local storage is written constantly, and
+//! each command adds events, so the local format groups several events in one row. Loading accepts both formats.
 
 mod key;
 mod load;

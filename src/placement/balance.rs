@@ -15,8 +15,8 @@
 //! 2. Direct moves, first out of the fullest nodes, and then into the emptiest.
 //! 3. The cheapest chain of moves through other nodes ([`super::chain`]), where zones, racks or free space block a direct move.
 //!
-//! If no chain leads from a node to a target, none will later, because later chains can neither enter nor leave the set of nodes
-//! that the failed search reached.
+//! If the search for a chain from a node fails, it would also fail later. Later chains can neither enter nor leave the set of
+//! nodes that the failed search reached, so they change nothing within that set.
 //!
 //! Each move or chain reduces a surplus or a deficit by one, and unbalances no other node, so balancing terminates.
 

@@ -5,7 +5,8 @@
 //! other copies scattered over all racks and nodes. This has two benefits:
 //!
 //! - If a node is lost, all other nodes share the work of rebuilding its copies.
-//! - If a node joins, each existing node has a shard that the new node may take.
+//! - If a node joins, it can take copies directly from every existing node. Copies of a shard are kept in different racks, so
+//!   that might be impossible if all shards of an existing node already had a copy in the new node's rack.
 
 use std::collections::BTreeSet;
 

@@ -29,7 +29,7 @@ pub(super) const HEARD_BY_OTHERS: &str = "heard_by_others";
 
 /// The consequence of that state.
 const SEEN_BY_GOSSIP_EFFECT: &str =
-    "its copies are not rebuilt while they do; drain or delete it to rebuild them";
+    "its copies are not rebuilt while it is seen; drain or delete the node to rebuild them";
 
 /// The code for a node that lacks disk space or file descriptors.
 const SHORTAGE: &str = "shortage";

@@ -209,7 +209,7 @@ impl<'a> Case<'a> {
             (true, false) => "enough_copies",
             _ => "may_take",
         };
-        let wants = if code == "enough_copies" { ", so it needs no more" } else { "" };
+        let wants = if code == "enough_copies" { ", so it needs no more copies" } else { "" };
         (code, format!("the placement rules let it take {whose}; {}{wants}", self.share(node)))
     }
 

@@ -72,7 +72,7 @@ impl Marker {
 /// Returns the error for a node that has no security directory although its cluster enforces security.
 pub(crate) fn required() -> SecurityError {
     SecurityError::new(
-        "its cluster enforces security: start it with --security-dir; to disable security, run \
+        "this node's cluster enforces security: start the node with --security-dir; to disable security, run \
          `ruvector-cluster security enforce --off` while the node is running with that directory",
     )
 }

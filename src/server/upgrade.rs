@@ -58,9 +58,11 @@ pub(super) async fn run(node: Node, mut state: watch::Receiver<Arc<Metadata>>, e
 /// Why the version can't be put in force yet.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Blocker {
-    #[error("{0} does not respond; remove it if it is gone")]
+    #[error(
+        "control node {0} does not respond; if it is permanently lost, run `ruvector-cluster members remove {0}`"
+    )]
     Unresponsive(String),
-    #[error("some support only version {0}; upgrade them")]
+    #[error("some control nodes support only version {0}; upgrade them")]
     Older(u32),
 }
 

@@ -8,8 +8,9 @@
 //! Log time stands still only while all control nodes are down. Afterwards, only the wall clock shows how long the outage was. A
 //! wall clock may be wrong just after a machine boots, so it is trusted only once it has run without a jump for [`STEADY_MS`].
 //!
-//! A cluster that has not been upgraded to command version 3 (`server/upgrade.rs`) stores no offset. It displays log time as if
-//! it were wall-clock time, and log time jumps forward to the wall clock once that clock is trusted.
+//! The offset was introduced with version 3 of the command set (`server/upgrade.rs`). A cluster that has not been upgraded to
+//! that version stores no offset. It displays log time as if it were wall-clock time, and log time jumps forward to the wall
+//! clock once that clock is trusted.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -64,7 +64,9 @@ impl IdentityFile {
         let identity = match slots.load().await {
             Some(bytes) => decode(&bytes, &disk.describe(&slot_names(NAME)[0]))?,
             None if let Some(other) = others => {
-                let why = format!("it is empty, but the directory contains {other}, which is created later");
+                let why = format!(
+                    "it is empty, but the directory contains {other}, which is only ever created after this file"
+                );
                 return Err(Damage::new(disk.describe(&slot_names(NAME)[0]), 0, why).into());
             }
             None => {

@@ -183,7 +183,10 @@ impl Storage {
 async fn restrict(disk: &dyn Disk, dir: &str) -> Result<(), OpenError> {
     match disk.restrict().await {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            tracing::warn!(dir, "cannot restrict access to the data directory, because another user owns it");
+            tracing::warn!(
+                dir,
+                "cannot restrict access to the data directory, because another user owns it; other users may be able to read it"
+            );
             Ok(())
         }
         Err(source) => Err(OpenError::Io { doing: "restrict access to", dir: dir.to_owned(), source }),

@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::call;
 use crate::support::ControlCluster;
 
-const REMEDY: &str = "give the address and port at which others reach it";
+const REMEDY: &str = "give the address and port at which others reach the node";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_that_names_no_machine_or_port_is_refused_with_its_field_and_the_remedy() {

@@ -166,7 +166,7 @@ async fn each_phase_names_its_report_and_a_move_ends_without_a_list_of_copies() 
     assert_eq!(world.awaited(migration).await, ["b done"]);
     assert_says(&world.done("a", "copying").await["detail"], "the primary is not expected to report `done`");
     world.done("b", "copying").await;
-    assert_says(&world.propose(&["a"]).await["detail"], "the set lacks b");
+    assert_says(&world.propose(&["a"]).await["detail"], "the proposed in-sync set lacks b");
     assert_eq!(world.awaited(migration).await, ["a in_sync_set"]);
     world.propose(&["a", "b"]).await;
     assert_eq!(world.awaited(migration).await, ["a done"]);

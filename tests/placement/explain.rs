@@ -105,7 +105,7 @@ fn a_rack_that_has_its_copy_takes_another_only_in_its_place() {
     let d = of(&told, "d");
     assert_eq!((d.may_take, d.code.as_str(), &d.in_place_of[..]), (true, "enough_copies", &[id("c")][..]));
     assert_says(&d.detail, &["only the copy on c", "rack r3 is at its limit of 1 copy, on c"]);
-    assert_says(&d.detail, &["it holds 1 copy, and its share is 1, so it needs no more"]);
+    assert_says(&d.detail, &["it holds 1 copy, and its share is 1, so it needs no more copies"]);
     assert_eq!((copy(&told, "c").code.as_str(), copy(&told, "c").role), ("even", Role::Replica));
     assert_says(&copy(&told, "c").detail, &["it holds 1 copy, and its share is 1: nothing to balance"]);
     assert_says(&copy(&told, "a").detail, &["it is the primary of 1 shard, and its share is 0 to 1"]);
@@ -371,7 +371,7 @@ fn a_node_that_is_down_while_others_hear_it_says_that_it_is_waited_for_and_what_
     let told = World::of(&cluster).later(0);
     assert_eq!((&told.next[..], copy(&told, "b").code.as_str()), (&[][..], "heard_by_others"));
     let text = "b has been down since 1970-01-12T13:46:40Z, but other nodes still see it by gossip: its copies are not rebuilt \
-                while they do; drain or delete it to rebuild them";
+                while it is seen; drain or delete the node to rebuild them";
     assert_eq!(wait(&told, "heard_by_others"), text);
     assert_says(
         &told.summary,

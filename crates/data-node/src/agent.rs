@@ -400,7 +400,8 @@ impl Agent {
         if generation > held
             && let Err(error) = self.host.save_generation(generation).await
         {
-            tracing::error!(node = %self.config.node, %error, generation, "cannot persist the cluster's generation");
+            tracing::error!(node = %self.config.node, %error, generation,
+                "cannot persist the cluster's generation, so the node ignores this response");
             return false;
         }
         generation >= held

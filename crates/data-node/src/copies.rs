@@ -1,6 +1,6 @@
 //! Runs replication for all copies on a data node, by providing the tasks, queues, timers and I/O.
 //!
-//! This module makes no decisions. Each copy, primary or not, has a state machine that does: a
+//! This module makes no decisions. They are made by the state machine of each copy, primary or not: a
 //! [`Replica`](crate::replica::Replica), which takes events and returns effects. [`Copies`] holds all copies of a node, and runs
 //! a task for each. The task feeds events to the copy's state machine, and executes the effects: operations on the copy's storage
 //! (*store actions*), messages to other copies, reports to the control plane, and responses.
@@ -13,9 +13,9 @@
 //! Invariants:
 //! 1. A state machine receives events one at a time, in arrival order. Results of its own effects take priority over incoming
 //!    requests. Its store actions are executed in order.
-//! 2. Before each event, the state machine is given the current lease expiry, unless the event is an assignment or the loss of
-//!    the lease. A lease that was granted together with an assignment must not arrive before that assignment, which may revoke
-//!    the primary role.
+//! 2. The state machine is given the current lease expiry before each event, except before an assignment or the loss of the
+//!    lease. An assignment may revoke the primary role, so the state machine must see it before a lease that was granted together
+//!    with it.
 //! 3. New assignments are acknowledged to the `Agent` once every state machine has applied the one for its shard. From then on
 //!    nothing is served under older assignments.
 //! 4. When the node's registration with the control plane (its *session*) ends, the outcome of its pending reports is unknown.

@@ -12,12 +12,11 @@
 //!
 //! # The layers of a write
 //!
-//! A write passes through the storage traits below. The author of a data node implements only the last,
-//! [`ShardStore`](node::ShardStore). At the others, the model checker, the simulation and tests substitute their own disks. An
-//! *action* is a storage operation that a state machine requests.
+//! Storage is layered into the five traits below. The first opens a node's copies, and a write passes through the other four. The
+//! author of a data node implements only the last, [`ShardStore`](node::ShardStore). The other traits let tests, the simulation
+//! and the model checker substitute their own disks. An *action* is a storage operation that a state machine requests.
 //!
-//! 1. [`NodeStore`](copies::NodeStore) opens a node's copies, and is not called by a write. The data directory and the simulated
-//!    disk implement it.
+//! 1. [`NodeStore`](copies::NodeStore) lists and opens a node's copies. The data directory and the simulated disk implement it.
 //! 2. [`CopyStore`](copies::CopyStore) executes batches of actions asynchronously. It needs no threads, so that a simulation is
 //!    deterministic. [`Blocking`](copies::Blocking) and the simulated disk implement it.
 //! 3. [`ReplicaStore`](replica::store::ReplicaStore) executes actions synchronously, with one method for each, and needs no async
@@ -25,8 +24,8 @@
 //!    implements it in memory.
 //! 4. [`BlockingStore`](copies::BlockingStore) adds group commit and maintenance to a `ReplicaStore`, so that `Blocking` can
 //!    adapt it to `CopyStore`. `Kept` implements it.
-//! 5. [`ShardStore`](node::ShardStore) stores values by key, without epochs or logs. A write reaches it only after the client has
-//!    the acknowledgement. The author's database implements it.
+//! 5. [`ShardStore`](node::ShardStore) stores values by key, without epochs or logs. A write is acknowledged once it is in the
+//!    journal, and reaches this trait later. The author's database implements it.
 //!
 //! A failure passes through these error types:
 //! - Storage fails with a [`StoreError`](replica::store::StoreError), which clients never see.

@@ -15,7 +15,8 @@
 //! 4. A write is acknowledged, and readable at the primary, only once it is durable on every required copy. A value that was read
 //!    can't be lost, since only in-sync copies are promoted.
 //! 5. A primary responds only if its lease, epoch and copy are valid at the time of the response.
-//! 6. A copy that is being filled is not full until its content matches its log again. Only full copies count as having a write.
+//! 6. A copy that is being filled logs new writes while it may still lack older data. It is full only once its content reflects
+//!    every write up to its last position. Only full copies count as having stored a write.
 //! 7. A copy is created only as a learner copy or during the shard's first initialization (the assignment's flag `founding`). It
 //!    is deleted only when an assignment tells the node to delete it, and that assignment's epoch is at least the copy's adopted
 //!    epoch.

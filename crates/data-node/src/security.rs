@@ -1,5 +1,5 @@
-//! A data node's part in a secure cluster: the node joins by having its key signed, renews its certificate, caches the roster and
-//! authorizes its own clients.
+//! A data node's part in a secure cluster: the node obtains a certificate for its key when it joins. It then renews that
+//! certificate, caches the roster, and authorizes its own clients.
 //!
 //! [`DataNode::open_secure`](crate::node::DataNode::open_secure) uses this module. A node that is built directly on
 //! [`agent`](crate::agent) calls [`NodeSecurity::open`] and [`NodeSecurity::join`], passes [`NodeSecurity::control`] to its

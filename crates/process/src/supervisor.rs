@@ -3,6 +3,6 @@
 /// Reports that the process is listening, for units of `Type=notify`. Does nothing without `NOTIFY_SOCKET`.
 pub fn notify_ready() {
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-        tracing::warn!(%error, "failed to notify the service manager at NOTIFY_SOCKET");
+        tracing::warn!(%error, "failed to notify the service manager at NOTIFY_SOCKET; it may treat the start as failed");
     }
 }

@@ -155,7 +155,7 @@ pub fn check_host_port(text: &str) -> Result<(), String> {
         None => host.parse().ok(),
     };
     let port: u16 = port.parse().map_err(|_| refuse())?;
-    let remedy = "give the address and port at which others reach it";
+    let remedy = "give the address and port at which others reach the node";
     if let Some(kind) = ip.and_then(kind_without_machine) {
         return Err(format!("{text} is {kind}: {remedy}"));
     }
@@ -327,7 +327,10 @@ mod tests {
         ] {
             let refused = check_host_port(unreachable).unwrap_err();
             assert!(refused.starts_with(unreachable) && refused.contains(named), "{refused}");
-            assert!(refused.ends_with("give the address and port at which others reach it"), "{refused}");
+            assert!(
+                refused.ends_with("give the address and port at which others reach the node"),
+                "{refused}"
+            );
         }
     }
 

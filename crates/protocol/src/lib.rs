@@ -1,5 +1,5 @@
-//! The API types, the control plane's client and the shard map that control nodes, data nodes and clients share. Programs use
-//! this crate through `ruvector-cluster-client`.
+//! The code that control nodes, data nodes and clients share: the API types, the client for the control plane, and the shard map.
+//! Programs use this crate through `ruvector-cluster-client`.
 //!
 //! - [`ids`], [`wire`]: the identifiers and JSON types of the control nodes' API.
 //! - [`control`]: the HTTP client for the control nodes.

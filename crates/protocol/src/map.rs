@@ -4,7 +4,7 @@
 //! which shares its unchanged parts with the old one, and swaps the pointer.
 //!
 //! Invariants: the cached (generation, revision) never decreases. Changes are applied to a clone of the map, so a reader's map
-//! never changes. Routing a key takes no lock and does not allocate, except for the first key on each thread.
+//! never changes. Routing a key takes no lock. It does not allocate either, except on the first call from each thread.
 //!
 //! Caveat: the map may be stale. That is harmless, since each data request carries the shard's epoch, and a data node rejects a
 //! request with a stale epoch.

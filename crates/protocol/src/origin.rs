@@ -5,8 +5,8 @@
 //! `Sec-Fetch-Site` (Fetch Metadata; sent only to loopback addresses and on TLS connections). A request with neither header is
 //! not from a browser, and is allowed.
 //!
-//! An `Origin` that equals `Host` proves nothing if both are host names, since a name's owner can point it at an address in this
-//! network (DNS rebinding). So a page is trusted only if its host is one of these:
+//! It is not enough that `Origin` matches `Host`. An attacker can point their own host name at an address in this network (DNS
+//! rebinding), and both headers then carry that name. So a page is trusted only if its host is one of these:
 //! - a name or address that the cluster publishes as its own;
 //! - the local machine;
 //! - the IP address that the browser connected to.

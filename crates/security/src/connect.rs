@@ -1,5 +1,5 @@
-//! Opens client connections to nodes. The TLS server name is the one that all nodes of the expected kind (control or data) share,
-//! regardless of the URL's host.
+//! Opens client connections to nodes. All control nodes of a cluster share one TLS server name, and all data nodes share another.
+//! A connection uses the name for the kind of node that it expects, regardless of the URL's host.
 
 use std::io;
 use std::net::SocketAddr;
@@ -115,7 +115,9 @@ impl Connector {
             && roster.enforced
             && !roster.keys.values().any(|key| *key == leaf.key)
         {
-            return Err(io::Error::other(format!("{leaf} is for a key that is not recorded")));
+            return Err(io::Error::other(format!(
+                "{leaf} is for a key that is not recorded in the roster; the node may have been removed or rekeyed"
+            )));
         }
         Ok(stream)
     }

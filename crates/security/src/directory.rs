@@ -3,7 +3,7 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `ca.pem` | the CA's certificate; during a rotation the new CA signed by the old one, the new CA and the old CA |
+//! | `ca.pem` | the CA's certificate; during a rotation three: the new CA signed by the old CA, the new CA, the old CA |
 //! | `ca.key` | the private keys of those CAs; other keys in the file are ignored |
 //! | `trust` | the random id that all certificates of the cluster contain |
 //! | `tokens.json` | the hashes of the initial join token and admin token |

@@ -152,7 +152,8 @@ impl Roster {
                 if proof.key.is_none_or(|key| self.keys.get(name) != Some(&key)) =>
             {
                 let detail = format!(
-                    "the certificate of {who} is for a key that is not recorded; the node may have been removed or rekeyed"
+                    "the certificate of {who} is for a key that is not recorded in the roster; the node may have been removed \
+                     or rekeyed"
                 );
                 Err(Denied { who: Some(who.clone()), cause: Cause::NotListed, detail })
             }

@@ -162,7 +162,7 @@ mod tests {
             let refused = parsed(&[&[flag, addr], others].concat()).unwrap_err().to_string();
             assert!(refused.contains(flag), "{refused}");
             assert!(
-                refused.contains("at which others reach it") || refused.contains("is not HOST:PORT"),
+                refused.contains("at which others reach the node") || refused.contains("is not HOST:PORT"),
                 "{refused}"
             );
         }

@@ -45,7 +45,7 @@ fn vector_node_rejects_bad_values_and_ignores_unrelated_variables() {
         (run(&[], "RUST_LOG", b"\xff"), "RUST_LOG: is not UTF-8"),
         (run(&[b"--zone", b"J\xfcrgen"], "RUST_LOG", b"info"), "--zone: is not UTF-8"),
         (run(&[b"--advertise", b"0.0.0.0:7101"], "RUST_LOG", b"info"), "--advertise"),
-        (run(&[b"--advertise", b"0.0.0.0:7101"], "RUST_LOG", b"info"), "at which others reach it"),
+        (run(&[b"--advertise", b"0.0.0.0:7101"], "RUST_LOG", b"info"), "at which others reach the node"),
     ] {
         assert_eq!(output.status.code(), Some(2), "{}", complaint(&output));
         assert!(complaint(&output).contains(named), "{named}: {}", complaint(&output));

@@ -1,8 +1,9 @@
-//! Sends this control node's new addresses to the leader after a restart, because the cluster still sends to the old ones.
+//! Tells the leader this control node's new addresses, if they changed across a restart. Until then, the cluster sends to the old
+//! addresses.
 //!
-//! No leader can reach the node until then, so the node has to find the leader. The last leader that it knew may be outdated, and
-//! may even be the node itself. So the node asks the known members first and then its seeds (the configured addresses of control
-//! nodes), and follows their redirects to the leader.
+//! No leader can reach the node, so the node has to find the leader. The last leader that it knew may be outdated, and may even
+//! be the node itself. So the node asks the known members first and then its seeds (the configured addresses of control nodes),
+//! and follows their redirects to the leader.
 //!
 //! The node's own log doesn't show whether it was removed in the meantime. The leader knows, and accepts new addresses only from
 //! members.

@@ -1,9 +1,9 @@
 //! Records evidence of a running cluster, so that a control node with an empty data directory joins that cluster instead of
 //! bootstrapping a second one.
 //!
-//! A node looks for peers at its *seeds*, the configured addresses of control nodes. If all initial members were given the same
-//! single seed, one of them has only its own address as a seed. If that node loses its disk, it finds no peers, and could
-//! bootstrap a second cluster. But the other members know its address, so two kinds of evidence reach it:
+//! A node looks for peers at its *seeds*, the configured addresses of control nodes. Suppose that all initial members were given
+//! the address of one member as their only seed. That member then has no seed but itself. If it loses its disk, it finds no
+//! peers, and could bootstrap a second cluster. But the other members know its address, so two kinds of evidence reach it:
 //! - Members announce themselves to those of their seeds that are not members (see [`super::announce`]).
 //! - Until the node's old Raft id is removed from the membership, messages for that id arrive here, and carry the cluster id.
 //!

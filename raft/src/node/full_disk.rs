@@ -1,8 +1,8 @@
 //! Transfers leadership from a leader with a full disk to a voter with free space.
 //!
-//! Such a leader can't accept writes, but it still serves reads and grants leases. A transfer can't be cancelled within the term.
-//! From its start until a new leader is elected, openraft serves no read and doesn't confirm the leadership, so no lease can be
-//! granted. So the leader probes the voters first, and stays leader in two cases:
+//! Such a leader can't accept writes, but it still serves reads and grants leases. A transfer is risky, because it can't be
+//! cancelled within the term. From the start of the transfer until a new leader is elected, openraft serves no read and doesn't
+//! confirm the leadership, so no lease can be granted. So the leader probes the voters first, and stays leader in two cases:
 //! - No other voter meets all three conditions: it responds, it has free space, and it has the whole log.
 //! - The last entries can't commit, because too many voters have full disks. Votes and a new leader's first entry would then
 //!   block too, so the new leader could not serve reads either.

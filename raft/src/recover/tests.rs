@@ -221,7 +221,11 @@ async fn log_without_vote_is_rejected() {
         disk.remove(&name).await.unwrap();
     }
     let refused = refused(disk.kill()).await;
-    assert!(refused.contains("vote-0.slot is damaged at byte 0: neither copy holds a vote"), "{refused}");
+    assert!(
+        refused
+            .contains("vote-0.slot is damaged at byte 0: neither this file nor its second copy holds a vote"),
+        "{refused}"
+    );
     assert!(refused.contains("let it join again"), "{refused}");
 }
 

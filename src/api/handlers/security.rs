@@ -85,7 +85,7 @@ async fn gather(app: &App, state: &Metadata, security: &Security) -> SecuritySta
             Some(key) if Some(*key) == embedded => continue,
             Some(_) => security
                 .report_of(id)
-                .ok_or("has not reported recently: start or remove it; if it is running, see its log"),
+                .ok_or("has not reported recently: start it, or remove it from the cluster; if it is running, see its log"),
         };
         nodes.push(row("data", id, report));
     }
@@ -118,7 +118,7 @@ async fn report_of(
     app.peers().security_report(member.raft_id).await.map_err(|error| match error {
         NoSecurityReport::SecurityDisabled => "runs without security: restart it with --security-dir",
         NoSecurityReport::Unresponsive => {
-            "does not respond: start it with the current security directory, or remove it"
+            "does not respond: start it with the current security directory, or remove it from the cluster"
         }
     })
 }

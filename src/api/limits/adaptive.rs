@@ -3,8 +3,9 @@
 //! A longer queue of proposals adds latency but no throughput. It also delays lease renewals and linearizable reads, which enter
 //! Raft through the same queue. So the limit uses additive increase and multiplicative decrease, as in RFC 5681:
 //!
-//! - A proposal that takes `SLOW` (500 ms) or longer sets `limit = limit * 2 / 3`. This happens at most once per `SLOW`.
-//! - After `limit` faster proposals, the limit rises by one.
+//! - A proposal that takes `SLOW` (500 ms) or longer sets `limit = limit * 2 / 3`. This happens at most once in any period of
+//!   that length.
+//! - Once `limit` proposals have each taken less than `SLOW`, the limit rises by one.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

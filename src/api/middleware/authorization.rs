@@ -5,8 +5,8 @@
 //!   state.
 //! - An unknown token or data node key may have just been created, so this node catches up with the leader before it rejects one.
 //! - A read is authorized again when its response is ready, and while it waits or streams.
-//! - A write is authorized again once its body has arrived and a leader is known. After that, a loss of permission never aborts
-//!   it.
+//! - A write is authorized again once its body has arrived and a leader is known. After that check, the write completes even if
+//!   the caller loses the permission.
 //! - The routes for tokens, keys and security settings are protected even before an operator turns on enforcement for all other
 //!   routes. Otherwise anybody could create a token for later use.
 

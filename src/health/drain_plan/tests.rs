@@ -137,7 +137,7 @@ fn shortfall_includes_the_excess_over_the_watermark() {
     let mut cluster = with_free_bytes(5 * GIB);
     let parts = [
         "b (lacks 5.1 GiB for 1 of them; it is at 95% of 100.0 GiB)",
-        "free that much",
+        "free the missing space",
         "disk_watermark=97%`",
     ];
     assert_says(&cluster.refusal("a"), &parts);
@@ -152,7 +152,7 @@ fn shortfall_includes_the_excess_over_capacity_bytes() {
     let cluster = Cluster::of(&[("a", "r", None), ("b", "r", Some(100))], &[&["a"], &["b"], &["b"]]);
     let detail = cluster.refusal("a");
     assert_says(&detail, &["b (lacks 210 B for 1 of them; it is at 200% of 100 B capacity_bytes)"]);
-    assert!(!detail.contains("policy set") && !detail.contains("free that much"), "{detail}");
+    assert!(!detail.contains("policy set") && !detail.contains("free the missing space"), "{detail}");
 }
 
 #[test]

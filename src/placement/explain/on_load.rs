@@ -31,7 +31,7 @@ impl Case<'_> {
                 (
                     "load_watched",
                     format!(
-                        "load is balanced once that has lasted for {after} s, and copies and primaries are balanced"
+                        "load is balanced once the imbalance has lasted for {after} s, and copies and primaries are balanced"
                     ),
                 )
             }

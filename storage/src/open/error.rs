@@ -38,7 +38,9 @@ pub enum OpenError {
         dir: String,
     },
     /// The directory was created for a node with another name.
-    #[error("{dir} belongs to node {owner:?}, not {asked:?}; use that name or another directory")]
+    #[error(
+        "{dir} belongs to node {owner:?}, not {asked:?}; start the node as {owner:?}, or use another directory"
+    )]
     OtherNode {
         /// The directory.
         dir: String,

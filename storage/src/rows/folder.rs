@@ -3,9 +3,9 @@
 //!
 //! sled syncs its files only occasionally, regardless of what it reports as flushed. A killed process loses nothing by that,
 //! since the page cache survives. After a power failure the files may be inconsistent, and sled can panic on them, which ends the
-//! process. So the file `rows.boot`, next to the directory, records the operating system's boot id at the time when sled wrote.
-//! If the current boot id differs, the files count as suspect. `rows.boot` needs no sync: whatever a power failure leaves of it
-//! won't match the next boot id.
+//! process. So the file `rows.boot`, next to the directory, records the operating system's boot id as of sled's last write. If
+//! the current boot id differs, the machine has rebooted, and sled's files may be corrupt. `rows.boot` needs no sync: whatever a
+//! power failure leaves of it won't match the next boot id.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

@@ -216,7 +216,8 @@ fn open(folder: &Folder) -> Result<Option<Tree>, RowsError> {
     let io = |e: io::Error| failed_io(dir, e);
     folder.wait_closed().map_err(io)?;
     if !folder.begin_open().map_err(io)? {
-        tracing::error!(dir = %dir.display(), "skipping the stored state, because the process died each time that it tried to open it");
+        tracing::error!(dir = %dir.display(),
+            "skipping the stored state, because every earlier attempt to open it killed the process");
         return Ok(None);
     }
     folder.remove_half_snapshots().map_err(io)?;

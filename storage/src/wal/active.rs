@@ -1,8 +1,9 @@
-//! The segment that the writer appends to, and the zeros that it writes ahead of its frames.
+//! The segment file to which the write-ahead log appends *frames*, which are batches of records. The writer fills the space after
+//! the last frame with zeros in advance.
 //!
 //! The first write to a preallocated block makes the file system sync its own journal too, which doubles the time of a sync.
-//! With zeros ahead, only one small frame in many pays for that. Preallocated blocks also read as zeros, so recovery sees no
-//! difference.
+//! Writing the zeros pays that cost once for many later small frames. Recovery is not affected, because blocks that are only
+//! preallocated read as zeros too.
 
 use bytes::{Bytes, BytesMut};
 

@@ -40,7 +40,10 @@ impl EndMark {
         bytes.put_u64_le(frames);
         match self.slots.save_once(bytes.freeze()).await {
             Err(SlotError::Full { file }) => {
-                tracing::warn!(file, "the disk is full; cannot record the end of the log");
+                tracing::warn!(
+                    file,
+                    "the disk is full; cannot record the end of the log, so the next start may not detect a truncated log"
+                );
                 Ok(())
             }
             saved => saved.map_err(|e| failed(&self.file, e)),

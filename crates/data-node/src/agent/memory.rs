@@ -1,7 +1,8 @@
 //! What a data node persists about its cluster, in case the control nodes are replaced or restored.
 //!
 //! - The control nodes that the data node has discovered. It tries them after a restart, when the configured ones may be gone.
-//! - The data nodes that it has shared a shard with (its *peers*), and a rough value of its highest epoch. From these a restored
+//! - The data nodes that it has shared a shard with (its *peers*), and its highest epoch. The stored epoch is updated only after
+//!   a large jump, such as a restore causes, so that failovers need no extra fsync. From the peers and the epoch, a restored
 //!   cluster learns which nodes joined after the backup, and which epochs are already used.
 //!
 //! Invariant: a new peer is persisted before the assignments that name it take effect, and so before that peer can receive a

@@ -3,8 +3,8 @@
 //!
 //! 1. Requests in flight complete while heartbeats continue ([`ShardHost::finish`](super::ShardHost::finish)).
 //! 2. The lease ends, and the node serves nothing under it from then on.
-//! 3. The node reports that it has stopped. The control nodes mark it down immediately. Where it was the primary, they promote an
-//!    in-sync copy on another node. Where it was a replica, the primary stops waiting for it.
+//! 3. The node reports that it has stopped. The control nodes mark it down immediately. For each shard whose primary was on the
+//!    node, they promote an in-sync copy on another node. For its other shards, the primary stops waiting for the node.
 //! 4. The node keeps responding to other nodes until its assignments show that none of them waits for it.
 //!
 //! Steps 3 and 4 only save time. If the report is lost, the other nodes wait for the lease to expire, as after a crash.

@@ -1,4 +1,4 @@
-//! Adapts a copy's storage backend with blocking calls to the async trait `CopyStore`, by running the calls on tokio's blocking
+//! Implements the async trait `CopyStore` for a storage backend whose calls block, by running those calls on tokio's blocking
 //! threads.
 //!
 //! Caveats: a backend's panics are caught only in builds that unwind; this workspace's release profile aborts. A call runs to

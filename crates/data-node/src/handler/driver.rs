@@ -2,8 +2,8 @@
 //! results to the coordinator.
 //!
 //! Each shard is handled independently ([`HandlerHost::reconcile`]): this module starts the call that the shard's assignment
-//! requires, and sends the shard's reports. It does so on every change. It also does so periodically, to catch changes of which
-//! it gets no notification.
+//! requires, and sends the shard's reports. This happens after every change, and also periodically, to start retries that are due
+//! and to pick up new state from the handler.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;

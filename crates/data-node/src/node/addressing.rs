@@ -8,9 +8,10 @@
 //!
 //! Nodes of older builds respond to such a path with 404, and are then called at a path without the names. If a node has accepted
 //! a named call before, a 404 has two possible causes: the node was downgraded, or it is dead and another server has its address.
-//! The caller asks the control plane which it is, since a downgraded node has registered again.
+//! To tell the two apart, the caller asks the control plane whether the node has registered again, as it would have after a
+//! downgrade.
 //!
-//! Caveat: if an address passes from one node of an older build to another, the two can't be distinguished.
+//! Caveat: if two nodes both run an older build, and one takes over the other's address, the caller doesn't notice.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -126,7 +126,7 @@ impl<S: ShardStore> Kept<S> {
             Slot::Damaged(why) => Err(StoreError::Damaged(why.clone())),
             Slot::Unopened(why) => Err(io::Error::other(why.detail()).into()),
             Slot::Open(copy) if copy.is_lost() => {
-                Err(StoreError::Damaged("an earlier write to its database failed".to_owned()))
+                Err(StoreError::Damaged("an earlier write to the copy's database failed".to_owned()))
             }
             Slot::Open(copy) => Ok(copy.clone()),
         }

@@ -4,7 +4,7 @@
 //! forward to this one. A request over a limit is rejected before it has any effect. Replication messages have only a separate
 //! byte limit, so replication never waits for clients. Client reads and searches run on dedicated threads ([`threads`]).
 //!
-//! A running request holds a *permit* of the limit for its kind.
+//! Each kind of request has its own limit, and a running request holds one *permit* from that limit.
 //!
 //! Invariant: a request that holds a permit never waits for a permit of the same kind at another node, so nodes can't deadlock. A
 //! search holds one of its node's search permits, and then waits only for the dedicated threads, locally and on other nodes. A

@@ -23,7 +23,9 @@ pub(super) enum Cause {
     #[error("a different node responds at this address")]
     Misdirected,
     /// The databases of the two nodes hold different kinds of values.
-    #[error("it holds {theirs}, but other nodes hold {ours}: start it with the same options as the others")]
+    #[error(
+        "the node holds {theirs}, but other nodes hold {ours}: start it with the same options as the others"
+    )]
     OtherLayout {
         /// The layout of the other node's databases.
         theirs: String,

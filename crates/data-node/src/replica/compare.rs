@@ -5,7 +5,7 @@
 //! range, up to the size limit of one transfer, and responds `same` if the digests match. Otherwise the source responds
 //! `differs`, and the copy sends a digest for each entry. The source then returns the entries that the copy lacks, and lists
 //! those that both have. So if changes are scattered, the bytes transferred are about the size of the changed entries, plus 11
-//! for each entry of a differing range.
+//! bytes for the digest of each entry of a differing range.
 //!
 //! The copy's storage takes no part in the comparison. A fill stores whole key ranges (*chunks*), so each range between unchanged
 //! entries becomes a separate chunk ([`Own::parts`]).

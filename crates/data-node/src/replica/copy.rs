@@ -1,5 +1,5 @@
-//! What a copy's replication state machine knows about the copy's storage, such as its adopted epoch and last position. This runs
-//! ahead of the disk: it is the state once all requested storage operations have completed.
+//! What a copy's replication state machine knows about the copy's storage, such as its adopted epoch and last position. These
+//! values can be ahead of the disk: they describe the storage as it will be once all requested operations have completed.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 

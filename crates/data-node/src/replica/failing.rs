@@ -1,9 +1,9 @@
 //! Decides how a copy behaves while its storage is failing temporarily, or could not be opened yet.
 //!
-//! The caller of the replication state machine retries the storage operations in order until they succeed. Meanwhile the copy
-//! tells other nodes that it isn't a full copy, so that the primary continues without it. Older builds understand that response
-//! too. The copy sends only the first such response in an epoch immediately. It delays later ones, to keep the primary from
-//! polling in a tight loop.
+//! The task that runs the copy's replication state machine retries the storage operations in order until they succeed. Meanwhile
+//! the copy tells other nodes that it isn't a full copy, so that the primary continues without it. Older builds understand that
+//! response too. In each epoch, the copy sends the first such response immediately. It delays later ones, to keep the primary
+//! from polling in a tight loop.
 //!
 //! A primary whose storage is failing starts no new writes. If it hands over the primary role, it doesn't wait for the writes in
 //! flight. It still serves reads under its lease.

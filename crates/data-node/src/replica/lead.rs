@@ -6,8 +6,9 @@
 //! Invariants:
 //! - The primary serves nothing until every required copy equals its own (the field `opened`).
 //! - The primary stores a write locally only once the write is durable on every other required copy.
-//! - Each position is assigned once. So a process acts as primary only in an epoch that this same process adopted, never in one
-//!   that it finds on disk after a restart. It also assigns no position before the epoch is durable (the field `adopted`).
+//! - Each position is assigned once. An earlier process may already have assigned positions in an epoch, so a process acts as
+//!   primary only in an epoch that it adopted itself, never in one that it finds on disk after a restart. The primary also
+//!   assigns no position before the epoch is durable (the field `adopted`).
 //! - Until the epoch is durable, the primary neither changes another copy's content nor starts to fill one. It only asks the
 //!   other copies to adopt the epoch, and to compare their logs with a log that is durable on the primary. So if the primary
 //!   fails to persist the epoch, its next attempt sends the same request.

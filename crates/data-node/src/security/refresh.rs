@@ -256,8 +256,9 @@ impl Refresher {
         };
         if self.stored.current.as_ref().is_some_and(|(_, held)| is_older_than(held)) {
             let why = format!(
-                "the leader has an older CA than this node: give all control nodes the current security directory. If that is lost, \
-                 stop this node, delete its security.json, run `ruvector-cluster nodes rekey {}`, and start it with a join token",
+                "the leader has an older CA than this node: give all control nodes the current security directory. If that \
+                 directory is lost, stop this node, delete its security.json, run `ruvector-cluster nodes rekey {}`, and \
+                 start it with a join token",
                 self.node
             );
             return Err(SecurityError::new(why).into());

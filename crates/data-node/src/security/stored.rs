@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 const FILE: &str = "security.json";
 const FORMAT: u32 = 1;
 const REMEDY: &str =
-    "delete it, run `ruvector-cluster nodes rekey` for this node, and start it with a join token";
+    "delete the file, run `ruvector-cluster nodes rekey` for this node, and start the node with a join token";
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Stored {

@@ -116,7 +116,10 @@ impl Rows {
         for member in &proposal.members {
             let run = self.nodes.get(&member.node).map(|row| row.incarnation);
             if run != Some(member.incarnation) {
-                return refused("stale_incarnation", "a member has a different incarnation");
+                return refused(
+                    "stale_incarnation",
+                    "a member of the proposed set has a different incarnation",
+                );
             }
             let may_enter = row.replicas.contains(&member.node) || target.as_ref() == Some(&member.node);
             let is_new = !row.is_in_sync(&member.node);

@@ -149,7 +149,7 @@ impl Coordinator {
         if faults.borrow_and_update().silent {
             // The client either times out first or sees the connection break.
             drop(faults.wait_for(|faults| !faults.silent).await);
-            return Err(ExchangeError("injected fault: the coordinator does not respond".to_owned()));
+            return Err(ExchangeError("injected fault: the control node does not respond".to_owned()));
         }
         let mut loses = None;
         self.inner.faults.send_if_modified(|faults| {
@@ -162,7 +162,7 @@ impl Coordinator {
     /// Handles a request. A write that is retried with the same idempotency key gets the original response, even an error.
     async fn answered(&self, request: &Request, key: Option<&str>) -> Result<Answer, Refusal> {
         if self.inner.faults.borrow().unavailable {
-            return Err(Refusal::new(503, "no_leader", "injected fault: the coordinator is unavailable"));
+            return Err(Refusal::new(503, "no_leader", "injected fault: the control plane is unavailable"));
         }
         let Some(key) = key.filter(|_| request.method != Method::GET) else {
             return self.route(request).await;

@@ -11,8 +11,8 @@
 //! Invariant: a client that is bound to a cluster and doesn't use TLS sends only `GET /v1/cluster` to a URL until it has verified
 //! the URL's cluster.
 //!
-//! Caveat: the client doesn't notice if another cluster takes over the address of a control node of an older version without any
-//! request failing.
+//! Caveat: a control node of an older version is checked again only after a failure. If another cluster takes over its address
+//! between two successful requests, the client doesn't notice.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! Superseded wire types. They encode subsets of [`FullHeartbeat`], which replaces both.
+//! Two superseded forms of the heartbeat body. Each encodes a subset of [`FullHeartbeat`], which replaces both.
 
 #![allow(deprecated, reason = "defines the deprecated types")]
 

@@ -1,8 +1,8 @@
 //! API responses for operators: the cluster's health with a remedy for each problem, the cluster's status, and the detailed forms
 //! of data nodes and events.
 //!
-//! Later versions may add fields to these types. The types in [`super`] that have fewer fields can deserialize the same
-//! responses.
+//! Later versions may add fields to these types. Some have a counterpart with fewer fields in [`super`], which can deserialize
+//! the same response.
 
 use serde::{Deserialize, Serialize};
 

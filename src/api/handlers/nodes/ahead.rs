@@ -40,8 +40,8 @@ impl NodesAhead {
              serve without acknowledged writes",
             some(nodes.iter().map(|(node, (_, revision))| format!("{node} ({revision})")))
         );
-        let advice =
-            "After a rollback, save a backup now and restore it: the resume chooses the newest copies";
+        let advice = "If the disks were rolled back, save a backup now and restore it: \
+                      `cluster resume` then chooses the newest copies";
         Some(
             Finding::new(Degraded, "nodes_ahead", detail)
                 .about(nodes.keys())

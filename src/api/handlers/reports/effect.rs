@@ -69,7 +69,7 @@ pub(super) fn no_progress(state: &Metadata, node: &NodeId, report: &Report) -> O
         let target =
             row.to.as_ref().filter(|to| proposal.members.iter().all(|member| member.node != **to))?;
         return Some(format!(
-            "migration {} stays in phase `admitting`, because the set lacks {target}",
+            "migration {} stays in phase `admitting`, because the proposed in-sync set lacks {target}",
             row.id
         ));
     }

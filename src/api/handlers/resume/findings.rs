@@ -55,11 +55,12 @@ pub(crate) fn refused(state: &Metadata, nodes: &[NodeId]) -> Option<Finding> {
     let finding = Finding::new(Unavailable, REFUSALS[0], detail).about(nodes);
     Some(match nodes.iter().find(|node| state.security().key_of(node).is_some()) {
         Some(node) => finding.remedy(
-            &format!("The backup has an older key of {node}. Clear it"),
+            &format!("The backup has an older key of {node}. Clear that key"),
             &format!("nodes rekey{} {node}", if node.as_str().starts_with('-') { " --" } else { "" }),
         ),
         None => finding.remedy(
-            "Replace the file that their --access names with the output of this command. They read it without a restart",
+            "Replace the file that these nodes were given as --access with the output of this command. They reload the file \
+             without a restart",
             &format!("tokens create rejoin-{} --role join --expires 24h", state.revision()),
         ),
     })

@@ -2,7 +2,8 @@
 //! returned.
 //!
 //! - With `POST /v1/nodes/{id}/history`, a data node reports what it remembers, such as its generation and its peers.
-//! - With `POST /v1/cluster/adopt`, an operator makes this cluster accept the data nodes of another restore.
+//! - With `POST /v1/cluster/adopt`, an operator makes this cluster accept the data nodes that belong to another restore of the
+//!   same cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Routes a client's writes and deletes to the primaries of their shards. A batch is split by shard, and all its parts share one
 //! deadline.
 //!
-//! A write that is in flight at the deadline gets a bounded grace period. The primary may be about to refuse it, which tells the
-//! client that it had no effect. If the write were abandoned, the client would get an unknown outcome instead.
+//! A write that is in flight at the deadline gets a bounded grace period. The primary may be about to refuse the write, and a
+//! refusal tells the client that the write had no effect. Abandoning the write at the deadline would leave its outcome unknown.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

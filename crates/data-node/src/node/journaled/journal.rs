@@ -179,7 +179,8 @@ impl Journal {
         if let Err(error) = synced {
             // The next open should not find an unacknowledged frame. It may, if this truncation fails too.
             if let Err(error) = self.file.set_len(self.len) {
-                tracing::error!(%error, "cannot truncate the journal after a failed fsync");
+                tracing::error!(%error,
+                    "cannot truncate the journal after a failed fsync; a restart may replay writes that were not acknowledged");
             }
             return Err(AppendError::InDoubt(error));
         }

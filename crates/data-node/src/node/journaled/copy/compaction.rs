@@ -8,7 +8,7 @@
 //!
 //! Invariants: after a crash, either the old or the new journal is in place. That journal and the database that it refers to hold
 //! all data. The next open removes any other database. Nothing is flushed to the new database until the last reader of the old
-//! one has finished, so until then both have the live rows.
+//! one has finished, so readers of either database find the same live rows.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -214,6 +214,6 @@ fn remove_database(path: &Path) {
     if let Err(error) = removed
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete database");
+        tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete database, so it still uses disk space");
     }
 }
