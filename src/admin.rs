@@ -1,5 +1,5 @@
-//! The admin commands of the `ruvector-cluster` command line. Each is a thin wrapper around the HTTP API, or around the security
-//! directory, which holds the cluster's CA files.
+//! The admin commands of the `ruvector-cluster` command line. Most are thin wrappers around the HTTP API. The others work on the
+//! security directory, which holds the cluster's CA files.
 //!
 //! The commands share the connection options (`target.rs`), the output modes (`output.rs`) and the exit codes (`failure.rs`).
 //! Results go to stdout, and everything else goes to stderr.

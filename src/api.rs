@@ -1,9 +1,9 @@
 //! The HTTP API of a control node (docs/reference/api.md).
 //!
-//! - `routes` is the table of endpoints. The router and the OpenAPI document are derived from it.
+//! - `routes` is the table of endpoints. The router and the OpenAPI document are derived from that table.
 //! - `middleware` runs the steps that all requests share: request ids, authorization, forwarding to the leader and metrics.
-//! - `handlers` has one module per resource. A handler validates its input, and then proposes a command or reads the published
-//!   state, which is an immutable copy of the replicated state as this node has applied it.
+//! - `handlers` has one module per resource. A handler validates its input, and then proposes a command or reads the *published
+//!   state*: the latest immutable copy of this node's replicated state.
 //! - `peers` is the client for calls to other control nodes.
 //!
 //! Handlers are stateless and make no decisions. The state machine decides what is allowed, and the coordinator decides what

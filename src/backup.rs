@@ -1,10 +1,10 @@
-//! Writes and reads the backup file, which holds the whole replicated state. A running control node writes the file, and a reader
-//! validates it before use.
+//! Writes and reads the backup file, which holds the whole replicated state. A running control node writes the file. Reading the
+//! file also validates it.
 //!
-//! The file has the format of a Raft snapshot file: each chunk has a length and a checksum, and totals follow at the end, so that
-//! an error can say where the file is corrupt. The chunks hold the state as *rows*. A row is a key and a value, each prefixed by
-//! its length (u32, little-endian). The backup adds a header that identifies the cluster, and a trailer with the row count and a
-//! hash over all rows in order.
+//! The file has the format of a Raft snapshot file: a sequence of chunks, followed by totals. Each chunk has a length and a
+//! checksum, so that an error can say where the file is corrupt. The chunks hold the state as *rows*. A row is a key and a value,
+//! each prefixed by its length (u32, little-endian). To this format, a backup adds a header that identifies the cluster, and a
+//! trailer with the row count and a hash over all rows in order.
 //!
 //! A backup that was read successfully is complete, has a supported format, and satisfies every invariant of the state.
 

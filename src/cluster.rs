@@ -14,15 +14,16 @@
 //! the trait through which your code stores shards. Raft listens on the port of `listen_addr` plus 1000.
 //!
 //! [`Cluster::new`] validates the configuration and binds the address. Nothing runs before [`Cluster::start`]. All requests go
-//! in-process to the local control node's API, which forwards them to the leader if necessary. This also holds if the local
-//! control node is a learner, which has its own copy of the replicated state. One process may hold several Clusters.
+//! in-process to the local control node's API, which forwards them to the leader if necessary. Requests take this path even if
+//! the local control node is a Raft learner, since a learner also has a copy of the replicated state. One process may hold
+//! several Clusters.
 //!
-//! Invariants: everything that [`Cluster::start`] starts ends with [`Cluster::stop`], or after the Cluster is dropped. A fatal
-//! error in the control node ends that Cluster, never the process. The Cluster's methods then return [`ClusterError::Failed`].
+//! Invariants: calling [`Cluster::stop`] or dropping the Cluster ends everything that [`Cluster::start`] started. A fatal error
+//! in the control node ends that Cluster, never the process. The Cluster's methods then return [`ClusterError::Failed`].
 //!
-//! Caveats: the tasks run on the async runtime that called `start`. If that runtime shuts down first, the node ends as in a
-//! crash, which its files are designed to survive. Only a Cluster created by [`Cluster::secure`] has TLS and role-based access
-//! control.
+//! Caveats: the Cluster's tasks run on the async runtime that called `start`. If that runtime shuts down before the Cluster is
+//! stopped, the control node ends as if it had crashed. The node's files are designed to survive a crash. Only a Cluster created
+//! by [`Cluster::secure`] has TLS and role-based access control.
 
 mod config;
 mod data_node;

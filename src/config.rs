@@ -1,7 +1,7 @@
 //! A control node's configuration. It is validated before anything is opened.
 //!
-//! Precedence: flag, environment variable, TOML file, default. An error names the key as the operator typed it, and suggests the
-//! intended option for a mistyped name.
+//! Precedence: flag, environment variable, TOML file, default. An error names the option as the operator typed it. If the name is
+//! mistyped, the error suggests the correct one.
 
 mod environment;
 mod error;

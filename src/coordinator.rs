@@ -1,11 +1,11 @@
 //! The coordinator: decides on failovers and migrations while this control node is the leader, and proposes them as commands.
 //!
 //! `decide` is a pure function. It takes the replicated state, the [`LeaderView`] and the time, and returns a list of commands. A
-//! single task, the *driver*, calls `decide` and proposes the commands. Each proposal is fenced: it is appended only if this node
-//! still leads in the term in which the command was decided.
+//! single task, the *driver*, calls `decide` and proposes the commands. Each proposal is fenced: the command is appended to the
+//! Raft log only if this node still leads in the term in which the command was decided.
 //!
-//! The coordinator carries nothing but the [`LeaderView`] from one decision to the next, so a new leader continues from committed
-//! state alone.
+//! Between decisions, the coordinator remembers only the [`LeaderView`], which can be rebuilt from heartbeats. So a new leader
+//! needs only the committed state to continue.
 
 mod checkpoints;
 mod compat;

@@ -1,15 +1,16 @@
-//! Runs the gossip protocol on a control node, and passes what it learns about other nodes to Raft and the coordinator
-//! (docs/internals/gossip.md).
+//! Runs the gossip protocol on a control node, and passes the protocol's information about other nodes to Raft and the
+//! coordinator (docs/internals/gossip.md).
 //!
-//! Gossip uses the same port number as the connections between Raft peers. It has two uses:
+//! Gossip uses the same port number as the connections between Raft peers. Gossip serves two purposes:
 //!
-//! - Until this node has joined a cluster, it uses the control nodes that gossip finds as additional seed addresses.
-//! - The coordinator learns which data nodes gossip still sees although they are declared down, and delays rebuilding their
+//! - Until this node has joined a cluster, it tries to join through the control nodes discovered by gossip, in addition to the
+//!   configured seed addresses.
+//! - A data node that is declared down may still be alive according to gossip. The coordinator then delays rebuilding that node's
 //!   copies.
 //!
-//! This module is the only link: neither the Raft code nor the coordinator depends on the gossip implementation.
+//! Neither the Raft code nor the coordinator depends on the gossip implementation. Only this module connects them to gossip.
 //!
-//! Invariant: nothing learned from gossip is proposed to Raft. It serves only as a hint, or to delay a decision.
+//! Invariant: nothing learned from gossip is proposed to Raft. Such information serves only as a hint, or to delay a decision.
 
 use std::time::Duration;
 

@@ -1,13 +1,13 @@
 //! Finds what is wrong with the cluster, and which admin command fixes it. Also decides whether the drain of a data node can
 //! finish, and whether a data node is safe to stop. The module is pure.
 //!
-//! Each problem is reported as a *finding*: a code, a description, the health status that it causes, and a remedy. The API,
-//! command line, dashboard and alerts all use these findings.
+//! Each problem is reported as a *finding*: a code, a description, the health status that the problem causes, and a remedy. The
+//! API, command line, dashboard and alerts all use these findings.
 //!
 //! Invariants:
 //! - Each finding has a remedy, and no remedy discards data.
-//! - If a problem doesn't reduce redundancy, its finding has the status `healthy`. Otherwise it would block scripts that wait for
-//!   a healthy cluster.
+//! - If a problem doesn't reduce redundancy, its finding has the status `healthy`. With a worse status, the finding would block
+//!   scripts that wait for a healthy cluster.
 
 pub(crate) mod certificates;
 pub(crate) mod control_nodes;

@@ -1,8 +1,8 @@
 //! The leader view: what the leader knows about data nodes' heartbeats, the sizes of copies and the progress of migrations.
 //!
-//! The view is not replicated. It is lost with the leadership, and a new leader rebuilds it within a few heartbeats. Safety
-//! depends on only one part of the view, the lease timers, whose rules are in [`crate::liveness`]. Cloning the view is cheap,
-//! because clones share each node's list of copies.
+//! The view is not replicated. It is discarded when the leader steps down, and the next leader rebuilds it within a few
+//! heartbeats. Safety depends on only one part of the view, the lease timers, whose rules are in [`crate::liveness`]. Cloning the
+//! view is cheap, because clones share each node's list of copies.
 
 mod compat;
 mod fitness;

@@ -1,5 +1,5 @@
 //! A coordinator for a sharded vector database. It decides which node holds which shard, replicates that decision with Raft, and
-//! carries it out as nodes join, fail and leave. The vectors stay on your nodes.
+//! moves shards as nodes join, fail and leave. The vectors stay on your nodes.
 //!
 //! # In five minutes
 //!
@@ -45,21 +45,22 @@
 //! key --XXH64--> u64 --jump hash--> shard --map--> primary + replicas
 //! ```
 //!
-//! - **Key and shard.** A key is a string. Anyone can compute its shard, which never changes ([`Cluster::get_shard_for_key`]).
-//!   The number of shards is fixed at bootstrap. The nodes that hold a shard are *not* computed, but looked up in the map.
-//! - **Map.** The map has an entry for each shard and each node, is replicated by Raft, and changes only through committed
+//! - **Key and shard.** A key is a string. Anyone can compute a key's shard, and that shard never changes
+//!   ([`Cluster::get_shard_for_key`]). The number of shards is fixed at bootstrap. The nodes that hold a shard are *not*
+//!   computed, but looked up in the map.
+//! - **Map.** The map has an entry for each shard and each node. It is replicated by Raft, and changes only through committed
 //!   commands. A planner spreads copies evenly across zones and racks, with the fewest moves. Anyone may cache the map, since
-//!   epochs protect against a stale one.
+//!   epochs (see below) make a stale map harmless.
 //! - **Copies.** A shard has one *primary*, which takes its writes, and *replicas*. The *in-sync* copies have every acknowledged
-//!   write, and only they are ever promoted. A *learner copy* is still being filled.
-//! - **Epoch.** A shard's epoch rises whenever its primary changes or restarts. Data nodes reject lower epochs, so a caller with
-//!   a stale map gets an error and does no harm.
-//! - **Revision.** The map's revision is the Raft log index of its last change. Responses carry it, and watches resume from it
-//!   ([`Cluster::watch`]).
+//!   write, and only they are ever promoted. A *learner copy* is a new copy that is still receiving the shard's existing data.
+//! - **Epoch.** A shard's epoch rises whenever its primary changes or restarts. Data nodes reject requests that name an older
+//!   epoch, so a caller with a stale map gets an error and does no harm.
+//! - **Revision.** The map's revision is the Raft log index of its last change. Responses carry the revision, and a watch can
+//!   resume from a given revision ([`Cluster::watch`]).
 //! - **Lease.** A primary serves only while its node's lease is valid. Each heartbeat renews the lease for 0.8 times
 //!   [`failure_timeout`](ClusterConfig::failure_timeout). The leader runs a slightly longer timer for each lease, and declares a
-//!   silent node `down` once that timer expires. Only then may other nodes become primaries of that node's shards. Control nodes
-//!   without a quorum renew no leases.
+//!   silent node `down` once that timer expires. Only then may replicas replace the primaries on that node. Control nodes without
+//!   a quorum renew no leases.
 //! - **Control node and data node.** Control nodes (the [`Cluster`] in each process, or the `ruvector-cluster` binary) hold the
 //!   map, and Raft elects one of them as *leader*. The first [`max_voters`](ClusterConfig::max_voters) control nodes are voters,
 //!   and further ones are learners. Data nodes hold the vectors. They register, send heartbeats, pull their assignments and
@@ -75,19 +76,20 @@
 //! | administration | [`Cluster::client`] and the HTTP API (`docs/operating/operations.md`), `ruvector-cluster --help` |
 //! | how it works | `docs/internals/architecture.md` |
 //!
-//! The crate has further public modules, which these pages omit. They exist for the binary, the tests and the verification
-//! tools.
+//! The crate has further public modules, which these pages omit. Those modules exist for the binary, the tests and the
+//! verification tools.
 //!
 //! # Units and errors
 //!
 //! The suffix `_ms` means milliseconds, `_bytes` bytes, and `_per_s` per second. Times are UTC. An error names the offending
-//! field and the remedy ([`ClusterError`]). A request that timed out may have taken effect, and is retried under the same
+//! field and the remedy ([`ClusterError`]). A request that timed out may have taken effect, so its retries use the same
 //! idempotency key.
 //!
 //! # What is not guaranteed
 //!
-//! [`Cluster::new`] serves any client that can reach its ports, while [`Cluster::secure`] adds TLS, tokens and roles. If the
-//! control nodes lack a quorum for longer than a lease, all primaries stop serving. Clock rates may differ by at most 5 %.
+//! [`Cluster::new`] creates a Cluster that serves any client that can reach its ports. Use [`Cluster::secure`] for TLS, tokens
+//! and roles. If the control nodes lack a quorum for longer than a lease, all primaries stop serving. Leases are safe only if the
+//! machines' clock rates differ by at most 5 %.
 
 #[doc(hidden)]
 pub mod admin;

@@ -2,30 +2,31 @@
 //! pure: the caller passes the time.
 //!
 //! The leader responds to a heartbeat with a *grant*, which renews the node's lease. A node is declared down only after its lease
-//! has expired. The node counts `lease_ms` from when it sent the heartbeat. The leader counts `1.05 * lease_ms` from when it
-//! received that heartbeat. Both use a *boot clock*, which is monotonic and keeps running while the machine is suspended. So the
-//! leader's timer expires last, as long as the clock rates differ by less than 5 %.
+//! has expired. On the node, the lease ends `lease_ms` after the heartbeat was sent. On the leader, the lease ends
+//! `1.05 * lease_ms` after that heartbeat was received. Both machines use a *boot clock*, which is monotonic and keeps running
+//! while the machine is suspended. So the leader's timer expires last, as long as the clock rates differ by less than 5 %.
 //!
 //! Invariants:
-//! 1. Before the leader declares a node down, it marks the node's lease as expiring. From then on the node gets no grant until
-//!    its new status is committed.
+//! 1. The leader marks a node's lease as expiring before it proposes to declare the node down. From then on the node gets no
+//!    grant until the node's new status is committed.
 //! 2. [`Liveness::expired`] returns a node only once `1.05 * lease_ms` has passed since the node's last grant, or once the node
-//!    has released its lease (invariant 4). A new leader assumes that every node got a grant when its leadership began.
+//!    has released its lease (invariant 4). A new leader assumes that every node got a grant at the moment when this leader took
+//!    over.
 //! 3. A grant names the node's `assigned_revision`: the last revision that took a primary role from the node. Suppose that
-//!    revision `r` takes a shard's primary role from the node. A grant that names a revision below `r` still lets the node serve
-//!    that shard until the grant expires. [`Liveness::is_lease_over_below`] says whether all such grants have expired.
-//! 4. An incarnation releases its lease when it announces that it has stopped serving. It then never gets another grant, whatever
-//!    messages arrive from it later.
+//!    revision `r` takes a shard's primary role from the node. An earlier grant, which names a revision below `r`, still lets the
+//!    node serve that shard until the grant expires. [`Liveness::is_lease_over_below`] says whether all such grants have expired.
+//! 4. An incarnation releases its lease when it announces that it has stopped serving. That incarnation never gets another grant,
+//!    even if more of its messages arrive later.
 //!
 //! Caveats:
-//! - This module doesn't change a node's status. The coordinator proposes the change, and only in the term in which it was
-//!   decided.
-//! - The caller must read the node's committed record and call [`Liveness::observe_heartbeat`] under one lock, so that an older
-//!   record is never combined with newer timers.
+//! - This module doesn't change a node's status. The coordinator proposes that change, and only during the term in which the
+//!   coordinator decided on it.
+//! - The caller must read the node's committed record and call [`Liveness::observe_heartbeat`] under one lock, so that the node's
+//!   timers are never combined with an outdated record.
 //! - All times are milliseconds of the leader's boot clock, and mean nothing to another process.
 //!
 //! A node may be unable to serve although its heartbeats arrive. The submodules `trouble.rs` and `reach.rs` store reports of such
-//! faults, but no lease depends on them.
+//! faults, but no lease depends on those reports.
 
 mod reach;
 mod trouble;

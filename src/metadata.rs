@@ -1,11 +1,11 @@
 //! The replicated state: data nodes, shards, migrations and the rebalance policy. Only [`apply`] changes it.
 //!
-//! The state consists of records called *rows*, such as one for each node, shard and migration. A row is also the unit in which
-//! the state is stored.
+//! The state consists of records called *rows*, such as one for each node, shard and migration. The state is also stored on disk
+//! row by row.
 //!
-//! The module is pure: it uses no clock, randomness, floats, iteration over hash maps or I/O. It depends only on std, serde and
-//! the API's wire types. So two control nodes that applied the same entries hold equal states, and their stored rows are
-//! byte-identical.
+//! The module is pure: it uses no clock, randomness, floats, iteration over hash maps or I/O. The module depends only on std,
+//! serde and the API's wire types. So two control nodes that applied the same entries hold equal states, and their stored rows
+//! are byte-identical.
 
 mod applied;
 mod apply;

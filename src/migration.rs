@@ -1,16 +1,17 @@
 //! Decides the next step of each migration (docs/concepts/migration.md, "The phases"). The module is pure.
 //!
-//! Most phases end when a data node reports that it has done its part. The leader decides the remaining steps:
+//! Most phases end when a data node reports that it has done its work for that phase. The leader decides the remaining steps:
 //!
 //! - It starts a queued migration when a *slot* is free, that is, when the limits on concurrent migrations allow another one.
 //! - It completes a handover once the old primary's lease for the shard has expired.
 //! - It rolls back a handover whose target is down or out of sync.
-//! - It finishes the move of a primary once the new primary has reported that it has taken over.
+//! - It finishes the move of a primary copy once the new primary has reported taking over.
 //! - It aborts a migration that makes no progress.
 //!
-//! The used slots are counted from the migrations in the replicated state and never stored, so a new leader gets the same counts.
+//! The number of used slots is never stored. It is counted from the migrations in the replicated state, so a new leader gets the
+//! same number.
 //!
-//! Invariant: one decision has at most one step per migration.
+//! Invariant: each decision of the coordinator advances a migration by at most one step.
 
 mod budget;
 

@@ -1,25 +1,27 @@
-//! The placement planner: computes which data nodes should hold each shard's copies, and the moves that get them there.
+//! The placement planner: computes which data nodes should hold each shard's copies, and the moves that bring the copies to those
+//! nodes.
 //!
-//! The planner is pure, deterministic and uses only integers. The same state gives the same plan in any input order, and planning
-//! again after a plan has been carried out gives an empty plan. The planner translates the replicated state into an abstract
-//! *problem* of numbered nodes, racks and shards. It solves that problem in named phases, and translates the resulting steps back
-//! to ids.
+//! The planner is pure, deterministic and uses only integers. The same state gives the same plan, regardless of the order of the
+//! input. After a plan has been carried out, planning again gives an empty plan.
+//!
+//! The planner translates the replicated state into an abstract *problem* of numbered nodes, racks and shards. It solves that
+//! problem in phases (`placement/solve.rs`), and translates the numbers in the solution back to node and shard ids.
 //!
 //! These *placement rules* hold after every step of a plan and, where possible, while the step runs:
 //!
 //! - A node has at most one copy of a shard.
 //! - A shard's copies are spread over as many zones as possible, and then over as many racks as possible.
-//! - No new copy goes to a node that is down, drained or in maintenance, that has capacity 0, or whose disk usage is above the
-//!   configured limit (the *disk watermark*).
+//! - No new copy goes to a node that is down, drained or in maintenance, or that has capacity 0.
+//! - No new copy goes to a node whose disk usage is above the configured limit (the *disk watermark*).
 //!
-//! Within these rules, the goals are, in order:
+//! Within these rules, the planner has these goals, in order of priority:
 //!
 //! 1. the fewest moves;
 //! 2. numbers of copies and primaries in proportion to each node's `capacity`, which is a relative weight;
-//! 3. even request load;
-//! 4. even stored bytes.
+//! 3. an even spread of the request load;
+//! 4. an even spread of the stored bytes.
 //!
-//! Invariant: planning never fails. A copy that can't be placed is left as it is, and the plan reports it with a reason.
+//! Invariant: planning never fails. A copy that can't be placed is left as it is, and the plan lists that copy with the reason.
 
 mod balance;
 mod balance_load;

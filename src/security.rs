@@ -1,12 +1,13 @@
-//! Holds what a control node of a secure cluster needs for TLS and authorization (docs/operating/security.md): its certificate,
-//! the replicated roster, and the content of its *security directory*. That directory has the CA files that `security init`
-//! creates.
+//! Holds what a control node of a secure cluster needs for TLS and authorization (docs/operating/security.md): the node's
+//! certificate, the replicated roster, and the content of the node's *security directory*. That directory has the CA files that
+//! `security init` creates.
 //!
 //! Invariants:
 //! - The node never writes to the security directory.
 //! - The node's private key exists only in memory.
-//! - The node reloads the directory periodically. If the files are invalid, belong to another cluster or go back to an earlier
-//!   stage of a CA rotation, the node reports the problem and keeps using the last valid files.
+//! - The node reloads the directory periodically. The node rejects the reloaded files if they are invalid, belong to another
+//!   cluster, or are from an earlier stage of a CA rotation than the files in use. It then reports the problem, and keeps using
+//!   the last valid files.
 
 pub(crate) mod enforcement;
 pub(crate) mod handshakes;

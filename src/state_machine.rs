@@ -1,11 +1,11 @@
-//! The Raft state machine, which the crate in raft/ drives. It decodes committed entries and applies them to [`Metadata`], the
-//! replicated state. After each batch it *publishes* an immutable copy of that state.
+//! The Raft state machine, which the crate in raft/ drives. The state machine decodes committed entries and applies them to
+//! [`Metadata`], the replicated state. After each batch it *publishes* an immutable copy of that state.
 //!
-//! One task applies entries, and readers use the published copy without locks. Changes for watches are captured as each entry is
-//! applied, so a lagging watcher still sees each intermediate state.
+//! One task applies entries, and readers use the published copy without locks. The changes that watches deliver are captured
+//! after each entry, not after each batch. So a lagging watcher still sees each intermediate state.
 //!
-//! An entry that this build can't decode stops the process, because skipping it would make this node's state diverge from that of
-//! the other control nodes.
+//! If this build can't decode an entry, the process stops. Skipping the entry would make this node's state diverge from the state
+//! of the other control nodes.
 
 mod changes;
 mod codec;

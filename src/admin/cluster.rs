@@ -1,7 +1,7 @@
 //! The admin commands that bring a cluster back into service after a restore from a backup.
 //!
-//! `cluster resume` lets the restored cluster serve again. `cluster adopt` makes it accept the data nodes of another restore of
-//! the same cluster.
+//! `cluster resume` lets the restored cluster serve again. If the original cluster was restored more than once, data nodes may
+//! still belong to an earlier restore. `cluster adopt` makes the restored cluster accept those nodes.
 
 use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;

@@ -1,4 +1,5 @@
-//! `events`: lists the cluster's event log, which records changes such as failovers and migrations, or follows new events.
+//! `events`: lists past events from the cluster's event log, or prints new ones as they happen. An event records a change such as
+//! a failover or a migration.
 
 use chrono::SecondsFormat;
 use ruvector_cluster_protocol::control::Call;

@@ -1,4 +1,4 @@
-//! Probes the given control node addresses, to choose the node that an admin command contacts first.
+//! Chooses which control node an admin command contacts first, by probing the addresses that the operator gave.
 
 use std::time::Duration;
 

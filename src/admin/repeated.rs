@@ -1,10 +1,10 @@
 //! Recognizes an admin command that has already taken effect, so that running it again succeeds.
 //!
-//! For example, the API rejects the removal of a node or token that doesn't exist. That is right for a mistyped name, but wrong
-//! for a script that runs a second time. This module tells the two cases apart by looking for an earlier removal in the cluster's
-//! event log.
+//! For example, the API rejects the removal of a node or token that doesn't exist. That rejection is right for a mistyped name,
+//! but wrong for a script that runs a second time. This module tells the two cases apart by looking for an earlier removal in the
+//! cluster's event log.
 //!
-//! Caveat: once the event log has dropped that event, the repeated command fails as it would for a mistyped name.
+//! Caveat: once the event log has dropped the event for the removal, the repeated command fails as it would for a mistyped name.
 
 use http::Method;
 use ruvector_cluster_protocol::control::Call;

@@ -1,5 +1,5 @@
 //! The admin commands `shards` and `route`. `shards` lists shards, explains their placement, and forces a chosen copy to become
-//! primary. `route` looks up the shard and the nodes of a key.
+//! primary. `route` looks up a key's shard, and the nodes that hold that shard.
 
 use http::Method;
 use ruvector_cluster_protocol::ids::NodeId;

@@ -1,4 +1,4 @@
-//! Identifies who sent a write request, so that the cluster's event log can name the sender as the *actor* of the change.
+//! Identifies who sent an API write request, so that the cluster's event log can name the sender as the *actor* of the change.
 
 use std::borrow::Cow;
 use std::fmt::Write;

@@ -1,7 +1,7 @@
 //! Renders API errors as RFC 9457 problem details. This is the only module that maps errors to HTTP statuses.
 //!
-//! A handler returns an [`ApiError`], which is attached to an empty response as an `http` extension. The middleware then writes
-//! the error into the body together with the request id, so handlers don't need that id.
+//! A handler returns an [`ApiError`], which travels in the `http::Extensions` of an empty response. The middleware then writes
+//! the error and the request id into the body, so handlers don't need to know the request id.
 
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;

@@ -1,7 +1,8 @@
 //! Extracts a handler's arguments from a request. Validates JSON bodies, and the headers of write requests.
 //!
-//! Unlike axum's extractors, the extractors here borrow the request. If this node loses leadership while a handler runs, the
-//! middleware can therefore retry or forward the request without having copied it.
+//! Unlike axum's extractors, the extractors here borrow the request. So the middleware still has the request after the handler
+//! has run. If this node lost leadership in the meantime, the middleware can retry or forward the request without having cloned
+//! it.
 //!
 //! Each error names the offending field or header. This module doesn't read the replicated state.
 

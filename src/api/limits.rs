@@ -1,4 +1,4 @@
-//! Concurrency limits. Requests over a limit get 429 instead of queueing.
+//! Limits on the number of concurrent API requests. Requests over a limit get 429 instead of queueing.
 
 mod adaptive;
 

@@ -12,7 +12,7 @@
 //! A request that matches no route skips steps 4 to 7.
 //!
 //! The steps are plain functions within one future, not tower layers: each layer would clone a boxed service and box another
-//! future for every request. The futures of rare branches are boxed separately, so that the future of a request stays small.
+//! future for every request. Only the futures of rarely taken branches are boxed, which keeps the main future small.
 
 mod authorization;
 mod body;

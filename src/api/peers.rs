@@ -1,8 +1,9 @@
 //! The client for calls to other control nodes. It forwards client requests to the leader, and has one typed method for each call
 //! that a control node makes on its own behalf.
 //!
-//! Calls travel over Raft's peer connections, in the format of [`codec`]. The receiver runs them through its HTTP router. Only
-//! [`Peers::hello`] connects to the other node's client port, since that node is not a member yet.
+//! Calls travel over Raft's peer connections, in the format of [`codec`]. The receiving node runs each call through its HTTP
+//! router. Only [`Peers::hello`] doesn't use a peer connection. It contacts a node that is not a member of the Raft group yet, so
+//! it connects to that node's client port.
 //!
 //! A forwarded write that may have reached the leader is never resent, because it could take effect twice. The caller gets 504
 //! `outcome_unknown` instead.

@@ -2,8 +2,8 @@
 //! request, the query parameters, the body type, the response type and the handler.
 //!
 //! The router, authorization, query validation and `/openapi.json` are derived from the table. tests/api/routes.rs checks the
-//! table against the running server and against docs/reference/api.md. To add an endpoint, add an entry here, a handler, and the
-//! types of its request and response.
+//! table against the running server and against docs/reference/api.md. To add an endpoint, add an entry here, and write a handler
+//! and the request and response types.
 
 pub(crate) mod entry;
 

@@ -2,7 +2,7 @@
 //!
 //! The task that applies log entries publishes a new copy of the state after each batch. If that task woke thousands of waiters
 //! each time, the wakeups would dominate CPU time and slow down applying. So a separate task observes each new copy, wakes the
-//! waiters, and then pauses for a time proportional to their number.
+//! waiters, and then pauses for a time proportional to the number of waiters.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The configuration of an embedded `Cluster`, which runs in the caller's process. It is validated completely before anything
-//! starts.
+//! The configuration of an embedded `Cluster`, which runs in the caller's process. The configuration is validated completely
+//! before anything starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The data node of an embedded `Cluster`: registers the caller's process, sends its heartbeats, and passes its assignments to
+//! The data node of an embedded `Cluster`: registers the caller's process, sends heartbeats, and passes the node's assignments to
 //! the caller's `ShardHandler`.
 
 use std::sync::Arc;

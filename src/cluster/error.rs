@@ -1,4 +1,4 @@
-//! The errors of an embedded `Cluster`. There is one variant for each way in which the caller can respond.
+//! The errors of an embedded `Cluster`. Errors that the caller would handle in the same way share one variant.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

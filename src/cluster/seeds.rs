@@ -1,4 +1,5 @@
-//! Finds out which cluster the seeds belong to, before anything is started.
+//! Asks the *seeds* of an embedded `Cluster` which cluster they belong to. The seeds are the control nodes whose addresses are
+//! listed in the configuration. This check runs before the `Cluster` starts anything.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A watch on the cluster's committed changes.
+//! Lets the caller of an embedded `Cluster` follow the committed changes of shards, nodes and migrations.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Reads this program's environment variables, whose names begin with `RUVECTOR_CLUSTER_`, and detects mistyped names.
 //!
-//! Other software sets variables with the same prefix. Scripts do, and Kubernetes does for each service
-//! (`RUVECTOR_CLUSTER_SERVICE_HOST`). An unknown name is therefore rejected only if it looks like a mistyped option.
+//! Scripts and other software also set variables with this prefix. For example, Kubernetes sets `RUVECTOR_CLUSTER_SERVICE_HOST`
+//! for a service named `ruvector-cluster`. An unknown name is therefore rejected only if it looks like a mistyped option.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -1,5 +1,5 @@
-//! The options of a control node that [`Config`](super::Config) has no fields for. Other programs construct `Config` field by
-//! field, so a new field there would break their code.
+//! The control node options that have no field in [`Config`](super::Config). Other programs construct `Config` field by field, so
+//! adding a field to `Config` would break their code.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! The option table. Flags, environment variables, file keys, help text and errors are all derived from it.
+//! The table of a control node's options. Flags, environment variables, keys of the config file, help text and errors are all
+//! derived from this table.
 
 /// One option.
 #[derive(Clone, Copy, Debug)]

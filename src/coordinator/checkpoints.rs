@@ -1,14 +1,14 @@
-//! Derives each shard's next checkpoint from the positions that data nodes report in heartbeats, and holds it until it is
-//! committed. `src/metadata/checkpoints.rs` stores the committed checkpoints.
+//! Derives each shard's next checkpoint from the positions that data nodes report in heartbeats. Holds that checkpoint in memory
+//! until it is committed. `src/metadata/checkpoints.rs` stores the committed checkpoints.
 //!
-//! A position may become a checkpoint only if no in-sync copy can ever be below it. There are two cases:
-//! - The primary's position has the shard's current epoch. It qualifies at once, because a primary stores a write only after all
-//!   other in-sync copies have it.
-//! - The primary's position has an earlier epoch. It may belong to an unacknowledged write that the next primary truncates. So a
-//!   position qualifies only once every in-sync copy has reported reaching it. A copy's report counts only if its node had
-//!   already applied the shard's current assignment.
+//! A position may become a checkpoint only if no in-sync copy can ever be at a lower position. There are two cases:
+//! - The primary's position has the shard's current epoch. That position qualifies at once, because a primary stores a write only
+//!   after all other in-sync copies have it.
+//! - The primary's position has an earlier epoch. The write at that position may be unacknowledged, and the next primary may
+//!   truncate it. So a position qualifies only once every in-sync copy has reported reaching it. A copy's report counts only if
+//!   its node had already applied its current assignment for the shard.
 //!
-//! Both rules hold under any leader, so uncommitted checkpoints stay valid after a leadership change.
+//! Neither case depends on which control node leads, so uncommitted checkpoints stay valid after a leadership change.
 
 use std::collections::BTreeMap;
 

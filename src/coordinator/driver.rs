@@ -1,19 +1,20 @@
-//! The coordinator's task, which runs [`decide`] on the leader and proposes the resulting commands. Also has the methods through
-//! which the API passes data nodes' heartbeats, registrations and reports to the coordinator.
+//! The coordinator's task, which runs [`decide`] on the leader and proposes the resulting commands. This module also has the
+//! methods through which the API passes data nodes' heartbeats, registrations and reports to the coordinator.
 //!
-//! The task starts and stops with this control node's leadership. It works in *rounds*. Each round recomputes its commands from
-//! the latest applied state and the [`LeaderView`]. A round never retries a failed proposal, because the next round decides
+//! The task starts and stops with this control node's leadership. The task works in *rounds*. Each round recomputes its commands
+//! from the latest applied state and the [`LeaderView`]. A round never retries a failed proposal, because the next round decides
 //! again. The task proposes one command at a time, so within a term, changes of a data node's status enter the log in the order
 //! in which they were decided. Slow decisions, such as planning, run concurrently with the rounds (`rounds.rs`).
 //!
 //! Invariants:
-//! 1. The leader grants a lease only after a quorum has confirmed that it still leads in the term for which it tracks the leases.
-//!    That confirmation must have begun after the heartbeat arrived.
-//! 2. The applied state is read under the same lock as the lease timers, so that a node's timers are never combined with an older
-//!    record of that node.
-//! 3. Every proposal is fenced: it is appended only if this node still leads in the term in which the command was decided.
-//! 4. A data node is not declared down for heartbeats that it missed while the leader had no quorum, since no lease could be
-//!    renewed during that time.
+//! 1. The leader's lease timers belong to one term. The leader grants a lease only after a quorum has confirmed its leadership in
+//!    that term. That confirmation must have begun after the data node's heartbeat arrived.
+//! 2. The applied state is read under the same lock as the lease timers, so that a data node's timers are never combined with an
+//!    outdated record of that node.
+//! 3. Every proposal is fenced: the command is appended to the Raft log only if this node still leads in the term in which the
+//!    command was decided.
+//! 4. A data node is not declared down for failing to renew its lease while the leader had no quorum, since no node could renew a
+//!    lease during that time.
 
 mod blocking;
 mod checkpoints;

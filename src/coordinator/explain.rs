@@ -1,7 +1,8 @@
-//! Explains why a shard's copies are on their nodes, and what keeps the shard's planned move from starting. The module is pure.
+//! Explains why a shard's copies are on their current nodes, and what keeps the shard's planned move from starting. The module is
+//! pure.
 //!
-//! [`decide`](super::decide) itself determines whether a move starts. This module only names the obstacles, such as a pause or
-//! the limit on concurrent migrations.
+//! [`decide`](super::decide) itself determines whether a move starts. This module only names the obstacles, such as an operator's
+//! pause of rebalancing, or the limit on concurrent migrations.
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
@@ -184,8 +185,9 @@ impl Case<'_> {
             let detail = "primaries are balanced only after all transfers of copies have finished";
             waits.push(reason("copies_first", detail));
         } else {
-            let detail =
-                format!("the free migration slots go to earlier moves of the plan ({others} ahead of it)");
+            let detail = format!(
+                "the free migration slots go to earlier moves of the plan ({others} before this shard's move)"
+            );
             waits.push(reason("moves_first", detail));
         }
     }

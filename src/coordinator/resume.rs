@@ -1,16 +1,17 @@
 //! Chooses each shard's primary when an operator resumes a cluster that was restored from a backup. The choice is made among the
 //! copies that the data nodes report in their heartbeats.
 //!
-//! The copy with the highest (epoch, position) is chosen. It has every write that any reporting node acknowledged, because:
-//! - A primary has stored every write that it acknowledged. It acknowledges no further writes once its node has registered with
-//!   the restored cluster.
-//! - If the shard had a later primary, that copy was in sync when it was promoted, so it has those writes too. The later
-//!   primary's own writes carry a higher epoch.
+//! The copy whose last write has the highest position `(epoch, n)` is chosen. That copy has every write that any reporting node
+//! acknowledged, because:
+//! - A primary has stored every write that it acknowledged. A primary acknowledges no further writes once its node has registered
+//!   with the restored cluster.
+//! - If that primary was later replaced, its successor was in sync when promoted, so the successor has those writes too. The
+//!   successor's own writes carry a higher epoch.
 //!
-//! A node's list of copies counts only if it comes from the incarnation that registered with the restored cluster.
+//! A node's list of copies counts only if the list comes from the incarnation that registered with the restored cluster.
 //!
-//! A copy that is being filled may be inconsistent. It is chosen only if no other copy is left and the operator accepts the loss
-//! of data.
+//! A copy that is being filled may be inconsistent. Such a copy is chosen only if no other copy is left and the operator accepts
+//! the loss of data.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,11 +1,12 @@
-//! Hands the primary role over to another in-sync copy when a primary's node is alive, but its copy can't serve.
+//! Hands the primary role over to another in-sync copy when the primary can't serve although its node is alive.
 //!
-//! Such a copy is *unfit*: its storage fails, or other nodes can't reach its node ([`crate::leader_view`], "fitness"). The
-//! handover is a repair, so it starts at once. It needs no plan, and ignores an operator's pause of migrations, the waiting time
-//! after a shard's last move, and the limits on concurrent migrations.
+//! Such a primary is *unfit*: its storage fails, or other nodes can't reach its node ([`crate::leader_view`], "fitness"). The
+//! handover is a repair, so it starts at once and needs no plan. It also ignores three things that delay other migrations: an
+//! operator's pause, the waiting time after the shard's last move, and the limits on concurrent migrations.
 //!
-//! The leader asks the old primary to hand over. If the old primary doesn't respond, the handover completes once its lease for
-//! the shard expires (`src/migration.rs`). If no in-sync copy can serve, the primary stays.
+//! The leader asks the old primary to hand over. If the old primary doesn't respond, the handover completes once the old
+//! primary's lease for the shard expires (`src/migration.rs`). If no other in-sync copy can serve, the unfit primary keeps its
+//! role.
 //!
 //! Caveat: if the shard already has a move in the phase `handing_over`, that move must end first, even if its target turns out to
 //! be unfit.

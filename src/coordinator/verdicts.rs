@@ -1,6 +1,7 @@
-//! Decides which data nodes to declare down or alive (a *verdict*), and which replicas replace the primaries of down nodes.
+//! Decides which data nodes to declare down or alive. Such a declaration is a *verdict*. Also decides which replicas replace the
+//! primaries on down nodes.
 //!
-//! These decisions wait for nothing but the expiry of a node's lease.
+//! The only thing that delays these decisions is the wait for a silent node's lease to expire.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Compares the nodes of a secure cluster, and reports as health problems any clocks that disagree, CAs that differ, and nodes
-//! that reject each other's certificates.
+//! Compares the nodes of a secure cluster to find three kinds of health problem: the nodes' clocks disagree, their CAs differ, or
+//! they reject each other's certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -1,4 +1,5 @@
-//! Finds the health problems of data nodes that only the leader view shows, such as a full disk or a failing copy on a live node.
+//! Finds those health problems that are visible only in the leader view, such as a full disk or a failing copy on a live data
+//! node.
 
 use std::collections::BTreeMap;
 

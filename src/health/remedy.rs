@@ -1,4 +1,4 @@
-//! Adds two things to a problem that health reports (a `Finding`): the affected nodes, and the admin command that fixes the
+//! Adds two things to the description of a health problem (a `Finding`): the affected nodes, and the admin command that fixes the
 //! problem.
 
 use ruvector_cluster_protocol::ids::NodeId;

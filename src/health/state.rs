@@ -193,7 +193,7 @@ fn alive_by_gossip(down: &[&NodeRow], heard_of: &HeardOf, blocker: Option<Blocke
         .collect();
     alive.first()?;
     let detail = format!(
-        "data nodes that gossip reports as alive, but whose heartbeats don't reach the leader: {}; their copies are not rebuilt \
+        "the leader gets no heartbeats from data nodes that are alive according to gossip: {}; their copies are not rebuilt \
          meanwhile",
         some(&alive)
     );

@@ -1,14 +1,15 @@
 //! Determines whether a copy on a live data node can serve requests (its *fitness*), and if not, why.
 //!
-//! A copy can't serve if its storage fails, or if other nodes can't reach its node. Every choice of a primary consults this
+//! A copy can't serve if its storage fails, or if other nodes can't reach its node. All code that chooses a primary consults this
 //! module. A copy is:
-//! - *unfit* while such a fault is confirmed. If it is the primary, the leader moves that role at once, provided that a fit
-//!   in-sync copy can take it.
-//! - *doubtful* while a fault is unconfirmed or has just ended. It keeps its role, but gets no new one.
+//! - *unfit* while such a fault is confirmed. If an unfit copy is the primary, the leader at once hands the primary role over to
+//!   a fit in-sync copy, if there is one.
+//! - *doubtful* while a fault is unconfirmed or has just ended. A doubtful copy keeps its current role, but is not given a new
+//!   role.
 //! - *fit* otherwise, as far as the leader knows.
 //!
 //! `src/liveness/` stores the faults that data nodes report, and decides when a fault is confirmed. These faults are not
-//! replicated, so they are lost with the leadership.
+//! replicated, so they are forgotten when the leader changes.
 
 use std::collections::BTreeSet;
 

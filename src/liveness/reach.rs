@@ -1,28 +1,30 @@
-//! Determines which data nodes are unreachable for other data nodes, although their heartbeats still reach the leader.
+//! Finds the data nodes that still send heartbeats to the leader, but that other data nodes can't reach.
 //!
 //! Each data node reports the nodes that it can't reach. A report is ambiguous: either the reported node is unreachable, or the
-//! reporter can't reach anybody. One faulty node explains all reports about it or from it, so the leader looks for the fewest
-//! faulty nodes that explain every report:
+//! reporter can't reach anybody. A fault in one node would explain all reports about that node, and all reports from it. So the
+//! leader looks for the smallest set of faulty nodes that explains every report:
 //!
 //! 1. A report counts only if both nodes are alive, the reporter's heartbeats are on time, the report is from the reporter's
 //!    current incarnation, and the reporter tried the other node's registered address.
-//! 2. Each node gets the score `2 * (reports about it) + (reports from it)`. Its own reports weigh less, since a reporter whose
-//!    heartbeats arrive can evidently reach others. The node with the highest score is taken as faulty. The reports about it and
-//!    from it are removed, and this step repeats on the remaining reports.
-//! 3. A faulty node is unreachable if one of its reporters has a lower score than it has. Otherwise it is unclear which end of
-//!    the link is faulty. Such reports decide nothing, and are only shown to operators ([`Reach::disputed`]).
+//! 2. Each node gets the score `2 * (reports about it) + (reports from it)`. The reports from a node weigh less, since a reporter
+//!    whose heartbeats arrive can evidently reach others. The node with the highest score is taken as faulty. The reports about
+//!    that node and from it are removed, and this step repeats on the remaining reports.
+//! 3. A faulty node counts as unreachable if its score is higher than the score of at least one node that reports it. Otherwise
+//!    it is unclear which end of the link is faulty. In that case the reports have no effect, and are only shown to operators
+//!    ([`Reach::disputed`]).
 //!
 //! So the leader doesn't believe a partitioned node that reports everybody. If only node A reports node B, and other nodes report
-//! A, the leader doesn't believe A either. In a cluster of two data nodes, the leader believes a report unless each node reports
-//! the other.
+//! A, the leader doesn't believe A either. In a cluster of two data nodes, the leader believes a report unless the two nodes
+//! report each other.
 //!
 //! Two delays, counted in heartbeat intervals, keep the result from flapping:
 //!
-//! - A node is confirmed as unreachable only if, [`CONFIRMED_INTERVALS`] after the first report, heartbeats still arrive from
-//!   both the node and a reporter. A crashed node sends no heartbeats, so it is never confirmed. It is declared down when its
-//!   lease expires.
-//! - The node is *doubtful* from the first report until [`FORGOTTEN_INTERVALS`] after the last report. During that time it gets
-//!   no new copies or primaries. If it had been confirmed as unreachable, a new report during that time takes effect at once.
+//! - The leader waits for [`CONFIRMED_INTERVALS`] after the first report about a node. It then confirms the node as unreachable
+//!   only if heartbeats still arrive from both that node and a reporter. A crashed node sends no heartbeats, so it is never
+//!   confirmed. Instead it is declared down when its lease expires.
+//! - A reported node is *doubtful* from the first report until [`FORGOTTEN_INTERVALS`] after the last report. During that time it
+//!   gets no new copies or primaries. If the node was already confirmed once during that time, a new report makes it unreachable
+//!   again without the first delay.
 //!
 //! Nothing is stored while there are no reports.
 

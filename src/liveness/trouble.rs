@@ -1,11 +1,12 @@
-//! Stores the faults that data nodes report in their heartbeats: copies whose storage fails, and other nodes that they can't
-//! reach ([`super::reach`]).
+//! Stores the faults that a data node reports in its heartbeats: copies whose storage fails, and other data nodes that the
+//! reporter can't reach ([`super::reach`]).
 //!
-//! A copy counts as failing from the first heartbeat that lists it as failing until the first heartbeat that doesn't. It then
-//! stays *doubtful* for [`FORGOTTEN_INTERVALS`] heartbeat intervals, during which it can't become primary by a handover. So a
-//! copy that fails repeatedly doesn't regain the primary role between failures.
+//! A copy counts as failing from the first heartbeat that lists it as failing until the first heartbeat that doesn't. The copy
+//! then stays *doubtful* for [`FORGOTTEN_INTERVALS`] heartbeat intervals, during which it can't become primary by a handover. So
+//! a copy that fails repeatedly doesn't regain the primary role between failures.
 //!
-//! Nothing is stored for healthy nodes. This state is lost with the leadership, and a new leader rebuilds it from heartbeats.
+//! Nothing is stored for healthy nodes. The stored faults are discarded when the leader steps down, and the next leader learns
+//! them from heartbeats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

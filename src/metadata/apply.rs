@@ -1,16 +1,16 @@
-//! Applies Raft log entries to the replicated state. This is the only way to change the state. Each entry holds one command and
-//! has one outcome.
+//! Applies Raft log entries to the replicated state. Applying an entry is the only way to change the state. Each entry holds one
+//! command and has one outcome.
 //!
 //! Applying is deterministic: it depends only on the state and on the entry's index, timestamp and command. A command is
-//! validated before it changes anything. Some commands hold a batch of changes. Each of those changes is validated after the
-//! preceding ones took effect, and is accepted or rejected on its own.
+//! validated before it changes anything. Some commands hold a batch of changes. Each change in a batch is accepted or rejected on
+//! its own, against the state that the preceding changes left.
 //!
 //! At the end of a command, `commit` sets the revision of each changed record (*row*) to the entry's log index, and updates the
 //! state's lookup indexes. Rewriting a row with the same value is not a change, so applying a command twice is harmless.
 //!
 //! Never change the texts that this module and its submodules produce. Rejection details, event details and migration errors are
 //! part of the replicated state and of its hash, so every build must produce the same bytes. To improve the wording of such a
-//! text, add it to `src/text/stored/templates.rs`, which rewords it for display.
+//! text, add a template to `src/text/stored/templates.rs`. The template rewords the text only for display.
 
 mod checkpoints;
 mod commit;

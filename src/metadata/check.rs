@@ -1,42 +1,50 @@
-//! Checks the invariants of the replicated state. Debug builds check the changed records after each command. Tests check
-//! everything.
+//! Checks the invariants of the replicated state. Debug builds check the changed records after each command. Tests check the
+//! whole state.
 //!
 //! Terms used below:
 //!
-//! - A shard is *initializing* (`founding`) from its first assignment until its primary's first in-sync set is accepted.
+//! - A shard is *initializing* (`founding`) from its first assignment until the state machine accepts the first in-sync set that
+//!   the shard's primary proposes.
 //! - A shard is *lost* if its last in-sync copy is gone.
 //! - A *retiring* copy is one that its node has been told to delete.
 //! - *Log time* is the time in the timestamps of log entries.
-//! - The *command version* selects the rules by which commands are applied. It rises after all control nodes are upgraded.
+//! - The *command version* selects the rules by which commands are applied. The version rises after all control nodes are
+//!   upgraded.
 //! - `preparing`, `copying` and `handing_over` are phases of a migration.
 //!
 //! Invariants of a state ([`check`]):
 //!
 //! 1. No node appears twice among a shard's copies. From its first assignment on, a shard has a primary and a nonzero epoch.
 //! 2. The in-sync set is sorted, includes the primary, and contains only copies of the shard.
-//! 3. A learner copy is in sync only if it is the target of its shard's move, and that move is in `handing_over`.
-//! 4. An initializing shard has no migration and is not lost. A lost shard has no migration, and only its primary is in sync.
+//! 3. A learner copy is in sync only if it is the target of a move, and that move is in `handing_over`.
+//! 4. An initializing shard has no migration and is not lost. A lost shard has no migration, and its in-sync set names only its
+//!    primary.
 //! 5. A shard and its active migration refer to each other, and have the same epoch.
-//! 6. A migration's source has a copy. From `preparing` on, the target is a learner copy. Before `copying` began, both the target
-//!    and the primary reported that they were ready. In `handing_over` the target is in sync. In that phase the target is also
-//!    alive, and the source is the primary. These last two conditions don't apply to a handover that must wait for a report from
-//!    the primary.
-//! 7. Every node named in a shard, a retiring copy or an active migration is registered.
-//! 8. A retiring copy is not among its shard's copies, and its epoch is not above the shard's.
+//! 6. The source and the target of a migration fit its phase:
+//!    - The source has a copy of the shard.
+//!    - From `preparing` on, the target has a learner copy.
+//!    - `copying` begins only after both the target and the primary have reported that they are ready.
+//!    - In `handing_over`, the target is in sync.
+//!    - In `handing_over`, the target is also alive and the source is the primary, unless the handover must wait for a report
+//!      from the primary.
+//! 7. If the record of a shard, a retiring copy or an active migration names a node, that node is registered.
+//! 8. A retiring copy is not among its shard's copies, and the retiring copy's epoch is not above the shard's epoch.
 //! 9. The derived shard statuses, counts and lookup indexes agree with the records.
 //! 10. No record has a later revision or log time than the state as a whole, and all retention limits hold.
 //!
 //! Invariants of the transition that one command causes ([`check_step`]):
 //!
-//! 11. A shard's epoch never decreases. A change of primary raises the epoch. It also raises the `assigned_revision` of the old
-//!     primary's node, which is the last revision that took a primary role from that node.
+//! 11. A shard's epoch never decreases. A change of primary raises the epoch. Such a change also raises the `assigned_revision`
+//!     of the old primary's node. That field is the last revision that took a primary role from the node.
 //! 12. A change of the in-sync set raises the set's version.
-//! 13. A new primary was in sync, with four exceptions: an operator forced it; the shard is initializing; the old primary
-//!     restarted and gave up its role because this copy has later writes; or it was chosen when the cluster resumed after a
-//!     restore.
-//! 14. At least one member of the in-sync set stays in the set, with three exceptions: an operator forced the primary; the shard
-//!     is initializing; or an operator accepted the loss of its data. From command version 2 on, declaring a node down removes no
-//!     member.
+//! 13. A new primary was in sync before the command, with four exceptions:
+//!     - An operator forced this copy to become primary.
+//!     - The shard is initializing.
+//!     - The old primary restarted, and gave up its role because this copy has later writes.
+//!     - This copy was chosen when the cluster resumed after a restore.
+//! 14. At least one member of the in-sync set stays in the set, unless the shard is initializing, an operator forced a copy to
+//!     become primary, or an operator accepted the loss of the shard's data. From command version 2 on, declaring a node down
+//!     removes no member from the set.
 //! 15. Revision, log time, command version and a node's incarnation never decrease. The revision rises only if something changed.
 
 mod derived;

@@ -1,7 +1,9 @@
-//! The event log: a history for operators, of changes such as failovers and migrations. It is part of the replicated state.
+//! The event log, which shows operators the history of changes such as failovers and migrations. The event log is part of the
+//! replicated state.
 //!
-//! The log retains the last [`MAX_HISTORY`] events. Of the older events, it also retains the last [`MAX_EVENTS_PER_KIND`] of each
-//! kind. So a wave of migrations or a crash-looping node can't evict the last events of other kinds.
+//! The event log retains the last [`MAX_HISTORY`] events. Among the events before those, it also retains the last
+//! [`MAX_EVENTS_PER_KIND`] of each kind. So a wave of migrations or a crash-looping node can't evict the last events of other
+//! kinds.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! Tracks data nodes that changed their zone or rack, and the copies that must move as a result.
 //!
 //! The planner spreads a shard's copies over as many zones as possible, and then over as many racks as possible. If a node
-//! registers with another rack than before, perhaps because of a typo, copies may therefore have to move. An event records the
-//! old and new location. Health reports the change until the copies have moved and an operator has confirmed the new location.
+//! registers again with a different rack, perhaps because of a typo, copies may therefore have to move. An event records the old
+//! and new location. `GET /v1/health` lists the change until the copies have moved and an operator has confirmed the new
+//! location.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

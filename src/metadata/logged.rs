@@ -1,12 +1,12 @@
 //! Defines how API types are encoded when they are part of a command, an outcome or the stored state.
 //!
-//! API types evolve with the API, and many ignore unknown fields when they are decoded. That is unsafe in the Raft log: control
-//! nodes of different builds read the same entry, and a node that ignored a field would compute a different state. So this module
-//! lists the encoded fields of each such type, and an unknown field fails the decoding. If a field is added to the API type, the
-//! build fails until the field has an encoding here, and `since.rs` says which version of the command set introduced it.
+//! API types evolve with the API, and many ignore unknown fields when they are decoded. Ignoring fields is unsafe in the Raft
+//! log: control nodes of different builds read the same entry, and a node that ignored a field would compute a different state.
+//! So this module lists the encoded fields of each such type, and an unknown field fails the decoding. If a field is added to the
+//! API type, compilation fails until the field has both an encoding here and a version in `since.rs`.
 //!
 //! The API's fieldless enums (`Phase`, `MigrationKind`, `Intent`, `Strategy`) are used directly. Their variants are fixed, and
-//! serde already rejects unknown ones.
+//! serde already rejects unknown variants.
 
 use std::marker::PhantomData;
 

@@ -1,11 +1,11 @@
 //! Records the Raft membership and leader in the replicated state, so that their changes appear in the cluster's event log.
 //!
-//! Raft itself stores the real membership and elects the leader, and no decision depends on this record. The leader proposes the
-//! members and leader that it observes. Each difference from the previous record becomes exactly one event, even across leader
-//! changes.
+//! No decision depends on this record, since Raft itself stores the real membership and elects the leader. The leader proposes a
+//! command that names the current members and the current leader. Each difference from the previous record becomes exactly one
+//! event, even across leader changes.
 //!
-//! When an operator requests a change, the request is recorded first, because Raft may execute it much later and under another
-//! leader. The event for that change can then name the operator as its cause.
+//! When an operator requests a change, the request is recorded before Raft executes it. The event for that change can then name
+//! the operator as the cause, even if Raft executes the change much later and under another leader.
 //!
 //! Caveat: a change that is reverted before the leader records it produces no event.
 

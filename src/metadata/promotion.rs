@@ -1,15 +1,15 @@
-//! The rule for which copies may be promoted to primary. All code that chooses or validates a primary shares it.
+//! The rule for which copies may be promoted to primary. All code that chooses or validates a primary uses this rule.
 //!
 //! A copy may become primary if it is in sync, its node is alive, and it is not already primary. The state machine enforces this
-//! for each command. The leader chooses by the same rule, and prefers copies that have no reported fault
+//! rule for each command. The leader chooses by the same rule, and prefers copies that have no reported fault
 //! ([`LeaderView::fit_heirs`](crate::leader_view::LeaderView::fit_heirs)).
 //!
-//! There are three exceptions:
+//! The rule has three exceptions:
 //!
 //! - If a primary's copy is lost and no other candidate is left, an in-sync copy on a down node is promoted.
 //! - A restarted primary may give up its role to a replica that has later writes, even if that replica is not in sync
 //!   (`apply/checkpoints.rs`).
-//! - An operator may force a copy to become primary, and accept the loss of writes that only other copies have.
+//! - An operator may force a copy to become primary. The operator thereby accepts the loss of any writes that this copy lacks.
 
 use ruvector_cluster_protocol::ids::NodeId;
 

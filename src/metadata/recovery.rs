@@ -1,9 +1,9 @@
-//! The commands and state by which a cluster that was restored from a backup learns what happened after that backup.
+//! The commands and state through which a restored cluster learns what happened after its backup was taken.
 //!
 //! The backup has no record of data nodes that joined later, of credentials that were revoked later, or of other restores that
 //! happened in the meantime. The data nodes remember these things, and report them. Such a report can have only three effects:
-//! raising a counter such as the generation, making the cluster wait for another node before it serves again, and revoking a
-//! credential. So a false report grants no access.
+//! raising a counter such as the generation, making the cluster wait for an additional data node before serving again, and
+//! revoking a credential. So a false report grants no access.
 
 use std::collections::{BTreeMap, BTreeSet};
 

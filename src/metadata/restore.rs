@@ -2,17 +2,19 @@
 //!
 //! The restored cluster must not reuse numbers that were issued after the backup, either by the original cluster or by an earlier
 //! restore. The backup has no record of those numbers. Revisions, epochs, incarnations and migration ids therefore start at the
-//! time of the restore, in microseconds since 1970. No cluster increments them faster than once per microsecond. The generation
-//! starts at the backup's generation plus one. Reports from data nodes can raise the generation further, and also raise the
-//! epochs if a clock was wrong (`recovery.rs`).
+//! time of the restore, in microseconds since 1970. If the clocks are correct, that value is above every number issued so far,
+//! because no cluster increments these numbers more than once per microsecond. The generation starts at the backup's generation
+//! plus one. Reports from data nodes can raise the generation further. If a wrong clock made the epochs start too low, those
+//! reports raise the epochs too (`recovery.rs`).
 //!
 //! The rest of the backup may be outdated too, so the restore makes these changes:
 //!
-//! - Every initialized shard is marked `lost`, and is unavailable until the data nodes have reported which copies they have
-//!   (`apply/resume.rs`).
+//! - Every shard that had finished initializing is marked `lost`. The shard is unavailable until the data nodes have reported
+//!   which copies they have (`apply/resume.rs`).
 //! - Active migrations are aborted.
 //! - Pending deletions of copies are cancelled, because such a copy may now be the last one of its shard.
-//! - The outcomes cached under idempotency keys are dropped, because the restore may have undone the effects of those requests.
+//! - The outcomes cached under idempotency keys are dropped, because the restore may have undone the effects of the original
+//!   requests.
 
 use std::sync::Arc;
 

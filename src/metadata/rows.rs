@@ -1,18 +1,19 @@
 //! Encodes the replicated state as *rows*: the key-value pairs in a control node's local storage, in snapshots and in backups.
 //!
-//! A row's key is a prefix and an id. Its value is a format tag of one byte, followed by JSON. In the table, "version" means the
-//! command version, which selects the rules for applying commands and rises after all control nodes are upgraded. "Log time" is
-//! the time in the timestamps of log entries.
+//! A row's key is a prefix and an id. The row's value is a format tag of one byte, followed by JSON.
+//!
+//! In the table, "version" means the command version. That version selects the rules for applying commands, and rises after all
+//! control nodes are upgraded. "Log time" is the time in the timestamps of log entries.
 //!
 //! | key | value |
 //! |---|---|
 //! | `head`, `founded`, `policy` | the counters, the bootstrap record, the rebalance policy |
-//! | `restored` | the record of a restore, if any; from version 5 on also what data nodes reported about the past |
-//! | `command_version` | the version in effect, stored from version 2 on; from 3 on with a tag that older builds reject |
+//! | `restored` | the record of a restore, if any; from version 5 on, also what data nodes reported after the restore |
+//! | `command_version` | from version 2 on: the version in effect; from 3 on, older builds reject this row's format tag |
 //! | `day` | from version 3 on: the offsets between log time and wall-clock time |
 //! | `security` | from version 3 on: the id of the cluster's CA files (trust id), and whether access control is enforced |
-//! | `t/` name, `p/` id | from version 3 on: a token, the hash of a data node's public key |
-//! | `n/` id | a data node; from version 5 on `[node, [store id, incarnation]]` if that store is known to hold that incarnation |
+//! | `t/` name, `p/` id | from version 3 on: a token (`t/`), or the hash of a data node's public key (`p/`) |
+//! | `n/` id | a data node; from version 5 on, `[node, [store id, incarnation]]` if that store persisted that incarnation |
 //! | `s/` number (4 bytes) | a shard, or `[shard, checkpoint]`; a shard that was never assigned has no row |
 //! | `r/` shard number, node id | a copy to be deleted |
 //! | `m/` number (8 bytes) | a migration |
@@ -23,9 +24,10 @@
 //!
 //! Numbers in keys are big-endian, so that keys sort by them.
 //!
-//! As the last four lines of the table show, events and cached outcomes have two formats. Control nodes of other builds read
-//! snapshots and backups, so their format is fixed, and its values stay below 64 KiB. Local storage is written constantly, and
-//! each command adds events, so the local format groups several events in one row. Loading accepts both formats.
+//! As the last four lines of the table show, events and cached outcomes have two formats. Snapshots and backups are read by
+//! control nodes of other builds, so the format in those files is fixed. In that format, each value stays below 64 KiB. Local
+//! storage is written constantly, and each command adds events, so the local format groups several events in one row. Loading
+//! accepts both formats.
 
 mod key;
 mod load;

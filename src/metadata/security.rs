@@ -1,4 +1,5 @@
-//! Replicated access control: the hashes of tokens and of data nodes' keys, and whether roles are enforced. Holds no secrets.
+//! The part of the replicated state that concerns access control. It holds the hashes of tokens and of data nodes' TLS keys, and
+//! says whether access control is enforced. It holds no secrets.
 
 use std::sync::Arc;
 

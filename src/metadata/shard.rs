@@ -1,4 +1,5 @@
-//! The records in the replicated state for a shard, and for a *retiring* copy, which its node has been told to delete.
+//! Two records of the replicated state: one for a shard, and one for a *retiring* copy. A copy is retiring once its node has been
+//! told to delete it.
 
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::Role;

@@ -1,8 +1,8 @@
-//! Lists which *command version* introduced each command and each field. The command version numbers the set of commands and the
-//! rules for applying them, so that control nodes of different builds can share one Raft log.
+//! Lists which *command version* introduced each command and each field. A command version identifies a set of commands and the
+//! rules for applying them. The versions exist so that control nodes of different builds can share one Raft log.
 //!
 //! The leader proposes a command of version N only once all control nodes support N (`proposer.rs`, `server/upgrade.rs`). The log
-//! entry carries N, so an older build stops instead of applying it.
+//! entry carries N, so a control node that doesn't support N stops instead of applying the entry.
 //!
 //! The `match` expressions here have no wildcards, so a new variant or field does not compile until it has a version. Prefer a
 //! new variant to a new field: other programs construct the existing variants, and a new field would break their code.

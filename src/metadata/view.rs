@@ -1,8 +1,8 @@
 //! Converts the records of the replicated state to the API types that clients see. The module is pure: the caller passes in the
-//! values of the soft fields, or they stay null.
+//! values of the soft fields. Soft fields without a value stay null.
 //!
-//! The conversion rewords stored texts, such as event details, for display (`text/stored.rs`). All builds must store the same
-//! bytes, so a converted record must never be stored or proposed.
+//! The conversion rewords stored texts, such as event details, for display (`text/stored.rs`). A converted record must never be
+//! stored or proposed, because all builds must store the same bytes, and the rewording may differ between builds.
 
 mod assignments;
 pub(crate) mod awaited;

@@ -1,13 +1,13 @@
-//! Enforces the rebalance policy's `max_bytes_per_s`, the bandwidth budget of the whole cluster, by delaying the start of
-//! transfers.
+//! Delays the start of transfers to enforce the bandwidth *budget* of the whole cluster, which is `max_bytes_per_s` in the
+//! rebalance policy.
 //!
 //! A started transfer occupies the budget for `size / max_bytes_per_s` seconds. The next transfer starts when that time is nearly
-//! over. This limits the average rate, while a single transfer runs as fast as disks and network allow. A very large transfer
-//! starts in its turn like any other. Moves that the placement rules require, such as rebuilding a lost copy, also wait their
-//! turn.
+//! over. This spacing limits only the average rate. Each transfer still runs as fast as disks and network allow. A transfer's own
+//! size doesn't delay its start, however large the transfer is. The budget also delays the moves that the placement rules
+//! require, such as rebuilding a lost copy.
 //!
-//! The budget is computed from the migrations in the replicated state, the shard sizes that data nodes report, and the time. It
-//! has no state of its own, so a new leader computes the same budget once it knows the sizes.
+//! The budget is computed from the migrations in the replicated state, the shard sizes that data nodes report, and the time. This
+//! module has no state of its own, so a new leader computes the same budget once the sizes have been reported again.
 //!
 //! Caveats:
 //! - The computation uses each shard's current size, not its size when the transfer started.

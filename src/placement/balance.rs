@@ -1,22 +1,24 @@
 //! Balances the number of copies per node, with the fewest moves.
 //!
-//! Each node has a *share*: the fractional number of copies that it should hold (`shares.rs`). Its *low mark* and *high mark* are
-//! the fewest and the most copies with which it still counts as balanced. A node above its high mark has a *surplus*, and a node
-//! below its low mark has a *deficit*. The nodes in between have *slack*: they may take copies up to `ceil(share)`, and give
+//! Each node has a *share*: the fractional number of copies that it should hold (`shares.rs`). The node counts as balanced if its
+//! number of copies is between its *low mark* and its *high mark*, inclusive. A node above its high mark has a *surplus*, and a
+//! node below its low mark has a *deficit*. The nodes in between have *slack*: they may take copies up to `ceil(share)`, and give
 //! copies down to `floor(share)`.
 //!
-//! This is a min-cost flow problem. Each copy is an edge from its node to every node that may take it. A plan is a flow from
-//! surplus to deficit, possibly through nodes with slack. The cost of a plan is the number of copies that end on a new node.
+//! Balancing is a min-cost flow problem. For each copy, an edge leads from the node that holds the copy to every node that may
+//! take the copy. A plan is a flow from surplus to deficit, possibly through nodes with slack. The cost of a plan is the number
+//! of copies that end up on a different node.
 //!
 //! Balancing tries changes in this order:
 //!
-//! 1. Changes that add no transfer: choosing another target for a copy that the plan already creates or moves (a *fresh* copy),
-//!    or swapping with another copy of the same shard.
+//! 1. Changes that add no transfer. If the plan already creates or moves a copy (a *fresh* copy), that copy can get a different
+//!    target. The plan can also leave a moved copy in place, and move another copy of the same shard instead.
 //! 2. Direct moves, first out of the fullest nodes, and then into the emptiest.
-//! 3. The cheapest chain of moves through other nodes ([`super::chain`]), where zones, racks or free space block a direct move.
+//! 3. The cheapest chain of moves through other nodes ([`super::chain`]), if the rules for zones, racks or free space forbid a
+//!    direct move.
 //!
-//! If the search for a chain from a node fails, it would also fail later. Later chains can neither enter nor leave the set of
-//! nodes that the failed search reached, so they change nothing within that set.
+//! If the search for a chain from a node fails, repeating that search later would fail too. The reason is that later chains can
+//! neither enter nor leave the set of nodes that the failed search reached, so nothing changes within that set.
 //!
 //! Each move or chain reduces a surplus or a deficit by one, and unbalances no other node, so balancing terminates.
 

@@ -1,29 +1,32 @@
 //! Balances the request load across data nodes, and then the stored bytes, without unbalancing the numbers of copies and
 //! primaries.
 //!
-//! A node's *share* of the load is proportional to its weight, which is its configured capacity. A node is overloaded if
-//! `load > share * stop_imbalance`, where `stop_imbalance` is the rebalance policy's threshold for ending balancing. The planner
-//! takes load off the most loaded node for as long as that node is overloaded:
+//! A node's *share* of the load is proportional to the node's `weight`, which is its configured capacity. A node is overloaded if
+//! `load > share * stop_imbalance`, where `stop_imbalance` is a threshold in the rebalance policy. The planner takes load off the
+//! most loaded node for as long as that node is overloaded:
 //!
-//! - It tries handovers of the primary role first, because they transfer no data, and then moves of copies.
+//! - It tries to hand over primary roles before it tries to move copies, because a handover transfers no data.
 //! - It moves a shard with unusually high load (a *hot* shard) last, because moving the node's other shards is less disruptive.
-//!   The hot shard goes first only if moving another shard gains too little.
-//! - If giving up a copy or primary would unbalance their numbers, the node swaps one with the target instead.
+//!   The hot shard goes first only if moving another shard would reduce the imbalance too little.
+//! - If giving away a copy would unbalance the numbers of copies per node, the overloaded node gets a less loaded copy from the
+//!   target in exchange. Primary roles are exchanged in the same way.
 //!
 //! The imbalance is `sum over nodes of load^2 / weight`, which is minimal when load is proportional to weight. The planner makes
 //! a change only if it reduces that sum by more than a fixed cost ([`HAND_OVER_COST`], [`COPY_COST`]). So balancing terminates,
 //! no change undoes an earlier one, and noise in the measured load moves nothing. In addition, a plan has at most [`MAX_STEPS`]
-//! steps for load and bytes. These steps change each shard at most once, and skip any shard that the plan changes for another
-//! reason.
+//! steps for load and bytes. These steps change each shard at most once, and skip any shard that the plan already changes for
+//! another reason, such as a repair.
 //!
-//! Bytes are balanced by the same code. A shard's size is treated like a write rate, which burdens every copy, so only moves of
-//! copies help. A change for bytes never overloads a node with requests, and never adds load to a node that is already
-//! overloaded. So balancing load and balancing bytes can't undo each other indefinitely. For nodes of equal weight, consider
-//! `sum over nodes of max(0, load - share * stop_imbalance)^2`: each change for load lowers it, and no change for bytes raises
-//! it.
+//! Bytes are balanced by the same code. A shard's size is treated like a write rate, because both burden every copy of the shard.
+//! So only moving a copy can balance bytes, and a handover can't.
+//!
+//! A change that balances bytes never overloads a node with requests, and never adds load to a node that is already overloaded.
+//! So balancing load and balancing bytes can't undo each other indefinitely. To see why for nodes of equal weight, consider
+//! `sum over nodes of max(0, load - share * stop_imbalance)^2`. Each change that balances load lowers this sum, and no change
+//! that balances bytes raises it.
 //!
 //! Caveats: the algorithm is greedy, and may miss the optimum. It considers only the least loaded nodes as targets for copies. If
-//! one shard's load alone exceeds a node's share, that node stays overloaded.
+//! a single shard's load exceeds the share of the node that holds it, that node stays overloaded.
 
 use super::balance::Targets;
 use super::bound::Marks;

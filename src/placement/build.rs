@@ -1,5 +1,5 @@
 //! Builds the planner's input from the replicated state and the leader view. That input is a `Problem`, in which nodes, racks and
-//! shards are plain integers.
+//! shards are identified by plain integers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,15 +1,15 @@
 //! Removes unnecessary transfers from a plan, after the numbers of copies have been balanced.
 //!
 //! Balancing picks one move or chain of moves at a time, each the cheapest at that point. Sending a moved copy back to its
-//! original node saves a transfer, but balancing counts that as cost 0 rather than -1. So the plan may contain more transfers
-//! than needed.
+//! original node saves a transfer, but balancing gives such a move the cost 0 rather than -1. So the plan may contain more
+//! transfers than needed.
 //!
-//! This pass tentatively sends a moved copy back to its original node. If moves that add no transfer then restore the balance,
-//! the pass keeps the change. Otherwise it undoes the change.
+//! This pass tentatively sends a moved copy back to its original node. The pass then tries to restore the balance, using only
+//! moves that add no transfer. If that fails, the pass undoes the tentative change.
 //!
-//! In terms of min-cost flow, this cancels negative-cost cycles one by one (Klein 1967; Ahuja, Magnanti, Orlin: Network Flows,
-//! section 9.6). Each cycle saves one transfer, so the pass terminates. Caveat: the pass searches only for cycles that add no new
-//! transfer.
+//! In terms of min-cost flow, the pass cancels negative-cost cycles one by one (Klein 1967; Ahuja, Magnanti, Orlin: Network
+//! Flows, section 9.6). Each cancelled cycle saves one transfer, so the pass terminates. Caveat: the pass searches only for
+//! cycles that add no new transfer.
 
 use super::balance::{Balancer, Targets};
 use super::chain;

@@ -1,12 +1,13 @@
-//! Chooses the target node for a copy that the plan must place whether or not the cluster is balanced, such as the replacement of
-//! a lost copy. The node that would have the fewest copies relative to its capacity comes first.
+//! Chooses the target node for a copy that the plan must place regardless of balance, such as the replacement of a lost copy. The
+//! preferred node is the one that, with this copy, would have the fewest copies relative to its capacity.
 //!
 //! Ties are broken by a deterministic hash of the node and its current number of copies. So the shards of any one node have their
 //! other copies scattered over all racks and nodes. This has two benefits:
 //!
 //! - If a node is lost, all other nodes share the work of rebuilding its copies.
-//! - If a node joins, it can take copies directly from every existing node. Copies of a shard are kept in different racks, so
-//!   that might be impossible if all shards of an existing node already had a copy in the new node's rack.
+//! - If a node joins, it can take copies directly from every existing node. Without the scattering, all shards of an existing
+//!   node might already have a copy in the new node's rack. The new node could then take none of those shards, because a shard's
+//!   copies are kept in different racks.
 
 use std::collections::BTreeSet;
 

@@ -1,17 +1,24 @@
-//! Balances the number of copies per node by chains of moves, where no direct move is allowed. In a chain, node A gives a copy to
-//! node B, B gives another copy to node C, and so on. A shortest-path search over the nodes finds the cheapest chain.
+//! Balances the number of copies per node when no direct move can improve the balance. The planner then uses a *chain* of moves.
+//! In a chain, node A gives a copy to node B, B gives another copy to node C, and so on. A shortest-path search over the nodes
+//! finds the cheapest chain.
 //!
-//! Each copy is an edge from its node to every node that may take it. The edge costs 1 if it adds a transfer: the copy was on its
-//! node before the plan, and goes to a node that had no copy of the shard. Otherwise the edge costs 0. Among the cheapest chains,
-//! the shortest wins.
+//! For each copy, an edge leads from the node that holds the copy to every node that may take the copy. An edge costs 1 if the
+//! move adds a transfer to the plan, and 0 otherwise. A move adds no transfer in two cases:
 //!
-//! Some balanced nodes can take or give one copy and stay balanced. A virtual node, the *hub*, connects them. A chain through the
-//! hub leaves an extra copy on one such node, and continues with a copy from another.
+//! - The plan already creates or moves this copy, so the move only changes the copy's target.
+//! - The target had a copy of the shard before the plan, and can simply keep that copy.
 //!
-//! A search visits each pair of copy and rack at most once, and stops at the first node that can end the chain.
+//! Among the cheapest chains, the one with the fewest moves wins.
+//!
+//! Some balanced nodes can take or give one copy and stay balanced. A virtual node, the *hub*, connects these nodes. A chain
+//! through the hub gives an extra copy to one of these nodes, and continues by taking a copy from a different one.
+//!
+//! A search examines each combination of a copy and a target rack at most once. The search stops at the first node that can keep
+//! the last copy of the chain.
 //!
 //! Caveat: the search checks each move in isolation, so two moves of the same shard in one chain may conflict. The search is then
-//! repeated without one of the two moves. It is repeated at most [`MAX_RETRIES`] times, so it may miss an existing chain.
+//! repeated without one of the two moves. There are at most [`MAX_RETRIES`] such repetitions, so the planner may miss an existing
+//! chain.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

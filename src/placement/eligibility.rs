@@ -1,7 +1,7 @@
 //! Determines whether the placement rules let a node take a copy of a shard, and if not, which rule forbids it.
 //!
-//! The checks call the same methods of `Layout` as the planner does, so they can't contradict a plan. They ignore the planner's
-//! goals, such as balance: a node that may take a copy need not get one.
+//! The checks call the same methods of `Layout` as the planner does, so a check can't contradict a plan. The checks ignore the
+//! planner's goals, such as balance. So a node that is allowed to take a copy does not necessarily get one.
 
 use super::layout::{Counting, Crowd, Layout};
 use super::problem::{NodeIndex, NodeUse};

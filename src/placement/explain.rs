@@ -1,12 +1,12 @@
-//! Explains why a shard's copies are where they are, and why each node may or may not take one.
+//! Explains why a shard's copies are where they are, and why each node may or may not take a copy of the shard.
 //!
-//! This module makes a plan in the same way as the coordinator. It derives the explanation from that plan, from the plan's input,
-//! from the planner's own rules ([`super::eligibility`]), and from the number of copies that each node should hold. So the
-//! explanation can't contradict what the coordinator does. `coordinator/explain.rs` adds the reasons that keep a planned move
-//! from starting.
+//! This module makes a plan in the same way as the coordinator. The module derives the explanation from that plan, from the
+//! plan's input, from the planner's own rules ([`super::eligibility`]), and from the number of copies that each node should hold.
+//! So the explanation can't contradict what the coordinator does. `coordinator/explain.rs` adds the reasons that keep a planned
+//! move from starting.
 //!
-//! An explanation costs one plan and a scan of the nodes. It costs a second plan if a copy's node is down or unreachable, and the
-//! cluster is still waiting for that node to return (`explain/rebuild.rs`).
+//! An explanation costs one run of the planner and a scan of the nodes. A second run is needed if a copy's node is down or
+//! unreachable, and the cluster is still waiting for that node to return (`explain/rebuild.rs`).
 
 mod copies;
 mod on_load;

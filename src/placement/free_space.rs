@@ -1,8 +1,8 @@
 //! Tracks how many more bytes each data node can take before its disk usage reaches the configured limit (the *disk watermark*).
 //!
-//! A plan treats the space of a copy that it moves away as free immediately, so it may assign space that is still occupied. The
-//! coordinator therefore starts a transfer only once the space is really free. [`Room::has`] checks that, from the usage that the
-//! target reports and the transfers in flight to it.
+//! When a plan moves a copy off a node, the planner at once counts that copy's space as free. So the plan may assign space that
+//! is still occupied. The coordinator therefore starts a transfer only once the space is really free. [`Room::has`] checks for
+//! that space, using the target's reported disk usage and the transfers that are in flight to the target.
 
 use std::collections::BTreeMap;
 use std::fmt;

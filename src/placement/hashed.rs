@@ -1,8 +1,8 @@
 //! The placement strategies `ketama` and `jump`, which place copies by hashing. They are baselines for comparison with the
 //! default strategy.
 //!
-//! Hashing gives each shard a preference order of nodes. The shard's copies go to the first nodes in that order that the
-//! placement rules allow. Nothing is balanced afterwards.
+//! Hashing gives each shard a preference order of nodes. The shard's copies go to the first nodes in that order, skipping the
+//! nodes that the placement rules forbid. Nothing is balanced afterwards.
 //!
 //! `ketama` is libketama's ring, with the nodes' capacities as weights.
 //!
@@ -10,11 +10,13 @@
 //! oldest first.
 //!
 //! - A new node becomes the last bucket, and the hash moves copies only to that node.
-//! - A node that is draining, or has been down for too long, keeps its bucket and is skipped. So only its own copies move.
+//! - A node that is draining, or has been down for too long, keeps its bucket and is skipped. So only that node's copies move.
 //! - Deleting a node renumbers the later buckets and moves their copies, because jump hash can't remove a bucket in the middle.
-//! - A node accepts a draw with probability `capacity / largest capacity`, so smaller nodes get fewer copies.
+//! - When a node's bucket is drawn, the node is used only with probability `capacity / largest capacity`. So smaller nodes get
+//!   fewer copies.
 //!
-//! A shard's order is computed lazily, and usually needs only a few more nodes than the shard has copies.
+//! A shard's preference order is computed lazily. Usually the planner needs only one node per copy from that order, plus a few
+//! more.
 
 use std::iter;
 

@@ -1,7 +1,7 @@
 //! Finds the shards and nodes that carry more than their share of the request load, and says what the coordinator will do about
 //! them.
 //!
-//! That advice comes from the plan that load balancing would make now, so it can't contradict what load balancing does.
+//! The prediction comes from the plan that load balancing would make now, so it can't contradict the real moves.
 
 use ruvector_cluster_protocol::ids::{NodeId, Thousandths};
 use ruvector_cluster_protocol::wire::{HotNode, HotShard, Hotspots, MigrationKind};

@@ -1,4 +1,4 @@
-//! The planner's working state, `Layout`: which node holds which copy at the current point of computing a plan.
+//! The planner's working state, `Layout`: which node would hold which copy after the changes that the planner has chosen so far.
 //!
 //! Every change goes through [`Layout::put`], [`Layout::take`], [`Layout::relocate`] or [`Layout::promote`], which maintain each
 //! node's numbers of copies and primaries. The layout doesn't record these changes as steps of the plan. The steps are derived at
@@ -6,7 +6,7 @@
 //! moves a copy away and back.
 //!
 //! A copy is *fresh* if its node had no copy of the shard before the plan. A fresh copy needs one transfer wherever it ends up,
-//! so moving it again within the layout costs nothing.
+//! so moving it to yet another node in the layout adds no cost.
 
 use smallvec::SmallVec;
 

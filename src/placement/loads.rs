@@ -8,12 +8,12 @@
 //! - `factor of a node = (its load / total load) / (its capacity / total capacity)`
 //!
 //! The totals are over the nodes that take part in balancing. The factor is stored in thousandths, so a node with average load
-//! has 1,000.
+//! has the factor 1,000.
 //!
 //! Balancing of stored bytes uses the same model: a shard's size takes the place of its writes, and there are no reads.
 //!
-//! Fractions of a total (*shares*) are fixed-point numbers with 32 fractional bits, so the product of two loads and a capacity
-//! stays far below 2^127.
+//! For calculations, a load or a capacity is expressed as a fraction of the cluster's total (a *share*). Shares are fixed-point
+//! numbers with 32 fractional bits. So the product of two loads and a capacity stays far below 2^127, the limit of `i128`.
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::Phase;

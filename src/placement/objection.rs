@@ -1,8 +1,9 @@
-//! Checks a move that an operator requests against the placement rules that the state machine doesn't check: the target's free
-//! space, and the spread of copies over racks and zones.
+//! Checks whether a move requested by an operator would break a placement rule. This module covers the rules that the state
+//! machine doesn't check: the target's free space, and the spread of copies over racks and zones.
 //!
-//! The state machine can't check free space, because the replicated state has no sizes. It doesn't check racks either, because it
-//! would then also reject moves that were valid when they were decided, before a node's rack was known.
+//! The state machine can't check free space, because the replicated state has no sizes. The state machine doesn't check racks
+//! either, because a move may be decided before a node's rack is known. A check at apply time could then reject a move that was
+//! valid when it was decided.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::RebalancePolicy;

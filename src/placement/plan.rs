@@ -1,4 +1,4 @@
-//! The planner's entry points and options. The solver works on numbered nodes and shards, and this module translates its solution
+//! The planner's entry points and options. The solver works on numbered nodes and shards, and this module translates the solution
 //! into a plan with node and shard ids.
 
 use std::collections::BTreeSet;

@@ -3,9 +3,11 @@
 //! If no direct handover helps, the planner uses the shortest chain: node A hands one shard over to node B, B hands another shard
 //! over to node C, and so on.
 //!
-//! A search starts at a node with too many primaries and looks for one that can take a primary, or the other way round. If it
-//! finds no chain, no later search from the nodes that it reached would find one. Those nodes are *closed*: the rest of the pass
-//! skips them.
+//! A search for a chain starts at a node with too many primaries, and looks for a node that can take one more. A search can also
+//! start at a node with too few primaries, and look for a node that can spare one.
+//!
+//! If a search finds no chain, a later search from any node that it visited would fail too. So the visited nodes are marked as
+//! *closed*, and the rest of this balancing pass skips them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};

@@ -1,6 +1,6 @@
-//! The input of the planner's solver (the *problem*), in which nodes, racks and shards are plain integers.
+//! The input of the planner's solver (the *problem*), in which nodes, racks and shards are identified by plain integers.
 //!
-//! Nodes and shards are numbered in id order, so the same state gives the same problem in any input order.
+//! Nodes and shards are numbered in id order, so the same state gives the same problem, regardless of the order of the input.
 
 use smallvec::SmallVec;
 

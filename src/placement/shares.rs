@@ -2,11 +2,11 @@
 //! limited by what each node, rack and zone can hold.
 //!
 //! A share is fractional. A node is balanced if it holds `floor(share)` or `ceil(share)` copies. If a node can't take copies, its
-//! share is at most its current count. If a node can't give copies, its share is at least its current count.
+//! share is at most the number of copies that it holds now. If a node can't give copies away, its share is at least that number.
 //!
 //! The algorithm is water-filling. Within those bounds, `share = level * weight`, and one common level rises until the shares add
-//! up to all copies. The level stops rising in a rack or zone that is full, so the remaining copies go to the other racks and
-//! zones. Shares are fixed-point integers with 20 fractional bits.
+//! up to the total number of copies. The level stops rising in a rack or zone that is full, so the remaining copies go to the
+//! other racks and zones. Shares are fixed-point integers with 20 fractional bits.
 
 use super::caps::Caps;
 use super::problem::Problem;

@@ -1,10 +1,10 @@
-//! Derives a plan's steps by comparing the initial and the final placement. Orders them so that the placement rules
+//! Derives a plan's steps by comparing the initial and the final placement. Orders the steps so that the placement rules
 //! (`placement.rs`) hold after every step.
 //!
 //! For each shard, a node that loses a copy (a source) is paired with a node that gains one (a target). Pairs are formed within a
-//! rack first, then within a zone, then across zones. So whichever moves run first, a rack never holds more than
-//! `max(initial, final)` copies of the shard. Each new copy arrives before the copy that it replaces is removed, so no step
-//! reduces the number of in-sync copies.
+//! rack first, then within a zone, then across zones. So in any order of the moves, a rack never holds more copies of the shard
+//! than the larger of its initial and final numbers. Each new copy arrives before the copy that it replaces is removed, so no
+//! step reduces the number of in-sync copies.
 //!
 //! The steps are ordered as follows:
 //!

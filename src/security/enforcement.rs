@@ -1,12 +1,13 @@
-//! Decides whether a control node enforces access control, even while its copy of the replicated state is stale.
+//! Decides whether a control node enforces access control. The decision is safe even while the node's copy of the replicated
+//! state is stale.
 //!
 //! The replicated state says whether access control is enforced. But a starting node has an old state or none, and replays log
 //! entries from before enforcement was turned on. To avoid being unprotected during that time, the node keeps a marker file in
 //! its data directory. While the marker exists, the node enforces access control, and refuses to start without `--security-dir`.
 //!
 //! - The node creates the marker when it first starts with `--security-dir` and an empty data directory.
-//! - It also creates the marker when it sees that the replicated state has enforcement on.
-//! - It removes the marker only after a linearizable read has shown that enforcement is off.
+//! - The node also creates the marker when the replicated state says that enforcement is on.
+//! - The node removes the marker only after a linearizable read has shown that enforcement is off.
 
 use std::io;
 use std::sync::Arc;

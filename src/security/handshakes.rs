@@ -3,8 +3,8 @@
 //! A certificate is verified only when a connection opens, and connections between control nodes last for months. A wrong clock
 //! or CA would therefore go unnoticed until the next election, which needs new connections. So each node opens test connections.
 //!
-//! A test connects to the other node's client port, not to its Raft peer port. Both ports have the same certificate and rules,
-//! but the client port also says why it rejects a certificate.
+//! A test connects to the other node's client port, not to its Raft peer port. Both ports present the same certificate, and
+//! verify the caller by the same rules. But only the client port tells the caller why a certificate was rejected.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Commits the checkpoints that heartbeats have raised (`src/coordinator/checkpoints.rs`), while this control node leads.
+//! The leader's task that commits new checkpoints. `src/coordinator/checkpoints.rs` derives those checkpoints from heartbeats.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
-//! The task that keeps the replicated offset between log time and wall-clock time up to date (`metadata/wall_clock.rs`).
+//! The task that updates the replicated offset between log time and wall-clock time (`metadata/wall_clock.rs`).
 //!
-//! *Log time* is the time in the timestamps of Raft log entries. It advances steadily, even if a wall clock is stepped. Each
-//! control node tracks log time, and the leader commits a new offset when the stored one has become wrong.
+//! *Log time* is the time in the timestamps of Raft log entries. Log time advances steadily, even if a wall clock is stepped.
+//! Each control node tracks log time, and the leader commits a new offset when the stored offset no longer matches the leader's
+//! wall clock.
 
 use std::sync::Arc;
 use std::time::Duration;

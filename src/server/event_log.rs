@@ -1,5 +1,5 @@
-//! The task that follows the events in the replicated state. On the leader, it writes the events that matter to an operator to
-//! the process's log output, and counts failovers and migrations for the metrics.
+//! The task that follows the events in the replicated state. On the leader, the task logs each event that matters to an operator,
+//! and counts failovers and migrations for the metrics.
 //!
 //! Caveat: during a leader change, this task may miss an event or handle it twice. `GET /v1/events` has each event exactly once.
 

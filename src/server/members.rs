@@ -1,5 +1,5 @@
-//! The leader's task that records Raft elections and membership changes in the replicated state, so that they appear in the
-//! cluster's event log (`metadata/members.rs`).
+//! The leader's task that records Raft elections and membership changes in the replicated state, so that these changes appear in
+//! the cluster's event log (`metadata/members.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,12 +1,12 @@
-//! Completes a rolling upgrade: raises the cluster's *command version* to that of this build, once all control nodes support it.
-//! The command version determines which commands exist, and by which rules they are applied.
+//! Completes a rolling upgrade: raises the cluster's *command version* to the latest version that this build knows, once all
+//! control nodes support that version. The command version determines which commands exist, and by which rules they are applied.
 //!
-//! The leader queries every member, including learners. Once all support the new version, it commits one command of that version.
-//! From then on the new rules apply to all commands (`metadata/apply.rs`). Until then a cluster with mixed builds follows the
-//! older rules.
+//! The leader queries every member, including learners. Once all members support the new version, the leader commits one command
+//! of that version. From then on the new rules apply to all commands (`metadata/apply.rs`). Until then a cluster with mixed
+//! builds follows the older rules.
 //!
-//! An older build stops at the first command of a version that it doesn't support. It also refuses to load a state in which such
-//! a version is in force.
+//! A control node with an older build stops at the first command whose version that build doesn't support. The node also refuses
+//! to load a stored state that has been upgraded to such a version.
 
 use std::sync::Arc;
 use std::time::Duration;

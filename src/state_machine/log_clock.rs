@@ -1,16 +1,16 @@
-//! The clock for *log time*: the time with which the leader stamps commands, and in which it measures timeouts.
+//! The clock for *log time*: the time that the leader writes into the timestamps of log entries, and uses to measure timeouts.
 //!
-//! Retry backoffs, the wait before a down node's copies are rebuilt, maintenance windows and the expiry of idempotency keys are
-//! all measured in log time, so log time must not follow the jumps of a wall clock. It advances from the last applied timestamp
-//! at the rate of the machine's monotonic clock. The replicated state stores the offset between log time and wall-clock time
-//! (`metadata/wall_clock.rs`), and [`LogClock::judge`] decides when to correct that offset.
+//! Log time measures retry backoffs, maintenance windows, the lifetime of idempotency keys, and the wait before a down node's
+//! copies are rebuilt. So log time must not follow the jumps of a wall clock. Instead, log time advances from the last applied
+//! timestamp at the rate of the machine's monotonic clock. The replicated state stores the offset between log time and wall-clock
+//! time (`metadata/wall_clock.rs`), and [`LogClock::judge`] decides when to correct that offset.
 //!
 //! Log time stands still only while all control nodes are down. Afterwards, only the wall clock shows how long the outage was. A
 //! wall clock may be wrong just after a machine boots, so it is trusted only once it has run without a jump for [`STEADY_MS`].
 //!
 //! The offset was introduced with version 3 of the command set (`server/upgrade.rs`). A cluster that has not been upgraded to
-//! that version stores no offset. It displays log time as if it were wall-clock time, and log time jumps forward to the wall
-//! clock once that clock is trusted.
+//! that version stores no offset. Such a cluster displays log time as wall-clock time, without correction. Its log time jumps
+//! forward to match the wall clock once the wall clock is trusted.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

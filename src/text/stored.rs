@@ -1,11 +1,11 @@
 //! Rewords the messages that are stored in the replicated state (*stored texts*) before they are displayed.
 //!
 //! Stored texts are rejection details, event details and migration errors. They are part of the state and of its hash, so every
-//! build must store the same bytes, and their wording can't be improved where they are produced. [`reword_stored`] improves the
-//! wording when a text is shown. The reworded text must never be stored or proposed.
+//! build must store the same bytes. The code that produces a stored text therefore can't change the wording. [`reword_stored`]
+//! improves the wording when a text is shown. The reworded text must never be stored or proposed.
 //!
-//! `stored/templates.rs` has pairs of templates: one matches a whole stored text, and the other gives the wording to display. The
-//! first template has three kinds of placeholder:
+//! `stored/templates.rs` has pairs of templates. The first template of a pair matches a whole stored text, and the second gives
+//! the wording to display. The first template has three kinds of placeholder:
 //!
 //! - `{}` is one word, such as an id or a number.
 //! - `{text}` is any text, and is copied unchanged.

@@ -334,7 +334,10 @@ async fn while_others_hear_it_its_primaries_fail_over_and_its_copies_stay(
         has_reason(cluster, "heard_by_others").await?.ok_or("no such reason".to_owned())
     })
     .await;
-    assert!(detail.contains("don't reach the leader: d0;"), "{detail}");
+    assert!(
+        detail.contains("no heartbeats from data nodes that are alive according to gossip: d0;"),
+        "{detail}"
+    );
     assert_eq!(metric(&cluster.any(), "ruvector_cluster_data_nodes_heard_by_others").await, Ok(1));
 
     // Another node that dies after it is rebuilt: so the grace has passed for this one too, and rebuilding works.

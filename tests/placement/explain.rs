@@ -221,7 +221,10 @@ fn a_planned_move_tells_why_it_does_not_start() {
     assert_says(&told.summary, &["The plan moves a copy from a to", "its node is being drained."]);
 
     world.policy(|policy| policy.max_migrations = 1);
-    assert_says(wait(&world.later(1), "moves_first"), &["earlier moves of the plan (1 ahead of it)"]);
+    assert_says(
+        wait(&world.later(1), "moves_first"),
+        &["earlier moves of the plan (1 before this shard's move)"],
+    );
     world.queue_next(0);
     assert_says(
         wait(&world.later(1), "no_free_slot"),

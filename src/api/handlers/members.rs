@@ -1,11 +1,12 @@
 //! Endpoints that list, add and remove control nodes, and transfer the Raft leadership.
 //!
-//! A request with an `Idempotency-Key` takes effect once, like any other write. A write normally records its idempotency key in
-//! the replicated state as part of its own command. But Raft stores the membership outside that state, so these endpoints record
-//! the key with a separate command:
+//! A request with an `Idempotency-Key` takes effect once, like any other write. For other writes, one command both makes the
+//! change and records the idempotency key in the replicated state. But Raft handles membership and leadership outside that state,
+//! so these endpoints propose a separate command that only records the key:
 //!
-//! - When a member is added or removed, the command follows the change.
-//! - When leadership is transferred, the command comes first, because this node can't propose once the transfer has begun.
+//! - When a member is added or removed, that command is proposed after the membership change.
+//! - When leadership is transferred, that command is proposed first, because the leader can't propose once the transfer has
+//!   begun.
 
 use std::error::Error;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Endpoints that plan, start, pause and resume rebalancing, and that read and set the policy for placing and moving copies.
+//! Endpoints that plan, start, pause and resume rebalancing. Also the endpoints for the *rebalance policy*, the operator's
+//! settings for placing and moving copies.
 
 use std::sync::Arc;
 

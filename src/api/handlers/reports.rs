@@ -1,9 +1,10 @@
-//! `POST /v1/nodes/{id}/reports`: receives a data node's reports about its assignments, and proposes them to Raft.
+//! `POST /v1/nodes/{id}/reports`: receives a data node's reports about its assignments, and proposes the reports to Raft as a
+//! command.
 //!
 //! A report that only states how many bytes a transfer has copied is not proposed. The leader keeps that progress in memory.
 //!
-//! Applying the command yields only a result code for each report. The leader adds two fields to the response, using its own copy
-//! of the state: `detail` explains the result, and `ignored` lists the fields of the report that had no effect.
+//! The command's outcome has only a result code for each report. The leader derives two more fields of the response from its own
+//! copy of the replicated state. `detail` explains the result, and `ignored` lists those fields of the report that had no effect.
 
 mod effect;
 

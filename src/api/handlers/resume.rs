@@ -1,5 +1,5 @@
-//! `POST /v1/cluster/resume`: lets a cluster that was restored from a backup serve again. An operator calls it to confirm that
-//! the data nodes are back.
+//! `POST /v1/cluster/resume`: lets a cluster that was restored from a backup serve again. An operator calls this endpoint to
+//! confirm that the data nodes are back.
 
 pub(crate) mod arrivals;
 pub(crate) mod findings;

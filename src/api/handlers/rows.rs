@@ -1,5 +1,5 @@
-//! Builds the API object for a data node, shard or migration. It combines the object's record (*row*) in the replicated state
-//! with the soft fields from the leader view.
+//! Builds the API object for a data node, shard or migration. Each object combines a record (*row*) of the replicated state with
+//! soft fields from the leader view.
 
 use ruvector_cluster_protocol::wire::operator::{NodeDetails, Usage};
 use ruvector_cluster_protocol::wire::{HeldShard, MigrationDetails, ShardDetails};

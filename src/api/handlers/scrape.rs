@@ -1,5 +1,5 @@
-//! `GET /metrics`: serves the metrics that this control node has accumulated, plus gauges that are computed for each scrape from
-//! the replicated state, the cluster's health and the leader view.
+//! `GET /metrics`: serves the metrics that this control node has accumulated. Each scrape also computes gauges from the
+//! replicated state, the cluster's health and the leader view.
 
 use std::sync::Arc;
 

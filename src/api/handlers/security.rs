@@ -1,5 +1,5 @@
 //! Endpoints that show the security status of all nodes, and turn on the enforcement of access control. Also finds the security
-//! problems that health reports, such as a certificate that expires soon.
+//! problems that `GET /v1/health` lists, such as a certificate that expires soon.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The cluster overview for the command line and the dashboard, and one process's details for a debug bundle.
+//! Two endpoints that show status. One serves the cluster overview to the command line and the dashboard. The other serves
+//! details about this process to the admin command `debug bundle`.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Endpoints that create, list and revoke access tokens. They receive only a token's hash, and return neither the token nor the
-//! hash.
+//! Endpoints that create, list and revoke access tokens. The client sends only the hash of a new token, never the token itself.
+//! No response contains a token or its hash.
 
 use std::sync::Arc;
 

@@ -1,10 +1,9 @@
 //! Adapts the limit on concurrent API writes to the latency of Raft proposals.
 //!
-//! A longer queue of proposals adds latency but no throughput. It also delays lease renewals and linearizable reads, which enter
-//! Raft through the same queue. So the limit uses additive increase and multiplicative decrease, as in RFC 5681:
+//! A longer queue of proposals adds latency but no throughput. A longer queue also delays lease renewals and linearizable reads,
+//! which enter Raft through the same queue. So the limit uses additive increase and multiplicative decrease, as in RFC 5681:
 //!
-//! - A proposal that takes `SLOW` (500 ms) or longer sets `limit = limit * 2 / 3`. This happens at most once in any period of
-//!   that length.
+//! - A proposal that takes `SLOW` (500 ms) or longer sets `limit = limit * 2 / 3`. The limit is lowered at most once per 500 ms.
 //! - Once `limit` proposals have each taken less than `SLOW`, the limit rises by one.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

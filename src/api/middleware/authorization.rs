@@ -1,14 +1,16 @@
-//! Checks that the caller has the permission that the route requires, before the body is read or the request is forwarded.
+//! Checks that the caller has the permission that the route requires. The check runs before the body is read, and before the
+//! request is forwarded.
 //!
 //! Invariants:
 //! - A follower forwards the caller's credentials as a [`Proof`], and the leader authorizes the request again against its own
 //!   state.
-//! - An unknown token or data node key may have just been created, so this node catches up with the leader before it rejects one.
-//! - A read is authorized again when its response is ready, and while it waits or streams.
+//! - Before this node rejects a token or a data node's TLS key as unknown, it catches up with the leader, because the token or
+//!   key may have just been created.
+//! - A read is authorized again when its response is ready. A long poll or a stream is also authorized again while it is open.
 //! - A write is authorized again once its body has arrived and a leader is known. After that check, the write completes even if
 //!   the caller loses the permission.
-//! - The routes for tokens, keys and security settings are protected even before an operator turns on enforcement for all other
-//!   routes. Otherwise anybody could create a token for later use.
+//! - The routes for tokens, keys and security settings are protected even while access control is not yet enforced for the other
+//!   routes. Otherwise anybody could create a token, and use it after an operator has turned enforcement on.
 
 use std::sync::Arc;
 use std::time::Duration;

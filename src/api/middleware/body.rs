@@ -1,8 +1,8 @@
-//! Reads a request's body, or discards the body if the request is rejected before it was read.
+//! Reads a request's body. If the request is rejected before that step, discards the body instead.
 //!
-//! Many clients send the whole request before they read the response. If the server closed the connection with unread bytes,
-//! these clients would get a broken pipe instead of the error. So the server reads the rest of the body, whichever middleware
-//! step rejected the request.
+//! Many clients send the whole request before they read the response. If the server closed the connection while bytes were still
+//! unread, these clients would get a broken pipe instead of the error. So the server reads the rest of the body, no matter which
+//! middleware step rejected the request.
 
 use std::time::Duration;
 

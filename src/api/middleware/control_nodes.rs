@@ -1,4 +1,5 @@
-//! Builds the header `X-Control-Nodes`, which lists the URLs of all control nodes in each response to a data node's heartbeat.
+//! Builds the header `X-Control-Nodes`, which lists the URLs of all control nodes. Each response to a data node's heartbeat has
+//! this header.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

@@ -1,7 +1,8 @@
-//! Rejects requests from *foreign nodes*, which are data nodes of another cluster, and lists these nodes in health for a while.
+//! Rejects requests from *foreign nodes*, which are data nodes of another cluster. `GET /v1/health` lists the recently rejected
+//! nodes.
 //!
-//! This happens when a control node loses its disk and bootstraps a new cluster at the old address. The data nodes still hold the
-//! old cluster's copies. If the new cluster accepted these nodes, it would tell them to delete those copies.
+//! Foreign nodes appear when a control node loses its disk and bootstraps a new cluster at the old address. The data nodes still
+//! hold the old cluster's copies. If the new cluster accepted these nodes, it would tell them to delete those copies.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};

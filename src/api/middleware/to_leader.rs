@@ -1,7 +1,7 @@
-//! Gets a request to the leader if only the leader can serve it. This applies to writes, and to reads of the leader view.
+//! Routes the requests that only the leader can serve: API writes, and reads of the leader view.
 //!
-//! A follower forwards such a request once, with its headers and body, and the leader runs it through its own router. If there is
-//! no leader, the request waits briefly for one.
+//! A follower forwards such a request to the leader once, with the original headers and body. The leader runs the request through
+//! its own router. If there is no leader, the request waits briefly for an election.
 //!
 //! A read of a single node, shard or migration is not forwarded. The follower fetches the soft fields for many such reads in one
 //! message, and builds the responses itself ([`batched_reads`]).

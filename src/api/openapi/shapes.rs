@@ -1,4 +1,5 @@
-//! Marker types for the responses in the route table, and their OpenAPI descriptions.
+//! Marker types with which the route table declares the shape of a response, such as a page of a list or an event stream. Each
+//! type has an OpenAPI description.
 
 use std::marker::PhantomData;
 

@@ -1,15 +1,16 @@
 //! Lets a follower serve linearizable reads of a single node, shard or migration, with one message to the leader for many reads.
 //!
 //! Such a read needs two things from the leader: the revision that the follower must reach, as in Raft's read index, and the
-//! object's soft fields. One message fetches both for all reads that arrived while the previous message was in flight. The
-//! follower then builds the responses from its own copy of the replicated state.
+//! object's soft fields. One message fetches these two things for all the reads that arrived while the previous message was in
+//! flight. The follower then builds the responses from its own copy of the replicated state.
 //!
 //! Invariants:
-//! - A read is served by a message that was sent after the read arrived.
-//! - The leader confirms its leadership after the message arrived.
+//! - The message that serves a read is sent after the read has arrived at the follower.
+//! - The leader confirms its leadership after it has received the message.
 //! - The follower responds only once its own state has reached the revision that the leader returned.
 //!
-//! Caveat: a leader of an older build doesn't support the message. The follower then forwards whole requests for a while.
+//! Caveat: a leader that runs an older build doesn't support the message. The follower then forwards each read as a separate
+//! request, and tries the message again later.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! A follower's queue of reads that wait for its next batched message to the leader (`batched_reads.rs`). Each read requests one
-//! *row*: the record of a single node, shard or migration.
+//! Queues the reads on a follower until the follower sends its next batched message to the leader (`batched_reads.rs`). Each read
+//! requests one *row*: the record of a single node, shard or migration.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,7 +1,7 @@
 //! The coordinator's methods for checkpoints that are not committed yet.
 //!
-//! Heartbeats raise these checkpoints. A data node that registers is sent the checkpoints of its shards, so that it can detect a
-//! rolled-back disk. The task in `server/checkpoints.rs` commits them.
+//! The positions in heartbeats raise these checkpoints, and the task in `server/checkpoints.rs` commits them. When a data node
+//! registers, the response includes the checkpoints of the node's shards, so that the node can detect a rolled-back disk.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

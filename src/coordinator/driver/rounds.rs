@@ -1,20 +1,23 @@
-//! The coordinator's loop on the leader. Each iteration (*round*) makes the urgent decisions, while slow ones run in the
+//! The coordinator's loop on the leader. Each iteration (*round*) makes the urgent decisions, while a slow decision runs in the
 //! background.
 //!
-//! The urgent decisions are failovers, migration steps, and declaring data nodes down or alive. A background decision scans the
-//! whole state: it finds completed drains, finds copies that a node holds without an assignment, and plans moves. It runs on
-//! another thread while the rounds continue. Its input is a copy of the state and the leader view, taken under the same lock as a
-//! round's input.
+//! The urgent decisions are failovers, migration steps, and declaring data nodes down or alive.
+//!
+//! A *background decision* scans the whole replicated state. It finds completed drains, finds copies that a node holds without an
+//! assignment, and plans moves. It runs on another thread while the rounds continue. Its input is a clone of the state and of the
+//! leader view, taken under the same lock as a round's input.
 //!
 //! Each round proposes its urgent commands first, and then one command from the last background decision. So a failover waits for
 //! at most one background proposal, and never for planning.
 //!
 //! Invariants:
-//! - One background decision runs at a time. Its commands are proposed or dropped before the input of the next one is taken.
-//! - A background decision never declares a node down or alive, since a later heartbeat could have made that wrong.
-//! - A background change is stale if, for example, its shard has changed since the input was taken. The loop drops stale changes
-//!   before it proposes them ([`drop_stale_changes`]). If a change becomes stale after that, the state machine rejects it because
-//!   it names an old epoch.
+//! - One background decision runs at a time. Its commands are proposed or dropped before the input of the next background
+//!   decision is taken.
+//! - A background decision never declares a node down or alive, since a heartbeat that arrives while the decision runs could make
+//!   that status wrong.
+//! - A change from a background decision can become stale, for example because another command changed the same shard after the
+//!   input was taken. The loop drops stale changes before it proposes them ([`drop_stale_changes`]). A change that becomes stale
+//!   after that check names an old epoch, so the state machine rejects it.
 
 use std::collections::VecDeque;
 use std::future::Future;

@@ -1,8 +1,9 @@
 //! Applies the changes that protect a shard's writes when a data node's disk was rolled back.
 //!
-//! - A shard's checkpoint is raised as its copies store more writes, and is reset when an operator accepts the loss of writes.
-//! - A restarted primary may find that a replica has later writes than its own copy. It then *yields*: it gives up the primary
-//!   role to that replica, instead of truncating those writes.
+//! - A shard's checkpoint is raised as its copies store more writes, and is reset when an operator accepts that some writes are
+//!   lost.
+//! - A restarted primary may find that a replica has later writes than the primary itself. The primary then *yields*: it gives up
+//!   the primary role to that replica, instead of truncating those writes.
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::{InSyncProposal, PEER_AHEAD, Report, SET_BACK};

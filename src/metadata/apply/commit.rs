@@ -1,11 +1,15 @@
 //! The last step of applying a command. It sets the revision of each changed record (*row*), updates the state's lookup indexes,
 //! and lists the changes for storage and for watches.
 //!
-//! This step also determines whose assignments changed. A node's assignment for a shard changes when anything that it shows
-//! changes: the shard's row, the shard's migration, or the address, incarnation or status of a node that has a copy of the shard.
+//! This step also determines which data nodes have changed assignments. A node's assignment for a shard is derived from these
+//! inputs, and changes whenever an input changes:
 //!
-//! The cost is proportional to the number of changes, not to the size of the state. If a node's status or incarnation changes,
-//! the cost is proportional to the number of copies on that node.
+//! - the shard's row;
+//! - the shard's migration;
+//! - the address, incarnation and status of each node that has a copy of the shard.
+//!
+//! The cost of this step is proportional to the number of changes, not to the size of the state. If a node's status or
+//! incarnation changes, the cost is proportional to the number of copies on that node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,8 +1,11 @@
 //! Caches the outcome of each command under its request's `Idempotency-Key`, so that a retried request takes effect once.
 //!
-//! The cache retains up to 100,000 outcomes for 24 hours, measured by the timestamps of log entries. It includes rejections, so
-//! the same request gets the same response. Two kinds of rejection are not cached, because they are temporary and the client
-//! retries: the rejection of any command before bootstrap, and the rejection of a request to resume a cluster after a restore.
+//! The cache retains up to 100,000 outcomes for 24 hours, measured by the timestamps of log entries. Rejections are cached too,
+//! so a retry gets the same response as the original request. The exceptions are two temporary rejections, after which a retry
+//! may succeed:
+//!
+//! - the rejection of any command before the cluster is bootstrapped;
+//! - the rejection of a request to resume a cluster after a restore.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Applies the commands that bootstrap the cluster and set its rebalance policy, and those that edit a data node, set its intent,
-//! declare it down or alive, or delete it.
+//! Applies the commands that edit a data node, set its intent, declare it down or alive, or delete it. Also applies the commands
+//! that bootstrap the cluster and set the rebalance policy.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Applies [`RecoveryCommand`], by which a cluster that was restored from a backup records what happened after that backup. Each
-//! command is idempotent.
+//! Applies each [`RecoveryCommand`]. With these commands, a restored cluster records what happened after its backup was taken.
+//! The commands are idempotent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

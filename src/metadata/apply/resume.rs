@@ -1,10 +1,10 @@
-//! Applies the command that lets a cluster serve again after a restore from a backup. The command names each shard's primary,
-//! which the leader chose among the copies that the data nodes reported.
+//! Applies the command that lets a cluster serve again after a restore from a backup. The command names each shard's primary. The
+//! leader chose these primaries among the copies that the data nodes reported.
 //!
 //! The leader bases its choices on heartbeats, which are not replicated. So the state machine can't verify the choices, and
 //! checks only that:
 //!
-//! - they refer to the nodes' current incarnations;
+//! - the choices refer to the data nodes' current incarnations;
 //! - no data node was omitted without the operator's consent;
 //! - no shard was omitted.
 

@@ -1,5 +1,9 @@
-//! Applies the changes to a shard that the leader or an operator decides: assigning its first copies, failing over, forcing a
-//! chosen copy to become primary, and marking an unassigned copy for deletion.
+//! Applies the decisions of the leader or an operator about a shard:
+//!
+//! - assigning the shard's first copies;
+//! - failing over;
+//! - forcing a chosen copy to become primary;
+//! - marking a copy for deletion, if a node holds that copy without an assignment.
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};

@@ -1,4 +1,4 @@
-//! Applies the command that records how far the timestamps of log entries (*log time*) are from the leader's wall clock.
+//! Applies the command that records the offset between the timestamps of log entries (*log time*) and the leader's wall clock.
 //! `metadata/wall_clock.rs` explains why the two differ.
 
 use std::sync::Arc;

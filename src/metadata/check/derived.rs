@@ -1,5 +1,5 @@
-//! Checks invariants 9 and 10 of `metadata/check.rs`: the counts and lookup indexes agree with the records that they are derived
-//! from, and revisions, timestamps and retained history stay within their bounds.
+//! Checks invariants 9 and 10 of `metadata/check.rs`. Counts and lookup indexes must agree with the records that they are derived
+//! from. Revisions, timestamps and retained history must stay within their bounds.
 
 use std::collections::BTreeMap;
 

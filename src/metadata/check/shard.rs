@@ -1,4 +1,5 @@
-//! Checks invariants 1 to 8 of `metadata/check.rs`, which concern a shard, its migration, and its copies that are to be deleted.
+//! Checks invariants 1 to 8 of `metadata/check.rs`, which concern a shard, the shard's migration, and those of its copies that
+//! are to be deleted.
 
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 

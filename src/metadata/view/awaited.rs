@@ -1,7 +1,7 @@
-//! Lists the reports that a shard is waiting for from data nodes, for example to finish a migration phase or to confirm that a
-//! copy was deleted.
+//! Lists the reports that data nodes have yet to send for a shard. Examples are the report that ends a migration phase, and the
+//! report that confirms the deletion of a copy.
 //!
-//! Each item names the report that lets the shard or its migration advance, so this module must agree with `apply/reports.rs`,
+//! Each listed report must really let the shard or its migration advance. So this module must agree with `apply/reports.rs`,
 //! which applies the reports.
 
 use ruvector_cluster_protocol::ids::NodeId;

@@ -1,4 +1,5 @@
-//! Serializes the shard map directly from the replicated state, to avoid first building a copy of up to a million shards.
+//! Serializes the shard map directly from the replicated state, to avoid first building an intermediate list of up to a million
+//! shards.
 //!
 //! Invariant: the output parses as a [`ShardMap`](ruvector_cluster_protocol::wire::ShardMap), and has the field order of that
 //! type.

@@ -1,6 +1,6 @@
 //! Predicts whether a shard's copies on down or unreachable nodes can be rebuilt on other nodes.
 //!
-//! The planner waits for such a node to return during a *grace period*, so the current plan leaves its copies alone. The
+//! The planner gives such a node a *grace period* in which to return, so the current plan leaves the node's copies alone. The
 //! prediction therefore comes from a second plan, which is made as if the grace period had ended.
 
 use ruvector_cluster_protocol::ids::NodeId;

@@ -1,7 +1,7 @@
-//! The table that maps each message stored in the replicated state to the clearer wording in which it is displayed.
+//! The table that maps each message stored in the replicated state to a clearer wording for display.
 //!
-//! These messages are rejection details, event details and migration errors. Every build must store the same bytes, so their
-//! wording can be improved only for display. The parent module, `text/stored.rs`, describes the placeholders.
+//! These messages are rejection details, event details and migration errors. Every build must store the same bytes, so the stored
+//! wording itself can't change. The parent module, `text/stored.rs`, describes the placeholders.
 
 /// Pairs of a stored and a displayed template, for texts that apply produces.
 pub(super) const CURRENT: &[(&str, &str)] = &[

@@ -1,5 +1,5 @@
-//! Builds or fetches the leader's report: the part of the cluster's health and status that only the leader knows, such as the
-//! faults of live data nodes.
+//! The *leader's report* is the part of the cluster's health and status that only the leader knows, such as a full disk on a live
+//! data node. This module builds the report on the leader, and fetches it on a follower.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Asks each control node about itself for a health check: its version, its certificates and its own problems. This works without
-//! a leader.
+//! Asks each control node for its version, its certificates and its own problems, as input to `GET /v1/health`. These requests
+//! work without a leader.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Finds out why the drain of a data node makes no progress, for health and status responses.
+//! Diagnoses why the drain of a data node makes no progress. The health and status endpoints show the diagnosis.
 //!
 //! A diagnosis runs the placement planner several times, so the result is cached and shared between requests.
 

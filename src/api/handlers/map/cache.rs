@@ -1,5 +1,5 @@
 //! Caches the body of `GET /v1/map`, as JSON and as gzipped JSON, per revision. Concurrent requests share the work of encoding
-//! it.
+//! the map.
 //!
 //! Invariants:
 //! - At most one map is encoded or gzipped at a time, however many clients connect or disconnect.

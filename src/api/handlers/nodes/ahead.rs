@@ -1,6 +1,7 @@
-//! Tracks the data nodes whose heartbeats name a later revision than the cluster has reached, so that health can report them.
+//! Tracks the data nodes that are ahead of the cluster, so that `GET /v1/health` can list them. Each heartbeat names the revision
+//! of the node's assignments. A node is *ahead* if the cluster has not reached that revision.
 //!
-//! Such a heartbeat is a sign that the control nodes' disks were rolled back.
+//! A node that is ahead is a sign that the control nodes' disks were rolled back.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

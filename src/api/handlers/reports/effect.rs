@@ -1,7 +1,7 @@
-//! Explains why a data node's report was accepted but had no effect, or only a part of the intended effect.
+//! Explains why an accepted report from a data node had no effect, or only a part of the intended effect.
 //!
-//! If a report requests several actions, only one takes effect. This module must rank the actions in the same order as
-//! `metadata/apply/reports.rs`, which applies the report.
+//! If a report requests several actions, only the action with the highest priority takes effect. This module must use the same
+//! priorities as `metadata/apply/reports.rs`, which applies the report.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{PEER_AHEAD, Phase, Report, SET_BACK};

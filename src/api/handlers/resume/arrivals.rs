@@ -1,5 +1,5 @@
 //! Tracks which data nodes have registered since the cluster was restored from a backup, and which were rejected because the
-//! backup lacks their public key. This is held only in the memory of this control node.
+//! backup lacks their public key. These records are held only in the memory of this control node.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

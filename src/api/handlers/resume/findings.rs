@@ -1,5 +1,5 @@
-//! Builds the problems that health reports after a restore from a backup: which data nodes have not returned, which are rejected,
-//! and what the operator should do next.
+//! Builds the problems that `GET /v1/health` lists after a restore from a backup. They say which data nodes have not returned,
+//! which data nodes the cluster rejects, and what the operator should do next.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;

@@ -1,9 +1,10 @@
-//! After a restore from a backup, learns from the data nodes what happened since the backup, and determines which of them have
-//! returned.
+//! The endpoints through which a restored cluster learns what happened after its backup was taken. Also determines which data
+//! nodes have returned since the restore.
 //!
-//! - With `POST /v1/nodes/{id}/history`, a data node reports what it remembers, such as its generation and its peers.
-//! - With `POST /v1/cluster/adopt`, an operator makes this cluster accept the data nodes that belong to another restore of the
-//!   same cluster.
+//! - With `POST /v1/nodes/{id}/history`, a data node reports what it remembers, such as the highest generation that it has seen,
+//!   and the data nodes with which it has shared a shard.
+//! - With `POST /v1/cluster/adopt`, an operator makes this cluster accept the data nodes that still belong to an earlier restore
+//!   of the original cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
