@@ -160,6 +160,9 @@ pub(crate) fn certified(chain: &[Certificate], key_pem: &str) -> Result<Arc<Cert
         Err(rustls::Error::InconsistentKeys(_)) => {
             Err("does not match the first certificate, which must be the node's and not its CA's")
         }
-        Err(_) => Err("is not an RSA, P-256, P-384 or Ed25519 key for an X.509 v3 certificate"),
+        Err(rustls::Error::InvalidCertificate(_)) => {
+            Err("cannot be used, because the certificate is not in valid X.509 v3 format")
+        }
+        Err(_) => Err("is not a valid key of a supported type (RSA, P-256, P-384 or Ed25519)"),
     }
 }

@@ -1,8 +1,9 @@
-//! The task that runs the replication state machine ([`Replica`]) of one copy, primary or not. The task feeds events to the state
-//! machine one at a time, and executes the effects that it returns.
+//! The task that runs the replication state machine ([`Replica`]) of one copy, which may be a primary. The task feeds events to
+//! the state machine one at a time, and executes the effects that the state machine returns.
 //!
 //! The task has two input queues. The first has priority, and holds the results of earlier effects: storage operations, calls to
-//! other copies, and reports. The number of effects in flight bounds its length. The second queue holds incoming requests.
+//! other copies, and reports. That queue is never longer than the number of effects in flight. The second queue holds incoming
+//! requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -171,7 +172,7 @@ impl CopyTask {
         // Without the store's task, requests that wait for the store would never complete. If the process is exiting, it drops
         // this task during the sleep, before the error is logged.
         tokio::time::sleep(TICK).await;
-        tracing::error!(shard = %self.shard, "the shard's store task has exited, stopping the shard's task");
+        tracing::error!(shard = %self.shard, "stopped serving this copy because its storage task has exited");
     }
 
     fn take(&mut self, input: Input) {
