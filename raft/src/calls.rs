@@ -1,22 +1,24 @@
 //! Multiplexes small RPCs to another control node as numbered messages on one long-lived stream (a `CallStream`).
 //!
 //! A separate HTTP request costs HTTP/2 headers, a stream and several wake-ups on both sides. A message on an open stream costs
-//! only its bytes, and messages that are ready together share one write. There are two streams to each peer, each on its own
-//! connection: one for the messages of the application (the server that uses this crate), and one for RPCs that must not queue
-//! behind those (Raft heartbeats and read-index requests). A stream is opened on first use, and reopened after a failure or an
-//! address change. Responses arrive in any order.
+//! only its bytes, and messages that are ready together share one write. Responses arrive in any order.
+//!
+//! There are two streams to each peer, each on its own connection. One stream carries the messages of the application, that is,
+//! of the server that uses this crate. The other stream carries Raft heartbeats and read-index requests, which must not queue
+//! behind the application's messages. A stream is opened on first use, and reopened after a failure or an address change.
 //!
 //! Errors mean the same as for a separate request: [`TransportError::Unreachable`] and [`TransportError::Refused`] guarantee that
-//! the call had no effect. After any other error the outcome is unknown, as it is for every call written to a stream that breaks.
-//! The peer's identity and cluster are checked when the stream opens, and are fixed for the stream's lifetime.
+//! the call had no effect. After any other error the outcome is unknown. In particular, if a stream breaks, the outcome is
+//! unknown for every call that was written to the stream and has no response yet. The peer's identity and cluster are checked
+//! when the stream opens, and are fixed for the stream's lifetime.
 //!
 //! Bounds: both sides allow [`MAX_CALLS_IN_FLIGHT`] calls in flight. A request larger than [`REQUEST_LIMIT_BYTES`] is sent as a
-//! separate HTTP request. Responses are split into parts and interleaved, so that a large one doesn't block small ones. If
+//! separate HTTP request. Responses are split into parts and interleaved, so that a large response doesn't block small ones. If
 //! responses are outstanding and nothing arrives, the caller pings the peer. If the pings go unanswered too, the caller closes
 //! the stream.
 //!
-//! Caveat: a peer that runs an older build refuses multiplexed streams, so the caller sends it separate requests. The caller
-//! tries a stream again after [`UNSUPPORTED_RETRY`], since the peer may have been upgraded.
+//! Caveat: a peer that runs an older build refuses multiplexed streams, so the caller sends each RPC to that peer as a separate
+//! HTTP request. The caller tries a stream again after [`UNSUPPORTED_RETRY`], since the peer may have been upgraded.
 
 mod client;
 mod message;

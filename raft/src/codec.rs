@@ -1,10 +1,10 @@
 //! The encoding of everything that this crate stores or sends.
 //!
-//! Every value begins with a one-byte format tag. Small values follow as JSON, so that fields can be added. Log entries use a
-//! binary layout, so that commands stay raw bytes: tag, kind, term, index, timestamp (commands only), payload. An append request
-//! is a JSON header followed by its entries, each length-prefixed.
+//! Every value begins with a one-byte format tag. In small values, the tag is followed by JSON, so that fields can be added. Log
+//! entries use a binary layout, so that commands stay raw bytes: tag, kind, term, index, timestamp (commands only), payload. An
+//! append request is a JSON header followed by its entries, each length-prefixed.
 //!
-//! Integers are little-endian. The tests below pin the exact bytes of each format.
+//! Integers are little-endian. The tests in this file pin the exact bytes of each format.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::raft::AppendEntriesRequest;

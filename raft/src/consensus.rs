@@ -1,14 +1,15 @@
 //! Cancellation-safe wrappers for calls into openraft.
 //!
-//! openraft runs its main loop, the *core*, in a task. If a call finds that the core has stopped, openraft joins that task to
-//! return the cause. If the first such join is cancelled, the next call panics ("RaftCore should have already quit"), and the
-//! process exits before it has logged the cause. Calls can be cancelled at any time: by a client disconnect, a deadline, or an
-//! abort of the node.
+//! openraft runs its main loop, the *core*, in a task. If a call finds that the core has stopped, openraft awaits that task's
+//! join handle, to learn why the core stopped. If the first call that awaits the handle is cancelled, the next call panics
+//! ("RaftCore should have already quit"), and the process exits without logging why the core stopped. Calls can be cancelled at
+//! any time: by a client disconnect, a deadline, or an abort of the node.
 //!
-//! So a call that is dropped while the core is stopping continues in the background, at most until the core has stopped. While
-//! the core runs normally, dropping a call cancels it.
+//! So if the caller drops a call while the core is stopping, the wrapper lets the call continue in the background, at most until
+//! the core has stopped. While the core runs normally, a dropped call is cancelled as usual.
 //!
-//! Invariant: once openraft runs, only this module calls it. Other modules may read its metrics, because that joins no task.
+//! Invariant: once openraft is running, only this module calls into openraft. Other modules may read openraft's metrics, because
+//! reading them never awaits the join handle.
 
 use std::collections::BTreeMap;
 use std::future::Future;

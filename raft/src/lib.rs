@@ -1,7 +1,7 @@
 //! Raft replication of opaque commands. This is the only crate that uses openraft, and it doesn't expose openraft's types.
 //!
-//! A node proposes commands and returns their outcomes. The [`StateMachine`] interprets the commands. This crate knows neither
-//! the domain nor the client API, and accesses files only through `ruvector-cluster-storage`.
+//! The application proposes commands through a `Node`, and gets their outcomes back. The [`StateMachine`] interprets the
+//! commands. This crate knows nothing about shards or the client API, and accesses files only through `ruvector-cluster-storage`.
 
 pub mod bootstrap;
 mod calls;

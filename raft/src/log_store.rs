@@ -2,7 +2,7 @@
 //!
 //! Invariants that openraft requires:
 //! - An entry is readable when `append` returns, and is reported as flushed only after the sync that covers it.
-//! - A vote is on disk when `save_vote` returns. It is written only after all earlier appends are on disk, because openraft
+//! - A vote is on disk when `save_vote` returns. The vote is written only after all earlier appends are on disk, because openraft
 //!   treats the completion of a vote as the completion of all earlier I/O.
 //! - The log id of the last purged entry is stored, so that even an empty log can report its last log id.
 //! - `save_committed` doesn't wait for the disk.

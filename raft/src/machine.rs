@@ -1,17 +1,17 @@
 //! The trait through which this crate drives the application: a deterministic state machine over opaque commands.
 //!
 //! The trait exposes none of openraft's types. The application implements [`StateMachine`] without knowing how commands are
-//! replicated. This crate drives it without knowing what the commands mean. For persistence, the state machine presents its state
-//! as key-value pairs, called *rows*.
+//! replicated. This crate drives the state machine without knowing what the commands mean. For persistence, the state machine
+//! presents its state as key-value pairs, called *rows*.
 //!
 //! This crate guarantees:
 //! 1. One task drives the state machine, so calls never overlap. From one `apply` to the next, the log index (`index`) increases
 //!    strictly, and the command's timestamp (`time_ms`) never decreases.
-//! 2. `publish`, which makes the state visible to readers, follows each batch of `apply` calls, and precedes every response to a
-//!    proposer in that batch. So a proposer can read its own write.
-//! 3. The rows that `apply` reports as changed are persisted in the background. The values written may come from a later
-//!    published state, but never reflect entries that are not yet durable in the log. After a restart, `restore` receives all
-//!    rows as of some applied position, and the entries after it are applied again.
+//! 2. `publish` makes the state visible to readers. It is called after each batch of `apply` calls, and before any command in
+//!    that batch gets its response. So whoever proposed a command can read its effect.
+//! 3. The rows that `apply` reports as changed are persisted in the background. The persisted values may include the effects of
+//!    later commands, but never of entries that are not yet durable in the log. After a restart, `restore` receives all rows as
+//!    of some log index, and the entries after that index are applied again.
 //!
 //! An implementation must not read clocks or random sources, nor iterate hash maps: two control nodes that apply the same
 //! commands must hold equal rows.

@@ -4,16 +4,16 @@
 //! pairs, called *rows*, which lag behind the log.
 //!
 //! Invariants:
-//! - After a batch of entries is applied, the state becomes visible to readers before any proposer in that batch gets its
+//! - After a batch of entries is applied, the state becomes visible to readers before any command in that batch gets its
 //!   response.
 //! - The timestamps passed to the state machine (*log time*) never decrease.
 //! - Applying never waits for the disk.
-//! - A snapshot is built from a copy of the rows, off the apply path.
-//! - A snapshot is built only once the entries after the last snapshot take as many bytes as that snapshot. Otherwise a large
-//!   state would be rewritten repeatedly, each time to purge only a few entries.
+//! - A snapshot is built from a clone of the rows, so building it doesn't block applying.
+//! - A snapshot is built only once the log entries since the previous snapshot take as many bytes as the previous snapshot.
+//!   Otherwise a large state would be rewritten repeatedly, each time to purge only a few entries.
 //!
-//! Caveat: openraft may apply entries that this node has appended to its log but not yet flushed. [`crate::rows_writer`] stores
-//! their effects only once they are flushed.
+//! Caveat: openraft may apply entries that this node has appended to its log but not yet synced to disk. [`crate::rows_writer`]
+//! stores the effects of those entries only once the entries are synced.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};

@@ -1,8 +1,8 @@
 //! An in-memory [`Transport`] for tests and simulations that run several control nodes in one process.
 //!
 //! The network identifies listeners by `host:port`. The link between two addresses can be cut in both directions, which also
-//! closes the streams on it. The network neither delays nor reorders messages: tokio's clock and the callers' tasks determine the
-//! order.
+//! closes the streams on that link. The network itself neither delays nor reorders messages. Their order depends only on tokio's
+//! clock and on the callers' tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! A key-value state machine for tests. `key=value` sets a key, `key` removes it, and the outcome is the previous value.
+//! A key-value state machine for tests. The command `key=value` sets a key, and the command `key` removes the key. The outcome of
+//! either command is the key's previous value.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

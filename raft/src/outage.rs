@@ -1,5 +1,5 @@
-//! Tracks when another control node stops and resumes responding, so that the start and the end of an outage are each logged
-//! once.
+//! Tracks when another control node stops responding and when it responds again, so that the start and the end of an outage are
+//! each logged once.
 
 use std::time::Duration;
 

@@ -1,10 +1,11 @@
 //! Handles messages from other control nodes.
 //!
 //! Invariants:
-//! - A message for another Raft id is never processed, because a node with a new data directory, and so with a new Raft id, may
-//!   take over an address.
+//! - A message that is addressed to another node's Raft id is never processed. Such messages arrive when a node restarts at its
+//!   old address with a new data directory, and so with a new Raft id.
 //! - Raft traffic is accepted only from this node's cluster. During bootstrap, a node has no cluster yet, but may have promised
-//!   to join a proposed one. The first Raft message with that cluster's id makes the node store the id as its own.
+//!   to join a proposed cluster. When the first Raft message from the proposed cluster arrives, the node stores that cluster id
+//!   in its data directory.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,24 +1,29 @@
 //! Pipelined replication to one follower: sends append requests without waiting for earlier responses.
 //!
-//! The response stream owns openraft's request stream, and sends requests while it is polled. openraft drops the response stream
-//! when the leadership or the follower's state changes. That drops the request stream immediately, and frees its log reader for
-//! the next session.
+//! openraft passes in a stream of requests, and gets back a stream of responses. The response stream owns the request stream, and
+//! requests are sent only while openraft polls the response stream. openraft drops the response stream when the leadership or the
+//! follower's state changes. The request stream is dropped with it, which immediately frees openraft's log reader for the next
+//! pipeline to that follower.
 //!
 //! Invariants:
-//! - Responses are returned in request order. The first one that is not a full success ends the stream.
-//! - At most [`MAX_IN_FLIGHT`] requests are in flight, and only one before the first response. After failures, openraft backs off
-//!   before each request until it sees one succeed.
+//! - Responses are returned in request order. The stream ends with the first response that doesn't accept its whole request.
+//! - At most [`MAX_IN_FLIGHT`] requests are in flight, and only one until the follower's first response. After a failure,
+//!   openraft backs off before each request until a request succeeds.
 //! - The stream fails if a response is outstanding for longer than [`RESPONSE_TIMEOUT`].
 //!
-//! If several requests end at the same entry, only the response to the last one is returned. This prevents stale reads. openraft
-//! (0.10.0-alpha.37) matches responses to requests by their last entry, so it treats one response as acknowledging every request
-//! that ends at or before that entry. A request that only carries the commit index ends at the same entry as the previous
-//! request. Suppose that the leader was paused and replaced between sending the two. openraft would take the response to the
-//! first as a response to the second, and so as proof that this node still leads.
+//! If several requests end at the same entry, only the response to the last of those requests is returned to openraft. Returning
+//! an earlier response could cause a stale read:
+//! 1. The leader sends request A, with entries.
+//! 2. The leader's process is paused, and another node becomes leader.
+//! 3. The old leader continues, and sends request B, which carries only the commit index. So B ends at the same entry as A.
+//! 4. The response to A arrives. openraft (0.10.0-alpha.37) treats a response as acknowledging every request that ends at or
+//!    before the response's last entry. So openraft would count B as acknowledged, and take that as proof that this node is still
+//!    the leader.
 //!
-//! Under steady writes, a request that only carries the commit index is deferred for [`COMMIT_DELAY`]. The next request with
-//! entries carries that index too, and replaces the deferred request. That halves the messages of a busy leader. While a request
-//! is deferred, the response to an earlier request that ends at the same entry is not returned either.
+//! Under steady writes, a request that only carries the commit index is deferred for [`COMMIT_DELAY`]. If a request with entries
+//! follows within that time, it carries the commit index too, and the deferred request is dropped. Deferring halves the messages
+//! of a busy leader. The rule against stale reads also covers a deferred request: if an earlier request ends at the same entry,
+//! the response to the earlier request is not returned.
 
 use std::collections::VecDeque;
 use std::time::Duration;

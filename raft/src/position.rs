@@ -1,5 +1,8 @@
-//! How far a state machine has applied the Raft log: the last applied entry, and the membership and timestamp as of that entry.
-//! This is stored with each snapshot, and with the state machine's key-value pairs on disk.
+//! `Position`, which says how far a state machine has applied the Raft log. A `Position` consists of the last applied entry's log
+//! id, and the membership and timestamp as of that entry. A `Position` is stored with each snapshot, and with the state machine's
+//! key-value pairs on disk.
+//!
+//! This type is unrelated to the position of a vector write.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,13 +1,15 @@
-//! Recovers state machine, log and vote from a node's files, before Raft starts.
+//! Recovers the state machine, the log and the vote from a node's files, before Raft starts.
 //!
-//! Invariant: the latest snapshot covers every purged entry, so that it can be sent to a lagging follower.
+//! Invariant: the latest snapshot covers every purged entry, so that the snapshot can be sent to a follower that needs those
+//! entries.
 //!
 //! The state machine's key-value pairs are stored on disk with the id of the last entry applied to them. The state is loaded from
-//! those pairs if that entry is in the log or just before its start. Otherwise the state is loaded from the latest snapshot, or
-//! starts empty. openraft then applies the remaining committed entries.
+//! those pairs if that entry is still in the log, or is the last purged entry. Otherwise the state is loaded from the latest
+//! snapshot, or starts empty if there is no snapshot. openraft then applies the remaining committed entries.
 //!
-//! A snapshot that was received but not yet installed before a crash is safe to load. It holds only committed state, so any
-//! conflicting log entries at or after its end were never committed.
+//! A node may crash after receiving a snapshot but before installing it. Loading that snapshot is safe, because a snapshot holds
+//! only committed state. If the log conflicts with the snapshot's last entry, the log's entries from that index on were never
+//! committed, and are dropped.
 
 use std::io;
 

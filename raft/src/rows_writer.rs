@@ -1,17 +1,19 @@
 //! Writes the state machine's changed key-value pairs (*rows*) to disk in the background, so that a restart replays less of the
 //! log.
 //!
-//! After applying entries, the node queues the changed keys, the last applied log index and the state at that index, without
-//! waiting. One task takes all queued keys, and waits until the log is synced up to that index. The task then reads those rows
-//! from the latest queued state, and writes them as one batch. So if a row changed several times, only its last value is encoded.
+//! After applying entries, the node queues three things: the changed keys, the last applied log index, and the state at that
+//! index. The node doesn't wait for the write. One task takes all queued keys, and waits until the log is synced up to that
+//! index. The task then reads the rows for those keys from the latest queued state, and writes them as one batch. So if a row
+//! changed several times, only its last value is encoded.
 //!
 //! Invariants:
 //! - The rows on disk are never ahead of the durable log.
-//! - A batch collected before a snapshot was installed is never written after the installation.
+//! - Installing a snapshot discards any batch that was collected earlier and is not yet written.
 //! - Each key is queued at most once, so the number of rows bounds the queue.
 //!
-//! Caveat: a write failure stops the node. The rows are only a cache, but a disk that fails for them will soon fail for the log.
-//! A full disk doesn't stop the node: the writer discards further changes, and the next start has to replay more of the log.
+//! Caveat: a write failure stops the node. The rows are only a cache, but if the disk can't write the rows, it will soon fail to
+//! write the log too. A full disk is the exception, and doesn't stop the node. The writer then discards further changes, and the
+//! next start has to replay more of the log.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -2,11 +2,12 @@
 //! a node can be aborted or paused together.
 //!
 //! Each control node has a task-local [`Scope`], which holds its random number generator and tracks its tasks. The node's tasks
-//! draw random numbers from the scope and spawn into it. openraft spawns only from its own tasks, so it is enough to enter the
-//! scope once, when the node starts.
+//! draw random numbers from the scope and spawn into it. A spawned task inherits the scope, and openraft spawns tasks only from
+//! its own tasks. So the node needs to enter the scope only once, when it starts.
 //!
-//! Caveat: outside a scope, such as in a request handler that polls a call into openraft, randomness comes from the system and
-//! spawned tasks belong to no node. That is harmless, because openraft neither draws random numbers nor spawns tasks there.
+//! Caveat: some code runs outside any scope, such as a request handler that awaits a call into openraft. In such code, randomness
+//! comes from the system, and spawned tasks belong to no node. That is harmless, because openraft neither draws random numbers
+//! nor spawns tasks in those calls.
 
 use std::future::Future;
 use std::future::poll_fn;

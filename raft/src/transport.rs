@@ -1,11 +1,11 @@
 //! The transport interface between control nodes. It has an HTTP/2 and an in-memory implementation.
 //!
 //! A [`Transport`] moves opaque bodies, and the receiving [`PeerHandler`] decides which messages to accept. Every message carries
-//! the Raft id of its receiver, because a node with a new data directory, and so with a new Raft id, may take over an address. A
-//! handler refuses messages for other ids.
+//! the Raft id of its intended receiver, and a handler refuses messages for other ids. The address alone doesn't identify the
+//! receiver: a node may restart at its old address with a new data directory, and so with a new Raft id.
 //!
 //! Caveats: `rpc` calls may be reordered, but the messages of one `duplex` stream never are. [`TransportError::Unreachable`]
-//! guarantees that the message was not delivered. After any other error it may have been.
+//! guarantees that the message was not delivered. After any other error, the message may have been delivered.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Stores which control node and which cluster a data directory belongs to.
 //!
-//! The node's Raft id is generated with the directory. So a node with a wiped disk gets a new id, and can't vote a second time in
-//! a term under the old one.
+//! The node's Raft id is generated when the directory is created. So a node with a wiped disk gets a new id, and can't use its
+//! old id to vote a second time in the same term.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

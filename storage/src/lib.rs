@@ -2,17 +2,17 @@
 //!
 //! **The state lives in memory, the log is the source of truth, and the rows on disk lag behind the log.** A log record ([`wal`])
 //! is acknowledged only after the `fdatasync` that covers it. The rows ([`rows`]) cache the state that follows from the log and
-//! the latest snapshot ([`snapshot`]). They shorten a restart, and durability never depends on them alone. Messages for operators
-//! call them the "stored state".
+//! the latest snapshot ([`snapshot`]). The rows shorten a restart, but durability never depends on the rows alone. Messages for
+//! operators call the rows the "stored state".
 //!
-//! This crate deals in indices, keys, bytes and files. It knows neither Raft nor shards, and is the only crate that uses sled,
-//! the embedded database that holds the rows. All file access except sled's goes through [`disk::Disk`], which a simulation
+//! This crate deals in indices, keys, bytes and files. It knows nothing about Raft or shards. It is the only crate that uses
+//! sled, the embedded database that holds the rows. All file access except sled's goes through [`disk::Disk`], which a simulation
 //! replaces.
 //!
 //! Invariants:
-//! - Nothing is reported as durable before it is.
+//! - Nothing is reported as durable before it is on disk.
 //! - The error for a corrupt file gives the file's name, the offset and a remedy ([`error::Damage`]).
-//! - Only a torn write at the very end of the log is truncated.
+//! - The only damage that is repaired by truncating the log is a torn write at the very end.
 
 pub mod disk;
 pub mod error;

@@ -1,11 +1,11 @@
-//! Opens a control node's data directory, after checking that it belongs to this node and is intact and consistent.
+//! Opens a control node's data directory, after checking that the directory belongs to this node and is intact and consistent.
 //!
 //! A directory is rejected in any of these cases:
 //! - Another process has locked it.
 //! - It belongs to another program or node.
-//! - A newer version wrote it.
+//! - A newer version of this program wrote it.
 //! - It is corrupt.
-//! - Log entries have been purged that neither a snapshot nor the state machine's stored key-value pairs cover.
+//! - Log entries have been purged, and their effects are neither in a snapshot nor in the state machine's stored key-value pairs.
 
 use std::io::ErrorKind;
 use std::sync::Arc;

@@ -7,9 +7,11 @@
 //! end:   0 u32 | crc32 u32 of what follows | blocks u64 | bytes of all blocks u64                (little-endian)
 //! ```
 //!
-//! The two latest snapshots are retained. A corrupt snapshot is never used or sent. If the newer one is corrupt, the older one is
-//! used instead. If the state can't be recovered with that one, opening the data directory fails. A snapshot is sent to another
-//! control node as the raw file.
+//! `index` is the last log index that the snapshot covers, and `meta` is opaque metadata from the Raft layer.
+//!
+//! The two latest snapshots are retained. A corrupt snapshot is never used or sent. If the newer snapshot is corrupt, the older
+//! snapshot is used instead. If the state can't be recovered from the older snapshot, opening the data directory fails. A
+//! snapshot is sent to another control node as the raw file.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,18 +1,20 @@
 //! The write-ahead log that stores a control node's Raft log: opaque records with contiguous indices, in segment files.
 //!
-//! A single task writes, with group commit. All appends queued while it was busy form one *frame*, which takes one write and one
-//! `fdatasync`. The task then calls each append's completion callback (`done`). A record is readable as soon as [`Wal::append`]
-//! returns, and recent records are served from memory without copying. Removals are records too (truncating the end of the log,
-//! purging its start, and resetting it to empty), so nothing is overwritten and changes reach the disk in call order.
+//! A single task writes, with group commit. All appends that were queued during the previous write form one *frame*, which takes
+//! one write and one `fdatasync`. The task then calls each append's completion callback (`done`). A record is readable as soon as
+//! [`Wal::append`] returns, and recent records are served from memory without copying. Truncating the end of the log, purging its
+//! start, and resetting the log to empty are also written as records. So no record is overwritten, and changes reach the disk in
+//! call order.
 //!
 //! - A failed sync is fatal: every later call fails, and the process must stop. The kernel may have dropped the pages that it
 //!   could not write, and a second sync would succeed without them.
 //! - A full disk is not an error. Appends stay unacknowledged until space is free, and [`Wal::space`] reports the condition. The
-//!   next segment is preallocated, so a full disk is detected before the log blocks.
-//! - Opening truncates a torn last write. It rejects a log that is corrupt elsewhere. It also rejects a log that is too short:
-//!   one that ends before an entry known to be committed or applied, or that has fewer frames than at its last close.
+//!   next segment is preallocated, so a full disk is detected before appends have to wait.
+//! - Opening the log truncates a torn last write, and fails if the log is corrupt anywhere else.
+//! - Opening also fails if the log is too short. That is the case if the log ends before an entry that is known to be committed
+//!   or applied, or if the log has fewer frames than at its last clean close.
 //!
-//! Caveat: after a kill or a power failure, some damage is undetectable if it affects only entries that are not known to be
+//! Caveat: after a kill or a power failure, two kinds of damage can go undetected, provided that no affected entry is known to be
 //! committed or applied. Corruption of the last frame looks like a torn write, and a log truncated at a frame boundary looks
 //! complete.
 

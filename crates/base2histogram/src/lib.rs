@@ -1,8 +1,10 @@
 //! No-op histograms that replace the crate `base2histogram` (`[patch.crates-io]` in the workspace's Cargo.toml).
 //!
-//! openraft 0.10.0-alpha.37 records the duration of its stages. It exposes them only with the feature `runtime-stats`, which is
-//! off here. The first histogram of a process still fills 25.6 MiB of tables, more than all other memory of an idle control node.
-//! openraft 0.10.2 has its own stub, so remove this crate when upgrading to it.
+//! openraft 0.10.0-alpha.37 records the durations of its processing stages in histograms. It exposes those histograms only with
+//! the feature `runtime-stats`, which this workspace doesn't enable. Even so, the real crate fills 25.6 MiB of tables when a
+//! process creates its first histogram. That is more than all other memory of an idle control node.
+//!
+//! openraft 0.10.2 has its own no-op histograms, so remove this crate when upgrading to that version.
 
 use std::fmt;
 use std::marker::PhantomData;

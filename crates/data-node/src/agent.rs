@@ -4,21 +4,22 @@
 //! The agent passes assignments to the *host*: an implementation of [`ShardHost`] that holds the node's copies. An assignment is
 //! *installed* once the host has put it into effect.
 //!
-//! A *session* is one incarnation of the node. It starts with a registration, and ends when the control nodes no longer know the
-//! incarnation. The host then stops serving under that incarnation, and the node registers again. A session runs three concurrent
-//! loops: heartbeats, the long poll for assignments, and reports.
+//! A *session* is one incarnation of the node. The session starts when the node registers, and ends when the control nodes no
+//! longer know the incarnation. The host then stops serving under that incarnation, and the node registers again. A session runs
+//! three concurrent loops: heartbeats, the long poll for assignments, and reports.
 //!
 //! Invariants:
 //! - The response to a heartbeat grants a lease. The lease counts from when that heartbeat was *sent*, on a monotonic clock that
 //!   keeps running while the machine is suspended.
-//! - Each grant names a revision, and takes effect only once assignments at least that new are installed. Nothing else extends
-//!   the lease, and it expires without any action.
-//! - Assignments are installed sequentially, and never an older revision after a newer one.
-//! - The agent rejects a response whose generation is below the one that the host has stored. The host persists a higher
-//!   generation before the agent acts on it.
-//! - A stopping node reports its stop only once it no longer serves anything under its lease.
+//! - Each grant names a revision, and takes effect only once the node has installed its assignments up to that revision.
+//! - Only a grant extends the lease. Without a new grant, the lease expires by itself.
+//! - Assignments are installed one update at a time. An older revision is never installed after a newer one.
+//! - The agent rejects a response whose generation is lower than the generation that the host has stored. If a response has a
+//!   higher generation, the host persists that generation before the agent acts on the response.
+//! - During a shutdown, the node reports that it has stopped only once it no longer serves as the primary of any shard.
 //!
-//! Caveat: the host must check the lease when it responds to a request, not only when the request arrives ([`LeaseWatch::runs`]).
+//! Caveat: checking the lease when a request arrives is not enough. The host must also check the lease ([`LeaseWatch::runs`])
+//! right before responding.
 
 mod heartbeat;
 mod install;

@@ -1,31 +1,33 @@
 //! Runs replication for all copies on a data node, by providing the tasks, queues, timers and I/O.
 //!
-//! This module makes no decisions. They are made by the state machine of each copy, primary or not: a
+//! This module makes no decisions. Each copy, including a primary, has a state machine that makes the decisions: a
 //! [`Replica`](crate::replica::Replica), which takes events and returns effects. [`Copies`] holds all copies of a node, and runs
-//! a task for each. The task feeds events to the copy's state machine, and executes the effects: operations on the copy's storage
-//! (*store actions*), messages to other copies, reports to the control plane, and responses.
+//! a task for each copy. The task feeds events to the copy's state machine, and executes the effects. An effect is an operation
+//! on the copy's storage (a *store action*), a message to another copy, a report to the control plane, or a response.
 //!
 //! All dependencies are injected ([`Parts`] and a [`NodeStore`]), so that a real data node and a simulated one with an in-memory
-//! disk run the same code. The node supplies the transport. The node passes other nodes' messages to [`Copies::message`], and
-//! client requests to [`Copies::write`] and [`Copies::read_with`]. The [`Agent`](crate::agent::Agent), which talks to the control
-//! nodes, delivers assignments through the trait [`ShardHost`](crate::agent::ShardHost).
+//! disk run the same code. The node supplies the transport between data nodes. It passes messages from other nodes to
+//! [`Copies::message`], and client requests to [`Copies::write`] and [`Copies::read_with`]. The [`Agent`](crate::agent::Agent),
+//! which talks to the control nodes, delivers assignments through the trait [`ShardHost`](crate::agent::ShardHost).
 //!
 //! Invariants:
-//! 1. A state machine receives events one at a time, in arrival order. Results of its own effects take priority over incoming
-//!    requests. Its store actions are executed in order.
-//! 2. The state machine is given the current lease expiry before each event, except before an assignment or the loss of the
-//!    lease. An assignment may revoke the primary role, so the state machine must see it before a lease that was granted together
-//!    with it.
-//! 3. New assignments are acknowledged to the `Agent` once every state machine has applied the one for its shard. From then on
-//!    nothing is served under older assignments.
-//! 4. When the node's registration with the control plane (its *session*) ends, the outcome of its pending reports is unknown.
-//!    Later results for them are ignored.
-//! 5. The result of a client's read is returned only if, after the data was read, the state machine confirms that the copy may
-//!    still serve as primary.
+//! 1. A state machine receives events one at a time, in arrival order. As an exception, the results of earlier effects take
+//!    priority over incoming requests. Store actions are executed in the order in which the state machine returns them.
+//! 2. Before each event, the state machine is told when the node's lease expires. Two events are exceptions: a new assignment,
+//!    and the loss of the lease. An assignment may revoke the primary role, so the state machine must see the assignment before
+//!    it sees a lease that was granted at the same time.
+//! 3. New assignments are acknowledged to the `Agent` once every state machine has applied the assignment for its shard. From
+//!    then on nothing is served under older assignments.
+//! 4. When the node's registration with the control plane (its *session*) ends, the outcome of each pending report counts as
+//!    unknown. A result that arrives later for such a report is ignored.
+//! 5. The result of a client's read is returned only if the state machine confirms that the copy may still serve as primary. This
+//!    check comes after the data was read.
 //!
-//! Caveats: a client counts as disconnected when its future is dropped, which the task notices at its next tick. To keep
-//! simulations deterministic, this module uses only the injected runtime and clock, draws no random numbers, and never iterates
-//! in hash order.
+//! Caveat: a client counts as disconnected when the future of its request is dropped. The copy's task notices the disconnect only
+//! at the next tick of its timer.
+//!
+//! To keep simulations deterministic, this module uses only the injected runtime and clock, draws no random numbers, and never
+//! iterates in hash order.
 
 mod blocking;
 mod failing;

@@ -4,27 +4,30 @@
 //! The author implements [`ShardHandler`] (the *handler*), which has one method for each step that an assignment may require of
 //! the node (docs/reference/api.md, "What data nodes send"). [`HandlerHost`] (the *driver*) wraps the handler as a
 //! [`ShardHost`](crate::agent::ShardHost), the trait through which assignments arrive from the control nodes. The driver calls
-//! the handler, cancels the calls that newer assignments have made obsolete, and reports the results of the other calls to the
-//! coordinator. Every method has a default that acknowledges immediately. For ready-made replication, see
-//! [`copies`](crate::copies).
+//! the handler's methods, and reports their results to the coordinator. If a newer assignment makes a call obsolete, the driver
+//! cancels the call and doesn't report its result. Every method has a default implementation that succeeds immediately. For
+//! ready-made replication, see [`copies`](crate::copies).
 //!
-//! A *task* is a call of a method that takes a [`Duty`], which holds the assignment and a cancellation token. Rules for every
-//! call:
-//! 1. Calls must be idempotent, so a handler first checks what it already has. A call may be repeated with the same arguments
-//!    after a failure, a restart of the process or a new registration.
-//! 2. Whatever a method's contract calls durable must be on disk before it returns `Ok`, since the coordinator is notified
-//!    immediately.
-//! 3. At most one task runs per shard, even if a cancelled one is slow to exit. [`assigned`](ShardHandler::assigned) and
-//!    [`unassigned`](ShardHandler::unassigned) don't wait for the task, and may be called concurrently with it.
-//! 4. When a task's [`cancel`](Duty::cancel) token fires, its result is no longer needed. The task should return soon, and may
-//!    leave its files to the next task. The driver never drops the task's future, but waits for it to complete.
+//! Some of the handler's methods take a [`Duty`], which holds the assignment and a cancellation token. A call of such a method is
+//! a *task*. These rules apply:
+//! 1. Calls must be idempotent, so a method should first check which part of its work is already done. A call may be repeated
+//!    with the same arguments after a failure, a restart of the process or a new registration.
+//! 2. If a method's documentation requires data to be durable, the data must be on disk before the method returns `Ok`. The
+//!    driver reports the success to the coordinator immediately.
+//! 3. At most one task runs per shard, even if a cancelled task is slow to exit. The methods [`assigned`](ShardHandler::assigned)
+//!    and [`unassigned`](ShardHandler::unassigned) don't wait for the task, and may be called concurrently with it.
+//! 4. When a task's [`cancel`](Duty::cancel) token fires, the task's result is no longer needed. The task should return soon, and
+//!    may leave its files for the shard's next task to deal with. The driver never drops the task's future, but waits for it to
+//!    complete.
 //! 5. Across all shards, at most [`HandlerOptions::max_duties`] tasks run concurrently. At most
 //!    [`HandlerOptions::max_long_duties`] of them move or delete data. Other tasks wait in FIFO order.
 //!
-//! **The handler is responsible for fencing.** A primary may respond only while [`LeaseWatch::runs`] returns true, checked after
-//! the response is computed and right before it is sent. The primary may respond only under the epoch of the current assignment
-//! ([`assigned`](ShardHandler::assigned)). The driver can't check this, because it never sees a request. Between
-//! [`session_ended`](ShardHandler::session_ended) and a shard's next `assigned`, the lease is not valid.
+//! **The handler is responsible for fencing.** A primary may respond only while the node holds a lease, that is, while
+//! [`LeaseWatch::runs`] returns true. Check the lease after computing the response, right before sending it. In addition, the
+//! primary may respond only under the epoch of the current assignment, the one that was last passed to
+//! [`assigned`](ShardHandler::assigned). The driver can't check either rule, because it never sees a request. When the node's
+//! registration ends, the driver calls [`session_ended`](ShardHandler::session_ended). From then on, the lease is not valid for a
+//! shard until `assigned` is called for that shard again.
 //!
 //! Caveat: tasks run whenever assignments call for them, even after the lease has expired. That is safe, because no task serves
 //! clients.

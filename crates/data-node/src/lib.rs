@@ -1,14 +1,14 @@
 //! The library for building a data node: the node's protocol with the control nodes, and replication between data nodes. Programs
-//! use it through `ruvector-cluster-client`.
+//! use this library through the crate `ruvector-cluster-client`.
 //!
 //! - [`node`]: a complete data node, except for the database and the HTTP server.
 //! - [`handler`]: delivers assignments as trait calls, for data nodes that do their own replication.
 //! - [`agent`]: talks to the control nodes: registration, heartbeats, lease, assignments and reports.
-//! - [`replica`]: the replication state machine of one copy, primary or not. It does no I/O.
+//! - [`replica`]: the replication state machine of one copy, which may be a primary. It does no I/O.
 //! - [`copies`]: the tasks, queues and timers that run those state machines on the caller's storage and transport.
 //! - `testing` (feature): an in-memory mock of the control plane, for tests of data nodes.
 //!
-//! `node` depends on all the others except `handler`. `agent` and `replica` depend on none of them.
+//! `node` depends on `agent`, `replica` and `copies`. `agent` and `replica` depend on no other module in this list.
 //!
 //! # The layers of a write
 //!
@@ -17,21 +17,22 @@
 //! and the model checker substitute their own disks. An *action* is a storage operation that a state machine requests.
 //!
 //! 1. [`NodeStore`](copies::NodeStore) lists and opens a node's copies. The data directory and the simulated disk implement it.
-//! 2. [`CopyStore`](copies::CopyStore) executes batches of actions asynchronously. It needs no threads, so that a simulation is
-//!    deterministic. [`Blocking`](copies::Blocking) and the simulated disk implement it.
-//! 3. [`ReplicaStore`](replica::store::ReplicaStore) executes actions synchronously, with one method for each, and needs no async
-//!    runtime. [`Kept`](node::Kept) implements it with a write-ahead journal, and [`MemoryStore`](replica::memory::MemoryStore)
-//!    implements it in memory.
+//! 2. [`CopyStore`](copies::CopyStore) executes batches of actions asynchronously. An implementation needs no threads, so a
+//!    simulation can be deterministic. The simulated disk implements this trait, and so does the adapter
+//!    [`Blocking`](copies::Blocking).
+//! 3. [`ReplicaStore`](replica::store::ReplicaStore) executes actions synchronously, with one method for each kind of action, and
+//!    needs no async runtime. [`Kept`](node::Kept) implements it with a write-ahead journal, and
+//!    [`MemoryStore`](replica::memory::MemoryStore) implements it in memory.
 //! 4. [`BlockingStore`](copies::BlockingStore) adds group commit and maintenance to a `ReplicaStore`, so that `Blocking` can
-//!    adapt it to `CopyStore`. `Kept` implements it.
+//!    adapt that store to `CopyStore`. `Kept` implements this trait too.
 //! 5. [`ShardStore`](node::ShardStore) stores values by key, without epochs or logs. A write is acknowledged once it is in the
-//!    journal, and reaches this trait later. The author's database implements it.
+//!    journal, and reaches the `ShardStore` later. The author's database implements this trait.
 //!
 //! A failure passes through these error types:
 //! - Storage fails with a [`StoreError`](replica::store::StoreError), which clients never see.
 //! - The state machine rejects a request with a [`Refusal`](replica::event::Refusal), which travels between nodes as an
 //!   [`Outcome`](copies::Outcome).
-//! - The node that received the client's request retries what it can, and otherwise returns a
+//! - The node that received the client's request retries the request if that is safe. If no attempt succeeds, the node returns a
 //!   [`RequestError`](node::RequestError). For a batch, a [`BatchError`](node::BatchError) adds the affected keys.
 
 pub mod agent;

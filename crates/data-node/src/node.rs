@@ -11,19 +11,19 @@
 //!
 //! The node has these parts:
 //! - The *agent* talks to the control nodes. It renews the lease, and passes assignments to the copies.
-//! - The *gateway* routes each client request by a cached map. If this node is the shard's primary, the gateway executes the
+//! - The *gateway* routes each client request using the cached map. If this node is the shard's primary, the gateway executes the
 //!   request on the local copy. Otherwise it forwards the request to the primary over HTTP/2.
-//! - The *copies* replicate writes. Each stores its data in a `Kept`, the type that puts a write-ahead journal in front of your
-//!   `ShardStore`.
+//! - The *copies* replicate writes. Each copy stores its data in a `Kept`, the type that puts a write-ahead journal in front of
+//!   your `ShardStore`.
 //!
 //! [`DataNode::open`] opens the data directory and all copies in it. [`NodeTask::run`] registers the node and renews its lease
-//! while your server runs. This crate does the rest: routing by a cached map, replication, data transfer, fencing and reports.
+//! while your server runs. This crate does the rest: routing, replication, data transfer, fencing and reports.
 //!
-//! Your server must pass `POST /peer/v1/...` to [`DataNode::answer_peer`]. It must accept cleartext HTTP/2 (prior knowledge)
-//! there, since nodes multiplex their messages over one connection.
+//! Your server must pass `POST /peer/v1/...` to [`DataNode::answer_peer`]. On those paths, the server must accept cleartext
+//! HTTP/2 with prior knowledge (without an upgrade from HTTP/1.1), since nodes multiplex their messages over one connection.
 //!
 //! Invariant: every response from a copy goes through [`Copies`](crate::copies::Copies), where that copy's own replication state
-//! machine has to approve it. For a read, this is a local check that the node may still serve as primary.
+//! machine has to approve the response. For a read, the approval is a local check that the node may still serve as primary.
 //!
 //! Caveat: a node opened with [`DataNode::open`] serves any caller. [`DataNode::open_secure`] adds TLS and role-based
 //! authorization (docs/operating/security.md).

@@ -1,30 +1,33 @@
-//! The replication state machine of one copy of a shard. It decides how the copy replicates writes, when it may serve as primary,
-//! and how it takes part in migrations. Despite its name, a `Replica` runs for every copy, including the primary and learner
-//! copies.
+//! The replication state machine of one copy of a shard. It decides how the copy replicates writes, when the copy may serve as
+//! primary, and how the copy takes part in migrations. Despite its name, a `Replica` runs for every copy, including the primary
+//! and learner copies.
 //!
 //! The protocol is PacificA (Lin et al., 2008). For each epoch of a shard, the coordinator names a primary and an in-sync set.
 //! The copies handle everything else among themselves. A [`Replica`] takes events ([`event::Event`]) and returns effects
-//! ([`event::Effect`]), which its caller executes. It does no I/O and reads no clock, so the model checker and the simulation run
-//! the production code. docs/reference/protocol.md describes the protocol for authors of other data nodes.
+//! ([`event::Effect`]), which its caller executes. A `Replica` does no I/O and reads no clock, so the model checker and the
+//! simulation can run the same code as a real node. docs/reference/protocol.md describes the protocol for authors of other data
+//! nodes.
 //!
 //! Invariants, each depending on the earlier ones:
 //! 1. A copy persists an epoch before it responds under that epoch, and rejects lower epochs.
-//! 2. A copy accepts a write only directly after the preceding write. So two logs that share a position are equal up to it.
-//! 3. A primary assigns each position once, and starts to serve only after every *required* copy equals the primary's own. A copy
-//!    is required if it is in the committed in-sync set, or in a proposed set that may yet be committed.
-//! 4. A write is acknowledged, and readable at the primary, only once it is durable on every required copy. A value that was read
-//!    can't be lost, since only in-sync copies are promoted.
-//! 5. A primary responds only if its lease, epoch and copy are valid at the time of the response.
-//! 6. A copy that is being filled logs new writes while it may still lack older data. It is full only once its content reflects
-//!    every write up to its last position. Only full copies count as having stored a write.
-//! 7. A copy is created only as a learner copy or during the shard's first initialization (the assignment's flag `founding`). It
-//!    is deleted only when an assignment tells the node to delete it, and that assignment's epoch is at least the copy's adopted
-//!    epoch.
-//! 8. A copy that is known to be older than its shard's acknowledged writes neither acts as primary nor serves requests
-//!    (`rollback.rs`).
+//! 2. A copy accepts a write only if the copy's log ends with the preceding write. So if two logs contain the same position, they
+//!    are equal up to that position.
+//! 3. A primary assigns each position once, and starts to serve only after every *required* copy equals the primary's copy. A
+//!    copy is required if it is in the committed in-sync set, or in a proposed set that may yet be committed.
+//! 4. A write is acknowledged, and readable at the primary, only once it is durable on every required copy. So a value that a
+//!    client has read can't be lost, since only in-sync copies are promoted.
+//! 5. A primary responds only if, at the time of the response, its lease, its epoch and its copy are all still valid.
+//! 6. A copy that is being filled stores new writes, although it may still lack older data. The copy is full only once its
+//!    content reflects every write up to its last position. Only full copies count as having stored a write.
+//! 7. A copy is created only as a learner copy or during the shard's first initialization (the assignment's flag `founding`). A
+//!    copy is deleted only on the order of an assignment whose epoch is at least the copy's adopted epoch.
+//! 8. A copy that is known to have lost acknowledged writes, because its disk was rolled back, neither acts as primary nor serves
+//!    requests (see the module `rollback`).
 //!
-//! Caveats: the clock must keep running while the machine is suspended. The caller must execute the operations on the copy's
-//! storage (*store actions*) in order. A primary keeps in memory the writes that the slowest other copy lacks, within [`Limits`].
+//! Caveats:
+//! - The caller passes in the time, from a clock that must keep running while the machine is suspended.
+//! - The caller must execute the operations on the copy's storage (*store actions*) in order.
+//! - A primary keeps writes in memory until the slowest other copy has them. [`Limits`] bounds that memory.
 
 mod assigned;
 mod assignment;

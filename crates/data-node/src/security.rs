@@ -1,12 +1,14 @@
-//! A data node's part in a secure cluster: the node obtains a certificate for its key when it joins. It then renews that
+//! A data node's part in a secure cluster: the node obtains a certificate for its key when it joins. The node then renews that
 //! certificate, caches the roster, and authorizes its own clients.
 //!
 //! [`DataNode::open_secure`](crate::node::DataNode::open_secure) uses this module. A node that is built directly on
 //! [`agent`](crate::agent) calls [`NodeSecurity::open`] and [`NodeSecurity::join`], passes [`NodeSecurity::control`] to its
 //! agent, and keeps [`NodeSecurity::run`] running.
 //!
-//! Invariants: the node's key pair is persisted before its public key is sent for signing. If the cluster no longer accepts
-//! the node's key, for example because the node was removed, the node never has that key signed again: it generates a new one.
+//! Invariants:
+//! - The node's key pair is persisted before the public key is sent for signing.
+//! - If the cluster no longer accepts the node's key, for example because the node was removed, the node generates a new key. It
+//!   never asks for a new certificate for the old key.
 //!
 //! Caveat: a node that can't reach a control node keeps using its cached roster.
 

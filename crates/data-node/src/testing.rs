@@ -1,17 +1,21 @@
 //! An in-memory mock of the control plane, for tests of data nodes. It uses the API's wire types.
 //!
-//! A [`Coordinator`] implements [`Exchange`], the transport to control nodes, so a [`ControlClient`] can use it in-process
-//! ([`Coordinator::client`]), and so can [agents](crate::agent) and [routers](ruvector_cluster_protocol::router). Like the real
-//! control plane, the mock registers nodes, grants leases (docs/internals/design.md, "Leases"), validates heartbeats and reports,
-//! advances migrations on reports, and serves long polls and watches.
+//! The mock is the type [`Coordinator`]. It implements [`Exchange`], the transport to control nodes, so a [`ControlClient`] can
+//! call the mock in-process ([`Coordinator::client`]). [Agents](crate::agent) and [routers](ruvector_cluster_protocol::router)
+//! reach the mock through such a client. Like the real control plane, the mock registers nodes, grants leases
+//! (docs/internals/design.md, "Leases"), validates heartbeats and reports, advances migrations when reports arrive, and serves
+//! long polls and watches.
 //!
 //! The test makes the decisions that the real coordinator makes automatically: the initial placement of shards
-//! ([`Coordinator::found`]), which nodes are down ([`Coordinator::expire`]), and which shards migrate. It can also inject
+//! ([`Coordinator::found`]), which nodes are down ([`Coordinator::expire`]), and which shards migrate. The test can also inject
 //! [`Faults`].
 //!
-//! Caveats: there is one control node, which never loses leadership and persists nothing. Nothing is throttled or times out, and
-//! migrations start immediately. A lost copy returns to the in-sync set only if the test calls [`Coordinator::migrate`].
-//! Placement rules are not checked. Each change scans the whole state, which is fine for a few hundred shards.
+//! Caveats:
+//! - There is one control node, which never loses leadership and persists nothing.
+//! - Nothing is throttled or times out, and migrations start immediately.
+//! - A copy that was reported as lost returns to the in-sync set only if the test calls [`Coordinator::migrate`].
+//! - Placement rules are not checked.
+//! - Each change scans the whole state, which is fast enough for a few hundred shards.
 
 mod assignments;
 mod faults;

@@ -1,6 +1,7 @@
 //! Parses the log filter from `--log` and `RUST_LOG`, and rejects typos.
 //!
-//! `tracing` treats a bare word as a target to log at all levels. So the typo `inof` would silence everything else.
+//! `tracing` treats a bare word as the name of a target (a module), and logs only that target. So without this check, the typo
+//! `inof` for `info` would silence the log.
 
 use std::str::FromStr;
 

@@ -1,20 +1,22 @@
 //! Serves HTTP with an axum router, on a bounded number of connections.
 //!
 //! axum's own `serve` accepts connections until the process runs out of file descriptors. Then even data nodes can't connect to
-//! send heartbeats. Here each connection takes one of a fixed number of slots. When all slots are taken, a new connection evicts
-//! some of those that have been idle longest. A connection is idle before its first request, between requests, and while a
-//! request is still arriving. If none is idle, the new connection is refused. So no number of idle or slow clients can lock
-//! others out, and no timeout has to distinguish a slow client from a hostile one.
+//! send heartbeats. In this module, each connection takes one of a fixed number of slots. When all slots are taken and a new
+//! connection arrives, the server closes (*evicts*) some of the connections that have been idle longest. A connection is idle
+//! before its first request, between requests, and while a request is still arriving. If no connection is idle, the new
+//! connection is refused. So no number of idle or slow clients can lock others out, and no timeout has to distinguish a slow
+//! client from a hostile one.
 //!
 //! Invariants:
 //! - There are never more connections than slots.
-//! - A connection with a request in progress is never evicted. A request is in progress from when it has fully arrived, or its
-//!   response starts, until the whole response is written to the socket. A chunk of the response counts as unwritten for as long
-//!   as hyper holds it.
+//! - A connection with a request in progress is never evicted. A request is *in progress* once it has fully arrived or its
+//!   response has started, whichever is first. It stays in progress until the whole response is written to the socket. A chunk of
+//!   the response counts as unwritten for as long as the HTTP library, hyper, holds the chunk.
 //!
-//! Caveat: handlers must bound the duration of their requests, because a connection with a request in progress keeps its slot.
-//! The kernel drops such a connection only if the peer is dead or has stopped reading (`UNREAD_TIMEOUT`). Handlers must not act
-//! on a partial body, because a connection may be evicted while its request is arriving.
+//! Caveats:
+//! - Handlers must bound the duration of their requests, because a connection with a request in progress keeps its slot. The
+//!   kernel drops such a connection only if the client is dead or has stopped reading (`UNREAD_TIMEOUT`).
+//! - Handlers must not act on a partial body, because a connection may be evicted while its request is arriving.
 
 mod bodies;
 

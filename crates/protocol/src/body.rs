@@ -1,10 +1,11 @@
-//! Decodes the JSON body of a request to plain UTF-8. Control nodes and data nodes share this.
+//! Decodes the JSON body of a request to plain UTF-8. Control nodes and data nodes share this code.
 //!
 //! A body may be compressed with gzip, deflate or zstd, or with several of them in layers. Its text may be UTF-8, UTF-16 or
 //! UTF-32, with or without a byte order mark. No JSON text begins like a gzip or zstd file, so these two formats are recognized
 //! even without a `Content-Encoding`.
 //!
-//! Invariant: no decoding step produces more than the caller's limit, and the caller reserves memory for all decoded output.
+//! Invariant: no decoding step produces more bytes than the limit that the caller sets. All decoded output is counted against the
+//! caller's memory budget, through a callback.
 
 use std::io::{self, Read};
 

@@ -1,6 +1,6 @@
 //! The random number generator for jitter, idempotency keys and the choice of a control node.
 //!
-//! It is normally the system's generator. A future that runs inside [`seeded`] gets a deterministic one.
+//! The default is the system's generator. A future that runs inside [`seeded`] gets a deterministic generator.
 
 use std::future::Future;
 use std::ops::RangeInclusive;

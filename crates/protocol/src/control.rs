@@ -1,25 +1,27 @@
 //! The HTTP client with which data nodes and other programs call the control nodes.
 //!
-//! Any control node serves any request. If one is unreachable, times out or has no leader, the client tries the next. The client
-//! starts with the configured addresses (*seeds*), and learns the other members from responses. Members known only from gossip
-//! (discovery over UDP) are tried last. A server that is not a control node, such as a data node given as a seed, counts as
-//! unreachable. Writes go to the leader first, if it is known.
+//! Any control node serves any request. If a control node is unreachable, times out or knows no leader, the client tries the next
+//! node. The client starts with the configured addresses (*seeds*), and learns the other members from responses. Members that the
+//! client knows only from gossip (discovery over UDP) are tried last. A server that is not a control node, such as a data node
+//! given as a seed, counts as unreachable. Writes go to the leader first, if it is known.
 //!
-//! Every wait is bounded: an attempt by `attempt_timeout_ms`, and a call with all its attempts by `deadline_ms`. All calls share
-//! a limit on the rate of retries (the *retry budget*), so that many clients don't overload a recovering cluster. After each
-//! round over all control nodes, the client backs off exponentially with full jitter, and waits at least as long as `Retry-After`
-//! says.
+//! Every wait is bounded. `attempt_timeout_ms` limits one attempt, and `deadline_ms` limits a call with all its attempts. All
+//! calls share a limit on the rate of retries (the *retry budget*), so that many clients don't overload a recovering cluster.
+//! After each round over all control nodes, the client backs off exponentially with full jitter, and waits at least as long as
+//! `Retry-After` says.
 //!
 //! Invariants:
-//! - Every attempt of a write carries the same `Idempotency-Key`, so the write takes effect once, even after a 504
-//!   (`outcome_unknown`).
+//! - Every attempt of a write carries the same `Idempotency-Key`, so the write takes effect at most once, even if it is retried
+//!   after a 504 (`outcome_unknown`).
 //! - A non-retryable error is returned immediately, as a [`Problem`].
 //! - The calls that a lease depends on (registration, heartbeats, assignments) are [urgent](Call::urgent) and exempt from the
-//!   retry budget. Their rate is already bounded, and if they were held back the cluster would declare the data node down.
+//!   retry budget. The data node already sends these calls at a bounded rate. If the budget delayed them, the cluster would
+//!   declare the data node down.
 //!
-//! Caveats: a call that fails with [`ControlError::Unavailable`] or [`ControlError::RetriesExhausted`] may have taken effect.
-//! Some calls take an index into the client's list of control nodes. The list changes with the membership, so the index only
-//! selects the node to try first.
+//! Caveats:
+//! - A call that fails with [`ControlError::Unavailable`] or [`ControlError::RetriesExhausted`] may have taken effect.
+//! - Some methods take an index into the client's list of control nodes. The list changes with the membership, so an index
+//!   doesn't always mean the same node. The index only selects the node to try first.
 
 mod attempt;
 mod backoff;

@@ -1,11 +1,12 @@
 //! Fail points: named locations in the code where a test can kill the process or skip an action. For test builds only.
 //!
-//! Without the feature `fail-points`, a fail point is the constant [`Go::On`], which the compiler removes. A release build with
-//! the feature does not compile.
+//! Without the feature `fail-points`, every fail point returns the constant [`Go::On`] (continue), so the compiler removes the
+//! check. A release build with the feature does not compile.
 //!
-//! With the feature, each fail point checks the directory in the environment variable `RUVECTOR_CLUSTER_FAIL_POINTS`. If the file
-//! `kill.NAME` exists, the process removes it and kills itself with SIGKILL, so the kill happens only once. While the file
-//! `hold.NAME` exists, the action at the fail point is skipped.
+//! With the feature, the fail point `NAME` looks for two files in the directory that the environment variable
+//! `RUVECTOR_CLUSTER_FAIL_POINTS` names:
+//! - If the file `kill.NAME` exists, the process removes the file and kills itself with SIGKILL. So the kill happens only once.
+//! - While the file `hold.NAME` exists, the action at the fail point is skipped.
 
 #[cfg(all(feature = "fail-points", not(debug_assertions)))]
 compile_error!("a release build must not contain fail points: leave the feature `fail-points` off");

@@ -1,16 +1,22 @@
-//! Gossip lets control nodes and data nodes discover each other from any one address, and detect which nodes are alive.
+//! Gossip lets control nodes and data nodes discover each other, and detect which nodes are alive. To take part, a node needs the
+//! address of only one other node.
 //!
-//! Twice a second, each node sends its own state and what it knows of others to a few other nodes over UDP. A change reaches all
-//! nodes within seconds. The crate chitchat implements the protocol: scuttlebutt reconciliation and phi accrual failure
-//! detection. [`Gossip`] runs it, and publishes a [`Sighting`]: the list of nodes that appear to be alive.
-//! docs/internals/gossip.md describes the uses and the trust model.
+//! Twice a second, each node sends a UDP message to a few other nodes. The message has the sender's own state, and the states
+//! that the sender has learned from others. A change reaches all nodes within seconds. The crate chitchat implements the
+//! protocol: scuttlebutt reconciliation and phi accrual failure detection. [`Gossip`] runs chitchat, and publishes a
+//! [`Sighting`]: the list of nodes that appear to be alive. docs/internals/gossip.md describes the uses and the trust model.
 //!
-//! Invariants: a sighting is only a hint, and never decides shard ownership. It is empty while gossip is not running. The memory
-//! for other nodes' states is bounded, and no datagram can crash the process (`datagram.rs`).
+//! Invariants:
+//! - A sighting is only a hint, and never decides which node owns a shard.
+//! - The sighting is empty while gossip is not running.
+//! - The memory for other nodes' states is bounded, and no datagram can crash the process (see the module `datagram`).
 //!
-//! Caveats: datagrams are authenticated only in a secure cluster. chitchat identifies each run of a node by a number from the
-//! wall clock, its *generation*, which is unrelated to the cluster's generation. After a node restarts, its previous run counts
-//! as alive until the failure detector notices its silence, which takes a few seconds.
+//! Caveats:
+//! - Datagrams are authenticated only in a secure cluster.
+//! - chitchat identifies each run of a node by a number from the wall clock. chitchat calls that number the *generation*, but it
+//!   is unrelated to the cluster's generation.
+//! - After a node restarts, its previous run counts as alive for a few seconds, until the failure detector notices that the run
+//!   is silent.
 
 mod datagram;
 mod discovery;

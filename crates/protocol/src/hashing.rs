@@ -3,8 +3,8 @@
 //! Clients, data nodes and control nodes, in every language and version, must compute the same shard for a key.
 //! `tests/data/hash_vectors.json` has test vectors computed by other implementations.
 //!
-//! Clients never compute a shard's nodes from a hash; they read them from the map. The [`Ring`] is only an optional placement
-//! strategy of the control nodes, and a baseline for measurements.
+//! A hash determines only the shard, not the nodes that store the shard. Clients read those nodes from the map. The [`Ring`] is
+//! only an optional placement strategy of the control nodes, and a baseline for measurements.
 
 mod ring;
 

@@ -1,7 +1,7 @@
 //! The identifier types, such as node and shard ids, and the fixed-point decimal type that all crates share.
 //!
-//! Each is a newtype with one meaning. Invalid values can't be constructed, so a value from the network or from disk is validated
-//! exactly once, when it is parsed.
+//! Each type is a newtype with one meaning. Invalid values can't be constructed, so a value from the network or from disk is
+//! validated exactly once, when it is parsed.
 
 #[cfg(feature = "schema")]
 mod schema;

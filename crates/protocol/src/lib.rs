@@ -5,7 +5,7 @@
 //! - [`control`]: the HTTP client for the control nodes.
 //! - [`map`], [`watch`], [`router`], [`hashing`]: the cached shard map, its updates, and key routing.
 //! - [`causes`], [`recurring`]: formatting of error chains, and rate-limited logging of recurring errors.
-//! - [`origin`], [`resolve`]: a check against cross-origin browser requests, and name resolution that survives DNS outages.
+//! - [`origin`], [`resolve`]: a check that rejects cross-origin browser requests, and name resolution that survives DNS outages.
 //! - [`decode_json_body`]: decodes compressed or UTF-16 request bodies to plain UTF-8, for servers.
 //! - `gossip`, `metrics` (feature `node`): node discovery over UDP, and the metrics that all nodes expose.
 //!

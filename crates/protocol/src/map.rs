@@ -3,11 +3,13 @@
 //! Readers load the current map through an atomic pointer, so they neither block nor delay a writer. An update builds a new map,
 //! which shares its unchanged parts with the old one, and swaps the pointer.
 //!
-//! Invariants: the cached (generation, revision) never decreases. Changes are applied to a clone of the map, so a reader's map
-//! never changes. Routing a key takes no lock. It does not allocate either, except on the first call from each thread.
+//! Invariants:
+//! - The cached pair (generation, revision) never decreases.
+//! - Changes are applied to a clone of the map, so a map that a reader holds never changes.
+//! - Routing a key takes no lock. Routing doesn't allocate either, except on the first call from each thread.
 //!
-//! Caveat: the map may be stale. That is harmless, since each data request carries the shard's epoch, and a data node rejects a
-//! request with a stale epoch.
+//! Caveat: the map may be stale. That is harmless, since each request to a data node carries the shard's epoch, and a data node
+//! rejects a request with a stale epoch.
 
 mod compact;
 mod freshness;

@@ -6,7 +6,7 @@
 //! not from a browser, and is allowed.
 //!
 //! It is not enough that `Origin` matches `Host`. An attacker can point their own host name at an address in this network (DNS
-//! rebinding), and both headers then carry that name. So a page is trusted only if its host is one of these:
+//! rebinding), and both headers then carry that name. So a page is trusted only if the page's host is one of these:
 //! - a name or address that the cluster publishes as its own;
 //! - the local machine;
 //! - the IP address that the browser connected to.

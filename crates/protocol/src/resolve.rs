@@ -1,11 +1,14 @@
 //! A DNS resolver that falls back to a name's last known addresses while the name servers fail or are slow.
 //!
-//! A successful lookup always takes precedence, so address changes are picked up. If the lookup doesn't succeed in time, the
-//! resolver returns the last good result, and caches the lookup's result when that arrives. A caller that fails to connect to the
-//! old address then gets the new one on its next attempt.
+//! A successful lookup always takes precedence, so address changes are picked up. If a lookup doesn't succeed in time, the
+//! resolver returns the name's last known addresses. The lookup continues, and its result is cached on arrival. So if the address
+//! has changed, a caller that fails to connect to the old address gets the new address on its next attempt.
 //!
-//! Invariants: concurrent callers share one lookup per name. The number of concurrent lookups is limited, since each occupies a
-//! blocking thread that file I/O also needs. The cache is bounded.
+//! Invariants:
+//! - Concurrent callers share one lookup per name.
+//! - The number of concurrent lookups is limited, since each lookup occupies a thread of the blocking pool, which file I/O also
+//!   needs.
+//! - The cache is bounded.
 //!
 //! Caveat: a process that starts during a DNS outage has an empty cache.
 

@@ -2,16 +2,17 @@
 //! the first of these methods that works:
 //!
 //! 1. An event stream of `GET /v1/watch`. A broken stream resumes from the cached revision.
-//! 2. Long polls of `GET /v1/watch`, if control nodes serve other requests but streams can't be opened or break repeatedly. Some
-//!    proxies buffer streams or cut them off.
+//! 2. Long polls of `GET /v1/watch`, if streams fail to open or keep breaking, although the control nodes serve other requests.
+//!    Some proxies buffer streams or cut them off.
 //! 3. Periodic conditional requests for `GET /v1/map`, if long polls don't work either.
 //!
 //! After a fallback, the client retries streams with a delay that doubles each time. Every method continues from the cached map,
 //! so no change is lost or applied twice. If the cached revision has been compacted, the client reloads the whole map. Such a
-//! reload is also how a client notices that the cluster was restored from a backup, since events don't carry the generation.
+//! reload is also how the client notices that the cluster was restored from a backup: the map carries the generation, but events
+//! don't.
 //!
 //! All reads of the map are stale reads, which any control node serves from its local state. A stale map is better than none, and
-//! it is safe, because data nodes reject requests with a stale epoch.
+//! using it is safe, because data nodes reject requests with a stale epoch.
 
 mod poll;
 mod sse;

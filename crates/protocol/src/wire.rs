@@ -2,10 +2,11 @@
 //!
 //! There is one type for each request and response of docs/reference/api.md. The types have no logic and do no I/O.
 //!
-//! The server rejects an operator's request that has an unknown field, and names the field. It ignores unknown fields in requests
-//! from data nodes, since a newer data node may send more.
+//! The server rejects an operator's request that has an unknown field, and names the field. The server ignores unknown fields in
+//! requests from data nodes, since a data node of a newer version may send additional fields.
 //!
-//! Soft fields are not replicated. They are `Option`, and `null` while the responding control node has no value for them.
+//! Soft fields come from the leader's memory, and are not replicated. Their type is an `Option`, and they are `null` while the
+//! responding control node has no value for them.
 
 mod admin;
 mod assignment;

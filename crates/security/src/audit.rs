@@ -1,7 +1,7 @@
 //! Logs denied requests, and keeps a list of the recent ones for the command `security status`.
 //!
-//! Anyone can cause a denial, so the log and the list are bounded. The log has one line per minute for each caller and kind of
-//! request, with a count.
+//! Anyone can cause a denial, so the log and the list are bounded. The log has one line per minute for each combination of caller
+//! and kind of request. The line gives the number of denials.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

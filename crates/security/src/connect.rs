@@ -1,5 +1,5 @@
 //! Opens client connections to nodes. All control nodes of a cluster share one TLS server name, and all data nodes share another.
-//! A connection uses the name for the kind of node that it expects, regardless of the URL's host.
+//! The client requests the server name for the kind of node that it expects to reach, regardless of the URL's host.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
 //! A process's current credentials and trusted CAs. The process's listeners, its HTTP clients and its gossip (node discovery over
-//! UDP) share them, and pick up changes without a restart.
+//! UDP) share these credentials, and pick up changes without a restart.
 
 use std::borrow::Cow;
 use std::fmt;

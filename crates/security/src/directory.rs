@@ -3,14 +3,19 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `ca.pem` | the CA's certificate; during a rotation three: the new CA signed by the old CA, the new CA, the old CA |
+//! | `ca.pem` | the CA's certificate, or three certificates during a rotation (see below) |
 //! | `ca.key` | the private keys of those CAs; other keys in the file are ignored |
 //! | `trust` | the random id that all certificates of the cluster contain |
 //! | `tokens.json` | the hashes of the initial join token and admin token |
 //!
-//! Invariant: `ca.pem` alone determines how far a CA rotation has progressed (its *stage*). So a partly written or copied
-//! directory reads as the old stage or the new stage, or is rejected. A directory is never rejected for the dates in its
-//! certificates, because the rotation that fixes a wrong date has to read the directory.
+//! During a rotation, `ca.pem` holds the new CA's certificate as signed by the old CA, then the new CA's self-signed certificate,
+//! and then the old CA's certificate.
+//!
+//! Invariant: `ca.pem` alone determines how far a CA rotation has progressed (its *stage*). So if a directory is only partly
+//! written or partly copied, reading it yields the old stage, the new stage, or an error.
+//!
+//! A directory is never rejected for the dates in its certificates. A wrong date is fixed by rotating the CA, and the rotation
+//! has to read the directory first.
 
 use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;

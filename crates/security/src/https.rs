@@ -1,5 +1,5 @@
-//! Sends reqwest's requests over TLS with the cluster's certificates. reqwest can't do that itself, because it expects the URL's
-//! host in the server's certificate, and the cluster's certificates name roles instead of hosts.
+//! Sends reqwest's requests over TLS with the cluster's certificates. reqwest's own TLS support doesn't fit, because it expects
+//! the server's certificate to name the URL's host. The cluster's certificates name the kind of node (control or data) instead.
 
 use std::error::Error;
 use std::fmt;

@@ -6,13 +6,13 @@
 //! | certificate authority | [`Authority`] |
 //! | this process's certificates and trusted CAs | [`Credentials`] |
 //! | server and client handshakes | [`accept`], [`Https`] |
-//! | authentication and authorization | [`Peer::proof`], then [`Roster::judge`], which is pure |
+//! | authentication and authorization | [`Peer::proof`] gets the credentials, and [`Roster::judge`] (pure) checks them |
 //!
 //! Invariants:
 //! - No `Debug`, `Display` or error reveals a secret.
 //! - No token is sent without TLS.
-//! - The crate neither installs nor enables a rustls provider or a TLS feature of reqwest, since either would affect the
-//!   embedding program.
+//! - The crate installs no default crypto provider for rustls, and enables neither rustls's built-in providers nor a TLS feature
+//!   of reqwest. Any of these would affect the program that embeds the crate.
 
 mod accept;
 mod access;

@@ -1,5 +1,6 @@
-//! Loads a server certificate that the operator supplies, for example from a company's CA. A node presents it to clients, such as
-//! browsers, that request a server name other than the cluster's own.
+//! Loads a server certificate that the operator supplies, for example from a company's CA. The cluster's own clients request a
+//! TLS server name that is specific to the cluster. A node presents the operator's certificate to clients, such as browsers, that
+//! request any other name.
 
 use std::path::PathBuf;
 use std::sync::Arc;

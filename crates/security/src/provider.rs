@@ -1,8 +1,9 @@
 //! The cryptography of TLS 1.3: adapters from rustls's provider traits to ring. No algorithm is implemented here.
 //!
-//! rustls has such a provider behind its feature `ring`, but Cargo unifies features. A program that embeds this crate and uses
-//! rustls with its default provider would then have two providers, and `ClientConfig::builder()` would panic. rustls 0.24 ships
-//! its providers as separate crates: replace this module by `rustls-ring` when it is released.
+//! rustls has such a provider behind its feature `ring`. But Cargo unifies features, so enabling `ring` here would also enable it
+//! for any program that embeds this crate. If that program used rustls with the default provider, it would have two providers,
+//! and `ClientConfig::builder()` would panic. rustls 0.24 will ship its providers as separate crates. Once that version is
+//! released, replace this module with the crate `rustls-ring`.
 
 mod key_exchange;
 mod signing;

@@ -1,5 +1,5 @@
-//! Authenticates and authorizes every request against the roster, on control nodes and data nodes. The logic is pure: the caller
-//! passes the time.
+//! Authenticates and authorizes every request against the roster, on control nodes and data nodes. The logic is pure: the current
+//! time is a parameter.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

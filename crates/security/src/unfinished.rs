@@ -1,7 +1,8 @@
 //! Keeps a TLS handshake running after the request that started it is cancelled.
 //!
-//! Raft's votes and heartbeats time out after roughly 100 ms. If each timeout cancelled its handshake, none would finish on a
-//! busy machine or a slow link, and the retries would add load. So the next request to the same host takes the handshake over.
+//! Raft's votes and heartbeats time out after roughly 100 ms. If each timeout cancelled the request's handshake, no handshake
+//! would finish on a busy machine or a slow link, and the retries would add load. So the handshake continues, and the next
+//! request to the same host takes it over.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,9 +1,9 @@
 //! `vector-node`, a complete data node for ruvector-cluster. It stores each copy of a shard in a database of the crate
 //! ruvector-core.
 //!
-//! The client library ([`ruvector_cluster_data_node::node`]) provides replication, transfers, fencing, a write-ahead journal, and
-//! routing between nodes. This crate has what the author of a vector database adds: [`store`] (one shard's database), [`value`]
-//! (the encoding of values), [`api`] (HTTP), [`options`] and [`node`] (startup and shutdown).
+//! The data node library ([`ruvector_cluster_data_node::node`]) provides replication, transfers, fencing, a write-ahead journal,
+//! and routing between nodes. This crate has what the author of a vector database adds: [`store`] (one shard's database),
+//! [`value`] (the encoding of values), [`api`] (HTTP), [`options`] and [`node`] (startup and shutdown).
 
 pub mod api;
 mod command_line;

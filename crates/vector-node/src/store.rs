@@ -1,15 +1,16 @@
 //! Stores one copy's vectors in a ruvector-core database. Each vector is stored with its stamp, the position of its last write.
 //!
-//! According to the source of ruvector-core 2.4, `insert_batch` and each `delete` are one transaction of the underlying store,
-//! redb, durable on return. The search index is in memory, and is rebuilt on open. This module works around what ruvector-core
-//! lacks:
+//! According to the source of ruvector-core 2.4, each call of `insert_batch` or `delete` is one transaction of the underlying
+//! store, redb. The transaction is durable when the call returns. The search index is in memory, and is rebuilt on open. This
+//! module works around what ruvector-core lacks:
 //!
-//! - It has no write positions. The stamp goes into the vector's metadata, and so into the same transaction.
-//! - It has no write log, no atomicity across keys and no fast deletes. The write-ahead journal that `ruvector-cluster-data-node`
-//!   puts in front of the database provides them.
-//! - It does not overwrite cleanly. Its HNSW index keeps the old vector of an overwritten id and still returns it for that id,
-//!   and an insert without metadata keeps the old metadata. So this module uses the exact flat index, and stores metadata with
-//!   every vector.
+//! - ruvector-core has no write positions. So the stamp is stored in the vector's metadata, which is written in the same
+//!   transaction as the vector.
+//! - ruvector-core has no write log, no atomicity across keys and no fast deletes. The write-ahead journal that
+//!   `ruvector-cluster-data-node` puts in front of the database provides all three.
+//! - ruvector-core does not overwrite cleanly. Its HNSW index keeps the old vector of an overwritten id, and still returns the
+//!   old vector in searches. Also, an insert without metadata keeps the old metadata. So this module uses the exact flat index,
+//!   and stores metadata with every vector.
 //!
 //! ruvector-core shares one open database among all users of the same path. That does no harm, because each copy gets its own
 //! path.

@@ -1,7 +1,8 @@
-//! Encodes a key's value, a vector and its metadata, as the opaque bytes that are replicated.
+//! Encodes a vector and its metadata as the *value* of a key: the opaque bytes that are replicated.
 //!
-//! Layout, little endian: a format byte, the number of dimensions (u32), the components (f32 each), then the metadata as
-//! JSON text, empty for none. The node never parses that text, so a value has the same bytes on every copy.
+//! Layout, little endian: a format byte, the number of dimensions (u32), the components (f32 each), then the metadata as JSON
+//! text. The text is empty if the vector has no metadata. The node never parses that text, so a value has the same bytes on every
+//! copy.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::de::DeserializeOwned;

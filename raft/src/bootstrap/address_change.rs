@@ -1,12 +1,12 @@
-//! Tells the leader this control node's new addresses, if they changed across a restart. Until then, the cluster sends to the old
-//! addresses.
+//! Tells the leader this control node's new addresses, if they changed across a restart. Until the leader knows the new
+//! addresses, the cluster sends its messages to the old ones.
 //!
-//! No leader can reach the node, so the node has to find the leader. The last leader that it knew may be outdated, and may even
-//! be the node itself. So the node asks the known members first and then its seeds (the configured addresses of control nodes),
-//! and follows their redirects to the leader.
+//! So the leader can't reach the node, and the node has to find the leader. The last leader that the node knew may be outdated,
+//! and may even be the node itself. The node therefore asks the known members first and then its seeds (the configured addresses
+//! of control nodes), and follows their redirects to the leader.
 //!
-//! The node's own log doesn't show whether it was removed in the meantime. The leader knows, and accepts new addresses only from
-//! members.
+//! The node's own log doesn't show whether the node was removed while it was down. The leader knows the current membership, and
+//! accepts new addresses only from members.
 
 use super::join::{join_through, request};
 use super::messages::JoinResponse;

@@ -1,7 +1,7 @@
-//! Periodically announces this member's cluster to those of its seeds (the configured addresses of control nodes) that are not
-//! members.
+//! Periodically tells some of this member's *seeds* that the cluster exists. The seeds are the addresses of control nodes in the
+//! member's configuration. Only the seeds that are not members get the announcement.
 //!
-//! Such a seed may be an initial member that lost its disk. Without the announcement, it could bootstrap a second cluster.
+//! Such a seed may be an initial member that lost its disk. Without the announcement, that node could bootstrap a second cluster.
 //!
 //! [`super::announcements`] is the receiving side.
 

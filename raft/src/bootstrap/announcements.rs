@@ -2,16 +2,19 @@
 //! bootstrapping a second one.
 //!
 //! A node looks for peers at its *seeds*, the configured addresses of control nodes. Suppose that all initial members were given
-//! the address of one member as their only seed. That member then has no seed but itself. If it loses its disk, it finds no
-//! peers, and could bootstrap a second cluster. But the other members know its address, so two kinds of evidence reach it:
-//! - Members announce themselves to those of their seeds that are not members (see [`super::announce`]).
-//! - Until the node's old Raft id is removed from the membership, messages for that id arrive here, and carry the cluster id.
+//! the address of one member as their only seed. Call that member A. The only seed of A is A itself. If A loses its disk, it
+//! finds no peers, and could bootstrap a second cluster. But the other members know A's address, so two kinds of evidence reach
+//! A:
+//! - Each member announces the cluster to any of its seeds that is not a member (see [`super::announce`]).
+//! - Until A's old Raft id is removed from the membership, A receives the messages for that id. Those messages carry the cluster
+//!   id.
 //!
-//! So a node with an empty directory and a single seed listens for [`LISTEN_PERIOD`] before it proposes a new cluster or agrees
-//! to another node's proposal. A node with several seeds skips this check: it learns of a running cluster from those seeds, and
-//! the messages that reach it may be from an unrelated cluster that used its address before.
+//! So a node with an empty directory and a single seed waits [`LISTEN_PERIOD`] for such evidence, before it proposes a new
+//! cluster or agrees to another node's proposal. A node with several seeds doesn't wait, for two reasons. The node can learn of a
+//! running cluster from its seeds. And the messages that reach the node may come from an unrelated cluster that used the same
+//! address before.
 //!
-//! Caveat: if no member has this node as a seed, no evidence arrives once the node's old Raft id is removed.
+//! Caveat: if no member has the wiped node as a seed, no evidence arrives once that node's old Raft id is removed.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

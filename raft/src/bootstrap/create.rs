@@ -1,5 +1,5 @@
-//! Bootstraps a new cluster from control nodes that belong to none yet. The node with the lowest Raft id proposes the initial
-//! membership. The cluster starts once every proposed member has durably promised to join it and no other (see
+//! Bootstraps a new cluster from control nodes that don't belong to a cluster yet. The node with the lowest Raft id proposes the
+//! initial membership. The cluster starts once every proposed member has durably promised to join that cluster and no other (see
 //! [`super::promise`]).
 
 use std::collections::{BTreeMap, BTreeSet};

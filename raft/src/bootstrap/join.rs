@@ -1,4 +1,4 @@
-//! Join requests: asks a running cluster to add this node, or to update its addresses if it is already a member.
+//! Join requests: asks a running cluster to add this node, or to update the node's addresses if the node is already a member.
 
 use std::sync::Arc;
 

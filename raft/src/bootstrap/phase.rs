@@ -1,5 +1,5 @@
-//! The types that report how far a control node is with creating or joining its cluster: whether it is still waiting and for
-//! what, and why an attempt failed.
+//! The types that report a control node's progress in bootstrapping or joining its cluster: what the node is still waiting for,
+//! and why an attempt failed.
 
 use super::promise::PromiseError;
 use crate::error::FatalError;

@@ -5,18 +5,22 @@
 //!
 //! Invariants:
 //! 1. A cluster id identifies one proposal, whose members never change.
-//! 2. A node has at most one promise at a time. Only the proposer can release the node from it, by reporting that it withdrew the
-//!    proposal.
-//! 3. A withdrawn proposal never starts: the proposer promises last, and only to a proposal that it has not withdrawn.
+//! 2. A node has at most one promise at a time. Only the proposer can *release* the node from that promise, by reporting that the
+//!    proposal is withdrawn.
+//! 3. A withdrawn proposal never starts a cluster. That holds because the proposer's own promise comes last, and the proposer
+//!    doesn't make that promise after withdrawing.
 //! 4. A node that is joining a running cluster has no outstanding promise and makes none. The same holds for a node that belongs
 //!    to a cluster.
 //!
-//! So at most one of the competing proposals collects promises from all its members, and no node can bootstrap two clusters.
+//! So among proposals that share a member, at most one collects promises from all its members, and no node can bootstrap two
+//! clusters.
 //!
 //! Two proposers would deadlock if each had collected a promise that the other needs. So a node that has promised keeps asking
-//! its proposer for a release. The proposer withdraws its proposal in these cases:
-//! - The proposer can no longer start it, because the proposer has promised to another node or belongs to another cluster.
-//! - The asking node had to refuse a proposer with a lower Raft id.
+//! the proposer for a release. On such a request, the proposer withdraws its proposal in any of these cases:
+//! - The proposer can no longer start the proposed cluster, because the proposer has itself promised to join another cluster, or
+//!   already belongs to one.
+//! - Because of its promise, the asking node had to refuse a rival proposer, and the rival has a lower Raft id than this
+//!   proposer.
 //! - The asking node has found a running cluster to join.
 //!
 //! Among deadlocked proposers, the one with the lowest id never withdraws, and the others back off exponentially.

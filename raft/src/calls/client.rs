@@ -2,7 +2,7 @@
 //! stream, and passes each response to its caller.
 //!
 //! Nothing is written before the peer has accepted the stream. A call that is cancelled before it is written is never written. So
-//! a call that is still in [`State::unwritten`] has certainly had no effect, while the peer may have processed any other call.
+//! a call that is still in [`State::unwritten`] has certainly had no effect. Any other call may have been processed by the peer.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

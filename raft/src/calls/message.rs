@@ -1,9 +1,13 @@
 //! The wire format of a stream that multiplexes RPCs between two control nodes. Each message has a type (one byte), a call number
 //! (eight bytes, little-endian) and a body.
 //!
-//! A request is a ping or an RPC. A message in the other direction is a pong, a part of an RPC's response, the last part of that
-//! response, or a refusal of the RPC as JSON. The caller assigns call numbers, starting at 1. Pings and pongs don't use the
-//! number.
+//! A message from the caller is a ping or an RPC request. A message to the caller is one of these:
+//! - a pong;
+//! - a part of an RPC's response, with more parts to follow;
+//! - the last part of an RPC's response;
+//! - a refusal of an RPC, as JSON.
+//!
+//! The caller assigns call numbers, starting at 1. Pings and pongs don't use the number.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 

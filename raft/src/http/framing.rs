@@ -1,4 +1,4 @@
-//! Frames messages in a byte stream. Each has a length prefix of four bytes, little-endian.
+//! Delimits the messages in a byte stream. Each message has a length prefix of four bytes, little-endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::stream::BoxStream;

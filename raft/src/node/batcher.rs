@@ -1,8 +1,8 @@
 //! Submits proposals to openraft in batches.
 //!
 //! Each submission costs a disk sync on every node and a message to every follower. Adding an entry to a submission costs far
-//! less. So proposals that arrive while a batch is in flight wait until it is applied, and then form the next batch. A proposal
-//! on an idle leader doesn't wait, and none waits longer than [`MAX_WAIT`] for the previous batch.
+//! less. So proposals that arrive while a batch is in flight wait until that batch is applied, and then form the next batch. A
+//! proposal on an idle leader doesn't wait, and no proposal waits longer than [`MAX_WAIT`] for the previous batch.
 //!
 //! Invariant: proposals reach openraft in the order of their arrival.
 

@@ -1,11 +1,12 @@
 //! Transfers leadership from a leader with a full disk to a voter with free space.
 //!
-//! Such a leader can't accept writes, but it still serves reads and grants leases. A transfer is risky, because it can't be
-//! cancelled within the term. From the start of the transfer until a new leader is elected, openraft serves no read and doesn't
-//! confirm the leadership, so no lease can be granted. So the leader probes the voters first, and stays leader in two cases:
+//! A leader with a full disk can't accept writes, but it still serves reads and grants leases. A leadership transfer is risky,
+//! because once it has started, only a new term ends it. From the start of the transfer until a new leader is elected, openraft
+//! serves no read and doesn't confirm the leadership, so no lease can be granted. The leader therefore probes the voters first,
+//! and doesn't transfer in two cases:
 //! - No other voter meets all three conditions: it responds, it has free space, and it has the whole log.
-//! - The last entries can't commit, because too many voters have full disks. Votes and a new leader's first entry would then
-//!   block too, so the new leader could not serve reads either.
+//! - The leader's last entries can't commit, because too many voters have full disks. Those voters could not store a vote or a
+//!   new leader's first entry either. So after a transfer, no leader could serve reads.
 
 use std::sync::Arc;
 use std::time::Duration;

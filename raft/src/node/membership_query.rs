@@ -1,7 +1,7 @@
 //! Asks the cluster whether a control node is a member.
 //!
-//! A node's own log doesn't show this, because a removed node often never receives the entry that removes it. Only a leader
-//! confirmed by a quorum can be sure. Other nodes respond that they don't know.
+//! A node's own log doesn't answer that question, because a removed node often never receives the entry that removes it. Only the
+//! leader can be sure, after a quorum has confirmed its leadership. Other nodes respond that they don't know.
 
 use futures::future::join_all;
 use openraft::ReadPolicy;

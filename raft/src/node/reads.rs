@@ -1,10 +1,10 @@
 //! Serves linearizable reads on any control node, with Raft's read index. Many readers share one *round*, which obtains one read
-//! index. A round starts only after all its readers have arrived, so its index covers every write that was acknowledged before
-//! any of them arrived.
+//! index. A round starts only after all its readers have arrived. So for each reader, the read index covers every write that was
+//! acknowledged before that reader arrived.
 //!
-//! On the leader, a round confirms leadership with a quorum. On other nodes, a round asks the leader to do so. The node then
-//! waits until the entries up to the read index are applied and visible to readers. A few rounds may run concurrently, so a new
-//! reader need not wait for the previous round to finish.
+//! On the leader, a round confirms leadership with a quorum. On other nodes, a round asks the leader for a read index, and the
+//! leader confirms its leadership. In both cases, the node then waits until the entries up to the read index are applied and
+//! visible to readers. A few rounds may run concurrently, so a new reader need not wait for the previous round to finish.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,11 +1,12 @@
 //! Detects and reports that the cluster has removed this node.
 //!
-//! The cluster doesn't notify a removed node. The leader stops replicating to it, often before the node has the entry that
-//! removes it. The node then still considers itself a voter, without a leader, and its pre-votes are rejected. So a node that has
-//! had no leader contact for a while asks its peers whether it is still a member (see [`super::membership_query`]).
+//! The cluster doesn't notify a removed node. The leader stops replicating to the node, often before the node has the entry that
+//! records the removal. The node then still considers itself a voter, but it hears from no leader, and its pre-votes are
+//! rejected. So a node that has had no leader contact for a while asks its peers whether it is still a member (see
+//! [`super::membership_query`]).
 //!
-//! A node counts as a member again once it has leader contact and is in the membership. If the node was removed before its
-//! process started, it stops with a fatal error.
+//! A node that was removed while running keeps running. It counts as a member again once it hears from a leader and is listed in
+//! the membership. A node that was removed before its process started stops with a fatal error.
 
 use std::sync::Arc;
 use std::time::Duration;

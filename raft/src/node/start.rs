@@ -1,6 +1,6 @@
 //! Starts a control node: recovers its files, opens its listener, starts openraft, and spawns the node's tasks.
 //!
-//! All tasks stop with the node. Besides openraft's own tasks, there is one each to:
+//! All tasks stop with the node. Besides openraft's own tasks, there is one task for each of these jobs:
 //! - submit proposals in batches,
 //! - write the state machine's changed key-value pairs to disk,
 //! - bootstrap or join the cluster,
@@ -10,7 +10,7 @@
 //! - promote learners while this node is the leader,
 //! - detect this node's removal,
 //! - record in the data directory that this node has become a member,
-//! - announce the cluster to those seeds (configured addresses of control nodes) that are not members.
+//! - announce the cluster to any configured control node (*seed*) that is not a member.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};

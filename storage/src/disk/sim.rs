@@ -1,14 +1,15 @@
-//! An in-memory disk that simulates the worst behavior allowed to a real one.
+//! An in-memory disk that simulates the worst behavior that a real disk may show.
 //!
 //! - Reads see every write immediately.
-//! - A sync covers the writes made before it started.
-//! - [`SimDisk::crash`] keeps synced data. Its random seed decides which sectors of each unsynced write survive.
-//! - Directory changes survive a crash in order: of the creations, renames and removals since the last `sync_dir`, some prefix
-//!   survives.
+//! - A sync covers the writes that were made before the sync started.
+//! - [`SimDisk::crash`] keeps synced data. A random seed decides which sectors of each unsynced write survive.
+//! - Directory changes survive a crash in order. The creations, renames and removals since the last `sync_dir` survive up to some
+//!   point, and all later ones are lost.
 //! - A crash yields a new disk for the next process. Calls on the old disk never return, like those of a killed process.
-//! - After a failed sync, the unsynced data stays readable. The next crash loses it, even if later syncs succeed.
+//! - After a failed sync, the unsynced data stays readable. The next crash loses that data, even if later syncs succeed.
 //!
-//! [`SimDisk::die_after`] schedules the crash at one file operation. That operation may take partial effect, and never returns.
+//! [`SimDisk::die_after`] schedules a crash during a chosen file operation. That operation may take partial effect, and never
+//! returns.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

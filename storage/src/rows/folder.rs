@@ -1,11 +1,11 @@
 //! Manages the directory of sled, the embedded database that stores the state machine's key-value pairs. Tracks whether sled's
 //! files are safe to open, and waits until sled has closed them.
 //!
-//! sled syncs its files only occasionally, regardless of what it reports as flushed. A killed process loses nothing by that,
-//! since the page cache survives. After a power failure the files may be inconsistent, and sled can panic on them, which ends the
-//! process. So the file `rows.boot`, next to the directory, records the operating system's boot id as of sled's last write. If
-//! the current boot id differs, the machine has rebooted, and sled's files may be corrupt. `rows.boot` needs no sync: whatever a
-//! power failure leaves of it won't match the next boot id.
+//! sled syncs its files only occasionally, regardless of what it reports as flushed. That does no harm if only the process is
+//! killed, since the page cache survives. After a power failure the files may be inconsistent, and sled can panic on them, which
+//! ends the process. So the file `rows.boot`, next to the directory, records the boot id that the operating system had when sled
+//! last wrote. If the current boot id differs, the machine has rebooted, and sled's files may be corrupt. `rows.boot` needs no
+//! sync: after a power failure, the file can't match the new boot id, whatever it contains.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

@@ -1,5 +1,5 @@
-//! Implements [`Rows`], the store of the state machine's key-value pairs, in memory for simulations. In a crash it loses data as
-//! the real store, sled, does.
+//! Implements [`Rows`], the store of the state machine's key-value pairs, in memory for simulations. In a simulated crash, this
+//! store loses data in the same ways as sled, the real store.
 //!
 //! A killed process loses unwritten batches, since sled buffers them in memory. After a power failure, opening the store may also
 //! fail permanently.

@@ -7,10 +7,13 @@
 //! frame:   magic "RVWF" | payload length u32 | sequence u64 | records u32 | crc32 u32 | payload
 //! record:  format u8 | kind u8 | 0 u16 | body length u32 | index u64 | crc32 u32 | body
 //! ```
+//!
 //! Each frame takes one write and one sync, and the next frame is written only after that sync. So an unreadable frame is a torn
-//! write only if no valid frame follows it. If a valid frame follows, the unreadable one had been synced, and is corrupt. Each
-//! frame's checksum includes the salt, which is the Raft id of the data directory's node. So neither a record's body nor a
-//! segment from another directory can be mistaken for a frame.
+//! write only if no valid frame follows it. If a valid frame follows, the unreadable frame had been synced, and is corrupt.
+//!
+//! The `salt` is the Raft id of the node that owns the data directory, and each frame's checksum includes the salt. So recovery
+//! can't mistake foreign bytes for a frame of this log, whether they are part of a record's body or of a segment from another
+//! directory.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -1,11 +1,11 @@
-//! The in-memory index of the write-ahead log: for each entry, its cached bytes or its location in a segment file. It does no
-//! I/O.
+//! The in-memory index of the write-ahead log: for each entry, its cached bytes or its location in a segment file. The index does
+//! no I/O.
 //!
 //! Invariants:
 //! - The entries are contiguous.
 //! - Every entry is cached in memory, has a file location, or both.
 //! - The cached entries are the newest ones.
-//! - The entries with a file location are the oldest ones. The field `durable` counts them.
+//! - The entries with a file location are the oldest ones. The field `durable` is the number of those entries.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
-//! The loop that sends a data node's heartbeats to the control nodes. They renew the node's lease, and report the state of its
-//! copies.
+//! The loop that sends a data node's heartbeats to the control nodes. The heartbeats renew the node's lease, and report the state
+//! of the node's copies.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -1,15 +1,18 @@
 //! What a data node persists about its cluster, in case the control nodes are replaced or restored.
 //!
-//! - The control nodes that the data node has discovered. It tries them after a restart, when the configured ones may be gone.
-//! - The data nodes that it has shared a shard with (its *peers*), and its highest epoch. The stored epoch is updated only after
-//!   a large jump, such as a restore causes, so that failovers need no extra fsync. From the peers and the epoch, a restored
-//!   cluster learns which nodes joined after the backup, and which epochs are already used.
+//! - The control nodes that the data node has discovered. After a restart, the data node tries these too, because the control
+//!   nodes in its configuration may be gone.
+//! - The node's *peers*: the other data nodes with which it has shared a shard. From the peers, a cluster that was restored from
+//!   a backup learns which nodes joined after the backup was taken.
+//! - The highest epoch in the node's assignments. From this epoch, a restored cluster learns which epochs are already used. The
+//!   stored epoch is updated only when the epoch rises by a large amount, as it does in a restore. So a failover needs no extra
+//!   fsync.
 //!
-//! Invariant: a new peer is persisted before the assignments that name it take effect, and so before that peer can receive a
-//! write.
+//! Invariant: a new peer is persisted before any assignment that names the peer takes effect. So the peer is on disk before this
+//! node can send it a write.
 //!
-//! Caveat: if the file can't be written, the node logs that and continues. A full disk must not keep it from applying assignments
-//! that take copies away from it.
+//! Caveat: if this data can't be written to disk, the node logs the error and continues. Otherwise a node with a full disk could
+//! not apply the assignments that remove its copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

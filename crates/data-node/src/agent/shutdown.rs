@@ -1,13 +1,14 @@
-//! Shuts a data node down gracefully. The node ends its lease early and reports that, so that no other node has to wait for the
-//! lease to expire.
+//! Shuts a data node down gracefully. The node ends its lease early and tells the control nodes. Other nodes then don't have to
+//! wait for the lease to expire.
 //!
 //! 1. Requests in flight complete while heartbeats continue ([`ShardHost::finish`](super::ShardHost::finish)).
-//! 2. The lease ends, and the node serves nothing under it from then on.
-//! 3. The node reports that it has stopped. The control nodes mark it down immediately. For each shard whose primary was on the
-//!    node, they promote an in-sync copy on another node. For its other shards, the primary stops waiting for the node.
-//! 4. The node keeps responding to other nodes until its assignments show that none of them waits for it.
+//! 2. The lease ends, and the node no longer serves as the primary of any shard.
+//! 3. The node reports that it has stopped. The control nodes immediately mark the node down. In each shard whose primary was on
+//!    the node, they promote an in-sync copy on another node. In the node's other shards, the primary stops waiting for the node
+//!    to store writes.
+//! 4. The node keeps responding to other nodes until its assignments show that no other node waits for it.
 //!
-//! Steps 3 and 4 only save time. If the report is lost, the other nodes wait for the lease to expire, as after a crash.
+//! Steps 3 and 4 only save time. If the report of step 3 is lost, the other nodes wait for the lease to expire, as after a crash.
 
 use std::time::Duration;
 

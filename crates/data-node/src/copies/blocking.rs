@@ -1,8 +1,10 @@
 //! Implements the async trait `CopyStore` for a storage backend whose calls block, by running those calls on tokio's blocking
 //! threads.
 //!
-//! Caveats: a backend's panics are caught only in builds that unwind; this workspace's release profile aborts. A call runs to
-//! completion even if its caller has cancelled. `Copies`, which makes the calls in this crate, always waits for the result.
+//! Caveats:
+//! - A panic in the backend is caught only in builds that unwind. With this workspace's release profile, a panic aborts the
+//!   process.
+//! - A call runs to completion even if its caller stops waiting for the result. The caller in this crate, `Copies`, always waits.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The result of a client's request to one shard: executed, refused or unknown. The data node that handled a forwarded request
-//! returns this to the node that forwarded it.
+//! The result of a client's request to one shard: the request was executed, it was refused, or its outcome is unknown. If one
+//! data node forwards a request to another, this result is the response.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::wire::NodeAddr;

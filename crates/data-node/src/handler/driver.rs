@@ -1,9 +1,9 @@
-//! Calls the methods of a `ShardHandler`, the trait that a data node with its own replication implements, and reports their
-//! results to the coordinator.
+//! Calls the methods of a `ShardHandler`, the trait that a data node with its own replication implements, and reports the results
+//! of the calls to the coordinator.
 //!
 //! Each shard is handled independently ([`HandlerHost::reconcile`]): this module starts the call that the shard's assignment
-//! requires, and sends the shard's reports. This happens after every change, and also periodically, to start retries that are due
-//! and to pick up new state from the handler.
+//! requires, and sends the shard's reports. Both happen after every change to the shard. They also happen periodically, to start
+//! retries that are due and to pick up new state from the handler.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;

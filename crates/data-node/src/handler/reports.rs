@@ -1,5 +1,6 @@
 //! Decides which reports about one shard go to the coordinator, for a data node that implements `ShardHandler` to do its own
-//! replication. The reports are recomputed from the current state each time, and each is repeated for as long as it applies.
+//! replication. The reports are recomputed from the current state each time, and a report is repeated for as long as the state
+//! calls for it.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Tracks one shard's *tasks*: the calls to the data node's `ShardHandler` that the shard's assignments require. It holds the
-//! running task, the result of the last one, and the task that is due next.
+//! Tracks one shard's *tasks*: the calls to the data node's `ShardHandler` that the shard's assignments require. This module
+//! records the running task, the result of the previous task, and the task that is due next.
 //!
-//! This module only decides. The module `driver` makes the calls.
+//! This module only decides which task runs. The module `driver` makes the calls.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! Derives from an assignment the *task* that it requires of this data node: which method of the `ShardHandler` to call, and with
-//! which other nodes.
+//! Derives the *task* that an assignment requires of this data node: which method of the `ShardHandler` to call, and which other
+//! nodes the call involves.
 //!
-//! The result is a comparable value. Two assignments require the same task exactly if their values are equal, and a running task
-//! then continues under the newer assignment.
+//! Tasks can be compared for equality. If a new assignment requires the same task as the previous assignment, the running task
+//! continues instead of starting again.
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId};
 use ruvector_cluster_protocol::wire::{Assignment, Phase, Role};

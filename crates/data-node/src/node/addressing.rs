@@ -1,15 +1,17 @@
 //! Makes each call between data nodes name its target cluster and node, so that a different node at the same address rejects the
 //! call.
 //!
-//! Network addresses outlive nodes. Containers and DHCP reassign them to other nodes, which may belong to another cluster and may
-//! even have the same name. So a *named call* has its cluster and node in the path, `/peer/v1/at/{cluster}/{node}/...`, and any
-//! other node rejects it with 421. The names are in the path because the HTTP server, which the data node's author supplies,
-//! passes only the path and the body to this crate.
+//! Network addresses outlive nodes. Containers and DHCP may give a node's address to another node, which may belong to another
+//! cluster and may even have the same name. So a *named call* has the target cluster and node in its path,
+//! `/peer/v1/at/{cluster}/{node}/...`. Any node other than the target rejects the call with 421. The names are in the path
+//! because the HTTP server, which the data node's author supplies, passes only the path and the body to this crate.
 //!
-//! Nodes of older builds respond to such a path with 404, and are then called at a path without the names. If a node has accepted
-//! a named call before, a 404 has two possible causes: the node was downgraded, or it is dead and another server has its address.
-//! To tell the two apart, the caller asks the control plane whether the node has registered again, as it would have after a
-//! downgrade.
+//! Older builds don't support named calls, and respond with 404. The caller then uses a path without the names. But if the target
+//! has accepted a named call before, a 404 has two possible causes:
+//! - The target was downgraded to an older build, and so has registered again.
+//! - The target is dead, and another server has its address.
+//!
+//! To tell the two apart, the caller asks the control plane whether the target has registered again.
 //!
 //! Caveat: if two nodes both run an older build, and one takes over the other's address, the caller doesn't notice.
 

@@ -1,5 +1,8 @@
-//! The checks that each request passes before a data node acts on it: that it is meant for this node, that the caller is
-//! authorized, that it is not a cross-origin change from a browser, and that it fits the node's limits.
+//! The checks that a data node makes before acting on a request:
+//! - The request is meant for this node.
+//! - The caller is authorized.
+//! - The request is not a change that a browser sends for a web page of another origin.
+//! - The request fits the node's limits.
 
 use bytes::Bytes;
 use futures::stream::Stream;

@@ -1,6 +1,8 @@
-//! Opens a data node's data directory, locks it against other processes, and stores which node and cluster it belongs to.
+//! Opens a data node's data directory, locks it against other processes, and stores which node and cluster the directory belongs
+//! to.
 //!
-//! The random `store_id` is generated with the directory, so a node that returns with another disk has a different id.
+//! The random `store_id` is generated when the directory is created. So a node that restarts with a new disk has a new
+//! `store_id`.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;

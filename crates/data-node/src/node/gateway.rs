@@ -2,10 +2,10 @@
 //! primary, the gateway executes the request locally. Otherwise it forwards the request to the primary. While a shard has no
 //! responsive primary, the request waits for a bounded time.
 //!
-//! A write is retried only if a refusal or a failed connection proves that it had no effect. If its outcome is unknown, the
-//! client gets that as the error, and may repeat the write. Reads are always retried. So neither a handover nor a failover fails
-//! a request, provided that it completes before the request's deadline. The exception is a write that was in flight at a primary
-//! that died.
+//! The gateway retries a write only if a refusal or a failed connection proves that the write had no effect. If the outcome of a
+//! write is unknown, the client gets an error that says so, and may repeat the write. The gateway always retries reads. So a
+//! handover or failover that completes before a request's deadline doesn't fail the request. The exception is a write that was in
+//! flight when its primary died.
 
 mod search;
 mod write;

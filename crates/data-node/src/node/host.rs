@@ -1,5 +1,6 @@
 //! Connects a `DataNode` to its `Agent`, the component that talks to the control nodes. Through the trait [`ShardHost`], the
-//! agent delivers assignments to the node's copies, and learns their state and which other data nodes are unreachable.
+//! agent delivers assignments to the node's copies, and reads the state of those copies. The agent also learns which other data
+//! nodes this node can't reach.
 
 use std::sync::Arc;
 

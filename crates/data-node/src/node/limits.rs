@@ -1,14 +1,16 @@
 //! A data node's concurrency limits, independent of the HTTP server.
 //!
-//! The number and total size of client requests are bounded. The same holds, separately, for client requests that other nodes
-//! forward to this one. A request over a limit is rejected before it has any effect. Replication messages have only a separate
-//! byte limit, so replication never waits for clients. Client reads and searches run on dedicated threads ([`threads`]).
+//! The number and total size of client requests are bounded. Client requests that other nodes forward to this node have separate
+//! limits of the same two kinds. A request over a limit is rejected before it has any effect. Replication messages are limited
+//! only by their total size. They don't share that limit with client requests, so replication never waits for clients. Client
+//! reads and searches run on dedicated threads ([`threads`]).
 //!
 //! Each kind of request has its own limit, and a running request holds one *permit* from that limit.
 //!
-//! Invariant: a request that holds a permit never waits for a permit of the same kind at another node, so nodes can't deadlock. A
-//! search holds one of its node's search permits, and then waits only for the dedicated threads, locally and on other nodes. A
-//! request that runs on such a thread waits only for the copy's storage.
+//! Invariant: a request that holds a permit never waits for a permit of the same kind at another node, so nodes can't deadlock.
+//! For example, a search holds a search permit only on the node that received it from the client. The search then waits only for
+//! the dedicated threads, on that node and on other nodes. A request that runs on such a thread waits only for the copy's
+//! storage.
 
 mod bodies;
 mod open_files;

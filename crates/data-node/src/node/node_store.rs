@@ -1,5 +1,5 @@
-//! Implements `NodeStore`, the trait that lists and opens a data node's copies, on the node's data directory. Also runs clients'
-//! reads and searches on a local copy.
+//! Lists and opens the copies in a data node's data directory, by implementing the trait `NodeStore`. Also runs clients' reads
+//! and searches on a local copy.
 
 use std::marker::PhantomData;
 use std::sync::Arc;

@@ -1,11 +1,12 @@
 //! The calls between data nodes, and the HTTP client for them.
 //!
-//! There are two kinds: replication messages between the copies of a shard (docs/reference/protocol.md), and client requests that
-//! are forwarded one hop to the primary. Every call has a timeout, and its caller decides what a failure means.
+//! There are two kinds of call: replication messages between the copies of a shard (docs/reference/protocol.md), and client
+//! requests that a node forwards to the primary. A request is forwarded at most one hop. Every call has a timeout, and its caller
+//! decides what a failure means.
 //!
 //! Each call names its target cluster and node, since addresses outlive nodes ([`Addressing`]). If a different node has the
-//! address and rejects the call, the target counts as not reached. A replication message times out when no bytes are transferred
-//! for a while, so a slow link alone doesn't fail it.
+//! address and rejects the call, the caller treats the target as unreachable. A replication message times out when no bytes are
+//! transferred for a while, so a slow link alone doesn't cause a timeout.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Handles other data nodes' requests: paths under `/peer/v1/`, with JSON bodies.
+//! Handles requests from other data nodes: paths under `/peer/v1/`, with JSON bodies.
 
 use bytes::Bytes;
 use http::{Response, StatusCode, header};

@@ -1,4 +1,4 @@
-//! Shuts a data node down gracefully. First, other nodes take over the shards of which it is the primary. Then its HTTP server
+//! Shuts a data node down gracefully. First, the node hands its primary roles over to other nodes. Then the node's HTTP server
 //! stops accepting connections, and completes the requests in flight.
 
 use std::io;

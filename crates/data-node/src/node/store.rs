@@ -1,8 +1,9 @@
 //! The database of one shard, as a trait that the author of a data node implements.
 //!
-//! A database stores values by key, each with the stamp of its write, and searches them. It needs no knowledge of epochs, logs or
-//! other nodes, and no atomicity across keys. This crate's write-ahead journal in front of the database ([`Kept`](super::Kept))
-//! persists every write before the write is acknowledged, and replays the writes that the database lost in a crash.
+//! A database stores values by key, each with its stamp, and searches the values. The database needs no knowledge of epochs, logs
+//! or other nodes, and no atomicity across keys. This crate puts a write-ahead journal ([`Kept`](super::Kept)) in front of the
+//! database. The journal persists every write before the write is acknowledged, and replays the writes that the database lost in
+//! a crash.
 
 use std::collections::BTreeSet;
 use std::path::Path;

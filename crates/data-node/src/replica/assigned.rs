@@ -1,5 +1,5 @@
 //! Applies a new assignment to a copy's replication state machine. If the copy becomes the primary, this module also starts to
-//! make the shard's other copies equal to it.
+//! make the shard's other copies equal to the new primary's copy.
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position};
 use ruvector_cluster_protocol::wire::{Assignment, Phase, Role};

@@ -1,17 +1,22 @@
 //! Compares key ranges between a copy that is being filled and its source, so that the source sends only the entries that the
 //! copy lacks. An *entry* is a key with its stamp and value.
 //!
-//! The copy reads its next range ([`Own`]) and sends one hash (*digest*) of all entries in that range. The source reads the same
-//! range, up to the size limit of one transfer, and responds `same` if the digests match. Otherwise the source responds
-//! `differs`, and the copy sends a digest for each entry. The source then returns the entries that the copy lacks, and lists
-//! those that both have. So if changes are scattered, the bytes transferred are about the size of the changed entries, plus 11
-//! bytes for the digest of each entry of a differing range.
+//! Each range is compared in these steps:
+//! 1. The copy reads its own entries in the range ([`Own`]), and sends one hash (*digest*) of all of them.
+//! 2. The source reads the same range, but no more bytes than the size limit for one response. If the digests match, the source
+//!    responds `same`, and the range is done. Otherwise the source responds `differs`.
+//! 3. The copy sends a separate digest for each entry.
+//! 4. The source returns the entries that the copy lacks, and lists the entries that both sides have.
 //!
-//! The copy's storage takes no part in the comparison. A fill stores whole key ranges (*chunks*), so each range between unchanged
-//! entries becomes a separate chunk ([`Own::parts`]).
+//! So if the changed entries are scattered, the traffic is about the size of those entries, plus an 11-byte digest for each entry
+//! in the ranges that differ.
 //!
-//! The module `fill` explains why an entry that matched when it was read may be kept, even though the primary forwards new writes
-//! concurrently.
+//! The copy's storage knows nothing of the comparison. It can only replace a whole key range with new content (a *chunk*). To
+//! keep the matching entries, this module splits the source's response at those entries, and stores each part as a separate chunk
+//! ([`Own::parts`]).
+//!
+//! The primary forwards new writes during the comparison. The module `fill` explains why the copy may still keep an entry that
+//! matched.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Encodes a list of 64-bit hashes as base64 in JSON. Each hash takes 8 bytes, little-endian, which is about 11 characters.
+//! Encodes a list of 64-bit hashes as base64 in JSON. Each hash takes 8 bytes, little-endian, and so about 11 characters of
+//! base64.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,35 +1,43 @@
-//! Fills a copy with a shard's data. The copy pulls the entries (keys with their stamps and values) that it lacks from a source
-//! copy, one key range at a time. Meanwhile the primary forwards new writes to it, in one gapless *stream*.
+//! Fills a copy with a shard's data. An *entry* is a key with its stamp and value. The copy pulls the missing entries from a
+//! source copy, one key range at a time. Meanwhile the primary forwards every new write to the copy, in order and without gaps.
+//! That sequence of writes is the *stream*.
 //!
-//! Entries left by an earlier fill or process are compared with the source (see the module `compare`). So a fill that starts over
-//! (after a gap in the stream, a restart or a new epoch) skips existing data without having to persist its progress.
+//! A fill starts over after a gap in the stream, after a restart, and in a new epoch. The entries that the copy already has are
+//! then compared with the source's entries (see the module `compare`). So the fill skips existing data, although it never
+//! persists its progress.
 //!
-//! The copy ends up equal to the source even though it keeps the entries that match. The proof uses these names:
+//! The copy ends up equal to the source even though the copy keeps the matching entries instead of pulling them again. The proof
+//! uses these names:
 //! - `V(k, x)`: the value of key `k` according to the primary's log up to position `x`.
-//! - `base`: the position after which the stream starts. Forwarded writes are applied here in order, and a pulled range doesn't
+//! - `base`: the position after which the stream starts. The copy applies forwarded writes in order, and a pulled range doesn't
 //!   overwrite them.
-//! - `at`: the source's position when it read the range. So the source has `V(k, at)`, and `at >= base`.
-//! - `last`: this copy's position when the fill ends. The fill ends only when `last >= at`.
-//! - `L(k)`: this copy's entry of `k`, possibly none, as read when this copy was at position `p`.
+//! - `at`: the source's position when it read the range with `k`. So the source has `V(k, at)`, and `at >= base`.
+//! - `last`: the copy's position when the fill ends. The fill ends only when `last >= at`.
+//! - `L(k)`: the copy's own entry of `k`, or its absence, as read for the comparison.
+//! - `p`: the copy's position when `L(k)` was read.
 //!
-//! Assume that `L(k)` equals the source's entry, so that the copy keeps it. In each case, the copy ends with `V(k, last)`:
-//! - If a write of `k` was forwarded between `base` and `p`, then `L(k) = V(k, p)`, and the writes forwarded after `p` make it
-//!   `V(k, last)`.
-//! - Otherwise, if a write of `k` is forwarded after `p`, the last such write is `V(k, last)`.
+//! Assume that `L(k)` equals the source's entry, so that the copy keeps `L(k)`. In each of the three possible cases, the copy
+//! ends with `V(k, last)`:
+//! - If a write of `k` was forwarded between `base` and `p`, then `L(k) = V(k, p)`, and the writes forwarded after `p` bring the
+//!   entry to `V(k, last)`.
+//! - Otherwise, if a write of `k` is forwarded after `p`, the last such write sets the entry to `V(k, last)`.
 //! - Otherwise `k` was not written between `base` and `last`, so `L(k) = V(k, at) = V(k, base) = V(k, last)`.
 //!
-//! The last case needs `last >= at` even if the source only responded that the range is identical (`same`). It does not matter
-//! how long ago in this stream `L(k)` was read, or how late the response arrives. Entries read during another stream are not
-//! used.
+//! The last case relies on `last >= at`. So the fill waits for the position `at` even if the source sent no entries, and only
+//! responded that the range is identical (`same`). The proof holds however long ago `L(k)` was read, and however late the
+//! source's response arrives, provided that the read happened during the current stream. Entries that were read during an earlier
+//! stream are not used.
 //!
-//! A forwarded delete leaves a tombstone, so that a pulled range doesn't bring the key back. Tombstones are not compared. Those
-//! from an earlier stream don't keep a pulled range from setting the key, since their stamp is not from this stream. All
-//! tombstones are dropped when the fill ends.
+//! A forwarded delete leaves a tombstone, so that a pulled range doesn't bring the key back. Tombstones are not compared. A
+//! pulled range does overwrite a tombstone from an earlier stream, since only keys with a stamp from the current stream are
+//! protected. All tombstones are dropped when the fill ends.
 //!
-//! Bounds: at most one request, one read and two range writes are in flight. `Limits::chunk_bytes` limits how much each side
-//! reads at a time. If the source has more than that in the range, its response covers only the start of the range. The transfer
-//! size adapts to the link (see the module `pace`). Ranges that are only compared grow to `chunk_bytes`, since their hash is
-//! small on any link.
+//! Bounds:
+//! - At most one request to the source, one local read and two local writes of pulled ranges are in flight.
+//! - `Limits::chunk_bytes` limits how much each side reads at a time. If the source has more data in the range, its response
+//!   covers only the start of the range.
+//! - The amount of data in a response adapts to the speed of the network link (see the module `pace`).
+//! - A range that is only compared may be as large as `chunk_bytes` even on a slow link, since only its hash is sent.
 
 use std::collections::VecDeque;
 

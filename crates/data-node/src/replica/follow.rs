@@ -1,7 +1,12 @@
 //! Handles the requests that a copy receives from the shard's other copies.
 //!
-//! The primary asks the copy to adopt an epoch, to apply changes that make it equal to the primary (*align*), to start being
-//! filled, or to store forwarded writes. A copy that is being filled asks this copy, as its source, for a range of keys.
+//! The primary may ask this copy to:
+//! - adopt an epoch;
+//! - apply changes that make this copy equal to the primary's copy (*align*);
+//! - start being filled;
+//! - store forwarded writes.
+//!
+//! If another copy is being filled from this copy, the other copy asks for ranges of keys.
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, Position};

@@ -1,17 +1,18 @@
-//! The state and decisions of a shard's primary during one epoch. The primary first makes the in-sync copies equal to its own. It
-//! then assigns positions to writes, and forwards them.
+//! The state and decisions of a shard's primary during one epoch. The primary first makes the in-sync copies equal to its own
+//! copy. The primary then assigns positions to writes, and forwards the writes to the other copies.
 //!
-//! A copy is *required* if writes wait for it: it is in the in-sync set, or in a proposed set that may yet be committed.
+//! A copy is *required* if writes must wait for it. That is the case if the copy is in the in-sync set, or in a proposed set that
+//! may yet be committed.
 //!
 //! Invariants:
-//! - The primary serves nothing until every required copy equals its own (the field `opened`).
+//! - The primary serves nothing until every required copy equals the primary's copy (the field `opened`).
 //! - The primary stores a write locally only once the write is durable on every other required copy.
-//! - Each position is assigned once. An earlier process may already have assigned positions in an epoch, so a process acts as
-//!   primary only in an epoch that it adopted itself, never in one that it finds on disk after a restart. The primary also
-//!   assigns no position before the epoch is durable (the field `adopted`).
-//! - Until the epoch is durable, the primary neither changes another copy's content nor starts to fill one. It only asks the
-//!   other copies to adopt the epoch, and to compare their logs with a log that is durable on the primary. So if the primary
-//!   fails to persist the epoch, its next attempt sends the same request.
+//! - Each position is assigned once. Before a restart, the node may already have assigned positions in the epoch that is on its
+//!   disk. So a process acts as primary only in an epoch that the same process has adopted. The primary also assigns no position
+//!   before its adoption of the epoch is on disk (the field `adopted`).
+//! - Until that adoption is on disk, the primary neither changes another copy's content nor starts to fill another copy. The
+//!   primary only asks the other copies to adopt the epoch, and to compare their logs with the primary's durable log. So if the
+//!   primary fails to persist the epoch and tries again, the other copies receive the same request as before.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

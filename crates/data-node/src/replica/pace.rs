@@ -1,8 +1,8 @@
-//! Adapts the size of the messages that carry data between copies, so that each takes about a second on any network link.
+//! Adapts the size of the messages that carry data between copies, so that each message takes about a second on any network link.
 //!
 //! A message that is too large would exceed the transport's timeout, and be retried for ever. Small messages cost more round
-//! trips. Messages far below the current size are not used to raise it, because their duration shows latency rather than
-//! bandwidth.
+//! trips. The size limit rises only after a message that used at least half of the limit, because the duration of a much smaller
+//! message shows latency rather than bandwidth.
 
 /// The target duration of a transfer, in milliseconds.
 const AIM_MS: u64 = 1_000;

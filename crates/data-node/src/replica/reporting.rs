@@ -1,6 +1,6 @@
-//! Decides which reports a copy sends to the coordinator, such as a completed migration phase or a proposed in-sync set. After
-//! each event, the copy's state machine recomputes the reports from its state. It repeats a report for as long as the report
-//! applies.
+//! Decides which reports a copy sends to the coordinator, such as that a migration phase is complete, or that the in-sync set
+//! should change. After each event, the copy's state machine recomputes the reports from its state. A report is repeated for as
+//! long as the state calls for it.
 
 use std::collections::BTreeMap;
 

@@ -1,17 +1,19 @@
 //! Handles a copy whose disk was rolled back to an earlier state, such as a machine snapshot or a copied directory.
 //!
-//! Such a copy looks intact, and the in-sync set may still name it. Two rules keep it from discarding acknowledged writes:
+//! Such a copy looks intact, and the in-sync set may still name it. If the copy became primary, it would make the other copies
+//! equal to its own, and so discard acknowledged writes. Two rules prevent that:
 //!
 //! 1. A copy counts as *rolled back* if its last position is below its shard's checkpoint, which the node receives at
-//!    registration. The copy reports itself as lost. It neither acts as primary nor serves requests until an assignment shows
-//!    that it has left the in-sync set. It keeps its content for the operator.
-//! 2. Checkpoints lag behind writes, so rule 1 misses a short rollback. A primary that has accepted no write since its process
-//!    started therefore never truncates the log of another copy that is ahead of it. Instead it stops serving, and asks the
-//!    coordinator to make that copy the primary (it *yields*). This is also safe if no disk was rolled back, since the longer log
-//!    then only adds writes with an unknown outcome.
+//!    registration. The copy reports itself as lost. Until an assignment shows that the copy has left the in-sync set, the copy
+//!    neither acts as primary nor serves requests. The copy's data is not deleted, so that the operator can still use it.
+//! 2. Checkpoints lag behind writes, so rule 1 misses a rollback that loses only writes after the checkpoint. So if a primary has
+//!    accepted no write since its process started, and another copy has a longer log, the primary never truncates that log.
+//!    Instead the primary *yields*: it stops serving, and asks the coordinator to promote the other copy. Yielding is also safe
+//!    if no disk was rolled back. In that case, the longer log only adds writes that were never acknowledged, and such writes may
+//!    or may not take effect.
 //!
-//! Caveat: once the primary has accepted a write, it can't tell whether another copy's additional writes were ever acknowledged,
-//! and it truncates them.
+//! Caveat: once the primary has accepted a write, it no longer yields. It can't tell whether another copy's additional writes
+//! were ever acknowledged, and removes those writes from that copy.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,9 @@
 //! `ReplicaStore`, the trait for the storage of one copy, and the state that this storage must persist.
 //!
-//! The copy's replication state machine decides what to store, and requests it as [`StoreAction`]s. The storage executes them one
-//! at a time, in that order. Each action is atomic, and durable before its result is returned. Several queued actions may share
-//! an fsync, provided that none of their results is returned before that fsync. The storage knows nothing about roles, leases or
-//! other nodes.
+//! The copy's replication state machine decides what to store, and issues a [`StoreAction`] for each operation. The storage
+//! executes the actions one at a time, in the order in which they were issued. Each action is atomic, and durable before its
+//! result is returned. Several queued actions may share an fsync, provided that none of their results is returned before that
+//! fsync. The storage knows nothing about roles, leases or other nodes.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 

@@ -1,8 +1,9 @@
 //! A copy's tail, the recent part of its log: which keys were written at which positions.
 //!
-//! The tail holds no values. To make another copy equal to its own, the primary finds the last position that both have. Every key
-//! written after that position on either side is then set to the primary's value. As in Raft, two logs that share a position are
-//! equal up to it, because a copy accepts a write only directly after the preceding write.
+//! The tail holds no values. To make another copy equal to its own copy, the primary finds the last position that both tails
+//! contain. Every key that either copy has written after that position is then set to the primary's value. Earlier writes need no
+//! repair: as in Raft, two logs that contain the same position are equal up to that position. That holds because a copy accepts a
+//! write only if the copy's log ends with the preceding write.
 
 use std::collections::VecDeque;
 

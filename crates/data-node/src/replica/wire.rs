@@ -1,6 +1,7 @@
 //! The JSON messages that the copies of a shard send to each other. docs/reference/protocol.md specifies the protocol.
 //!
-//! Every request carries the sender's epoch. A copy that knows a higher one responds [`Answer::StaleEpoch`] and does nothing.
+//! Every request carries the sender's epoch. A copy that knows a higher epoch ignores the request, and responds with
+//! [`Answer::StaleEpoch`].
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
-//! Keeps a data node's credentials up to date. Each periodic round rereads the node's security files, renews its certificate if
-//! that is due, and updates its roster.
+//! Keeps a data node's credentials up to date. Each periodic round rereads the node's security files, renews the node's
+//! certificate if renewal is due, and updates the cached roster.
 
 use std::cmp::Ordering;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Tells a cluster that was restored from a backup which of its tokens and data node keys had been revoked before the restore.
-//! The data node finds them by comparing the restored roster with the one that it has cached.
+//! After a cluster is restored from a backup, tells the cluster which tokens and data node keys were revoked between the backup
+//! and the restore. The data node finds those revocations by comparing its cached roster with the restored cluster's roster.
 
 use ruvector_cluster_protocol::control::{ControlClient, ControlError};
 use ruvector_cluster_protocol::ids::{NodeId, Revision};

@@ -1,5 +1,5 @@
-//! Handles the reports of data nodes in the mock control plane. Each is accepted or rejected independently, and a rejected one
-//! changes nothing.
+//! Handles the reports of data nodes in the mock control plane. Each report is accepted or rejected independently, and a rejected
+//! report changes nothing.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::{InSyncProposal, Phase, Report, ReportResult, ReportsRequest};

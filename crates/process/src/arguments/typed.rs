@@ -1,7 +1,7 @@
-//! Parses option values such as durations (`1.5h`), sizes (`10MB`) and ratios (`85%`). It accepts the forms that users type, and
-//! those that the command line and the dashboard print.
+//! Parses option values such as durations (`1.5h`), sizes (`10MB`) and ratios (`85%`). The parsers accept the forms that users
+//! type, and those that the command line and the dashboard print.
 //!
-//! Case and spaces between a number and its unit don't matter. Each error shows the expected form.
+//! Units are case-insensitive, and may be separated from the number by spaces. Each error shows the expected form.
 
 use std::net::SocketAddr;
 

@@ -1,18 +1,18 @@
-//! Binds a client to one cluster, so that it accepts no response from the control nodes of another.
+//! Binds a client to one cluster, so that it accepts no response from the control nodes of another cluster.
 //!
-//! Addresses outlive clusters: containers and DHCP reuse them, and a control node that lost its disk bootstraps a new cluster at
-//! its old address. So each request carries the client's cluster id, and each response carries the control node's cluster id.
-//! Control nodes of older versions neither check nor send the id. The client asks such a node for its cluster id before it sends
-//! anything else, and again after each failure.
+//! Addresses outlive clusters: containers and DHCP reuse addresses, and a control node that lost its disk may bootstrap a new
+//! cluster at its old address. So each request carries the client's cluster id, and each response carries the control node's
+//! cluster id. Control nodes of older versions neither check nor send the id. So the client's first request to such a node asks
+//! for the node's cluster id. The client asks again after each failure.
 //!
-//! A cluster that is restored from a backup has a new id. If it descends from the client's cluster, its responses say so, and the
-//! client binds to the new id.
+//! A cluster that is restored from a backup has a new id. If the backup came from the client's cluster, directly or through
+//! earlier restores, the restored cluster says so in its responses. The client then binds to the new id.
 //!
-//! Invariant: a client that is bound to a cluster and doesn't use TLS sends only `GET /v1/cluster` to a URL until it has verified
-//! the URL's cluster.
+//! Invariant: without TLS, a bound client sends only `GET /v1/cluster` to a URL until the client has verified that the URL
+//! belongs to its cluster.
 //!
-//! Caveat: a control node of an older version is checked again only after a failure. If another cluster takes over its address
-//! between two successful requests, the client doesn't notice.
+//! Caveat: a control node of an older version is checked again only after a failure. If another cluster takes over that node's
+//! address between two successful requests, the client doesn't notice.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

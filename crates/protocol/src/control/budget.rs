@@ -1,9 +1,10 @@
 //! Limits how often a client retries calls to the control nodes, with a token bucket that all its calls share (the *retry
 //! budget*).
 //!
-//! Each call adds a fraction of a token, the bucket also refills over time, and each retry takes one token. While the control
-//! nodes are healthy the bucket is full, which is enough to ride out an election or the loss of a control node. During an outage,
-//! retries increase the load by at most that fraction. (Finagle's RetryBudget; "Site Reliability Engineering", chapter 21.)
+//! Each retry takes one token. Each new call adds a fraction of a token, and the bucket also refills over time. While the control
+//! nodes are healthy, the bucket is full. A full bucket has enough tokens to ride out an election or the loss of a control node.
+//! During a longer outage, retries increase the load by at most the fraction that each call adds. The design follows Finagle's
+//! RetryBudget and "Site Reliability Engineering", chapter 21.
 
 use std::sync::{Mutex, PoisonError};
 

@@ -1,8 +1,8 @@
-//! The control nodes that a client knows: their URLs, the one that responded last, and the leader.
+//! The control nodes that a client knows: their URLs, which node responded last, and which node is the leader.
 //!
-//! Invariant: in the client's list, the configured addresses (*seeds*) come first and are never dropped. The members that control
-//! nodes report come next, and each new member list replaces the previous one. Control nodes known only from gossip (discovery
-//! over UDP) come last. Gossip is not authenticated, so they are tried only if no other node responds.
+//! Invariant: in the client's list, the configured addresses (*seeds*) come first and are never dropped. Next come the cluster's
+//! members, as listed in responses. Each new list of members replaces the previous list. Control nodes known only from gossip
+//! (discovery over UDP) come last. Gossip is not authenticated, so those nodes are tried only if no other node responds.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -1,9 +1,9 @@
 //! The methods of `ControlClient` for what a data node remembers about its cluster across restarts.
 //!
-//! - The node saves the addresses of the control nodes and sets them again after a restart, since the configured ones may be
-//!   gone.
-//! - After the cluster is restored from a backup, the node sends its *history*: the cluster id, generation, epoch and peers that
-//!   it has stored.
+//! - The node saves the addresses of the control nodes and passes those addresses to the client after a restart, since the
+//!   control nodes in its configuration may be gone.
+//! - After the cluster is restored from a backup, the node sends its *history*: the stored cluster id and generation, its highest
+//!   epoch, and its peers (the data nodes with which it has shared a shard).
 
 use http::{HeaderName, Method};
 

@@ -1,19 +1,20 @@
 //! Validates incoming gossip datagrams before they reach chitchat, the crate that implements the gossip protocol.
 //!
-//! chitchat trusts its input. Some well-formed packets make it panic, which would abort a control node, and it remembers every
-//! node (*member*) that a packet names.
+//! chitchat trusts its input. Some well-formed datagrams make chitchat panic, which would abort a control node. chitchat also
+//! remembers every node (*member*) that a datagram names, so its memory could grow without limit.
 //!
-//! Each member publishes key-value pairs, and numbers its changes to them with versions. This module parses each datagram first
-//! (chitchat 0.13, protocol version 1), and accepts it only if:
+//! Each member publishes key-value pairs, and gives each change to those pairs a version number. This module parses the format of
+//! chitchat 0.13 (protocol version 1), and accepts a datagram only if:
 //! - names and values have a bounded length;
-//! - versions ascend and stay far from overflow;
-//! - nothing is deleted or reset;
+//! - versions ascend, and versions and counters stay below limits that are far from overflow;
+//! - the datagram deletes no key and resets no member's state;
 //! - the datagram doesn't set the values of the local node;
-//! - there are at most [`MAX_MEMBERS`] members in total.
+//! - there are at most [`MAX_MEMBERS`] members, counting those that chitchat already knows.
 //!
-//! This bounds chitchat's memory, since a member has at most one value per version. The module does no I/O.
+//! These checks bound chitchat's memory: they limit a member's versions, and each version sets at most one value. The module does
+//! no I/O.
 //!
-//! Caveat: an accepted packet can't harm the process, but its content may still be false.
+//! Caveat: an accepted datagram can't harm the process, but its content may still be false.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

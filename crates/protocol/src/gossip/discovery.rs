@@ -1,4 +1,4 @@
-//! Passes the control nodes that gossip discovers to the control client.
+//! Tells `ControlClient`, the HTTP client for the control nodes, about the control nodes that were discovered through gossip.
 
 use tokio_util::sync::CancellationToken;
 

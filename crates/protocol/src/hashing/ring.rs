@@ -1,9 +1,9 @@
-//! A consistent hash ring with the same points as libketama, for comparison with clusters that were laid out by it.
+//! A consistent hash ring with the same points as libketama, for comparison with clusters that place their data with libketama.
 //!
 //! Each MD5 digest of a node's name yields four points on the ring. Among `n` nodes of total weight `W`, a node of weight `w`
 //! gets `floor(40 * w * n / W)` digests. This module computes that exactly, with integers. libketama uses floats and multiplies a
-//! rounded quotient, so it may get one digest fewer when the exact result is an integer: with 61 equal nodes, it gives each 39
-//! instead of 40. memcached's clients compensate by adding a small constant.
+//! rounded quotient, so it may give a node one digest fewer when the exact result is an integer. For example, with 61 equal
+//! nodes, libketama gives each node 39 digests instead of 40. memcached's clients avoid that error by adding a small constant.
 
 use std::collections::BTreeMap;
 

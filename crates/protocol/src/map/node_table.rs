@@ -2,7 +2,7 @@
 //! to the node by a small integer, the slot's index.
 //!
 //! Every node that has a copy gets a slot, even if the node is not registered. A slot is never reused within one map. When too
-//! many slots belong to unregistered nodes, the map is rebuilt.
+//! many slots belong to unregistered nodes, the map is rebuilt to free the unused slots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! The table of shards in the client's cached shard map. Each shard has one 32-byte entry (a *row*), and the rows are stored in
 //! copy-on-write chunks.
 //!
-//! A row refers to a node by its index in the [node table](super::node_table). A change to a row copies its chunk of [`CHUNK`]
-//! rows. All other chunks stay shared with the previous map.
+//! A row refers to a node by its index in the [node table](super::node_table). A chunk holds [`CHUNK`] rows. Changing a row
+//! clones only the chunk that contains the row. All other chunks stay shared with the previous map.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Views of a shard and a node. They borrow from the map, so reading neither copies nor allocates.
+//! Read-only views of one shard and of one node in the cached map. The views borrow from the map, so they need no clone and no
+//! allocation.
 
 use super::node_table::{NodeTable, Slot};
 use super::row::{CopyEntry, Head};

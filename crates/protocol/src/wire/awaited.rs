@@ -1,5 +1,5 @@
-//! API responses that show a shard or a migration together with the reports from data nodes that it needs to make progress. Later
-//! versions may add fields to these types.
+//! API responses that show a shard or a migration together with the reports that it is waiting for. Until the data nodes send
+//! those reports, the shard or migration can't make progress. Later versions may add fields to these types.
 
 use serde::{Deserialize, Serialize};
 

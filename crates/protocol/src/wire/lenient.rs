@@ -1,8 +1,8 @@
 //! Deserializers for the optional fields of heartbeats and reports.
 //!
-//! These fields are statistics, such as sizes and rates, on which no safety rule depends. Rejecting a heartbeat over one of them
-//! would cost the data node its lease. So these deserializers accept any JSON number, and treat `null` as an absent field.
-//! Epochs, positions and revisions are still parsed strictly.
+//! These fields are statistics, such as sizes and rates, on which no safety rule depends. If a malformed statistic caused a
+//! heartbeat to be rejected, the data node would lose its lease. So these deserializers accept any JSON number, and treat `null`
+//! as an absent field. Epochs, positions and revisions are still parsed strictly.
 
 use serde::{Deserialize, Deserializer};
 use serde_json::Number;

@@ -1,4 +1,5 @@
-//! API types about data nodes: a node as clients see it, its registration, and parts of its heartbeat and of the response.
+//! API types about data nodes: a node as clients see it, the node's registration, and parts of a heartbeat and of the response to
+//! a heartbeat.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! API responses for operators: the cluster's health with a remedy for each problem, the cluster's status, and the detailed forms
 //! of data nodes and events.
 //!
-//! Later versions may add fields to these types. Some have a counterpart with fewer fields in [`super`], which can deserialize
-//! the same response.
+//! Later versions may add fields to these types. For some of these types, the parent module ([`super`]) has a counterpart with
+//! fewer fields. Either type can deserialize the response.
 
 use serde::{Deserialize, Serialize};
 

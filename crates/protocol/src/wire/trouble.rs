@@ -1,7 +1,8 @@
 //! The body of a data node's heartbeat, including the problems that the node reports in the field `trouble`: copies with storage
 //! errors, unreachable peers, and the node's own shutdown.
 //!
-//! The field `trouble` is absent if there is no problem, and in heartbeats of older versions. Older control nodes ignore it.
+//! The field `trouble` is absent if there is no problem. Data nodes of older versions never send the field, and control nodes of
+//! older versions ignore it.
 
 use serde::{Deserialize, Serialize};
 

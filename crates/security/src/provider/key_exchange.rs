@@ -1,4 +1,4 @@
-//! Ephemeral Diffie-Hellman (RFC 8446, section 4.2.8.2). ring validates the peer's point.
+//! Ephemeral Diffie-Hellman (RFC 8446, section 4.2.8.2). The crate ring validates the peer's public key.
 
 use ring::agreement::{self, EphemeralPrivateKey, PublicKey, UnparsedPublicKey};
 use ring::rand::SystemRandom;

@@ -1,5 +1,5 @@
 //! Validates and executes a request that writes several *points* (vectors with their id and metadata) or deletes several ids. An
-//! error names the point that caused it, and says what was written.
+//! error names the point that caused it, and says which part of the batch was written.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Receives request bodies within the node's limits, decodes them, and parses them as JSON.
 //!
-//! An unknown field is not an error, because newer clients may send more fields. The response lists it, so that typos are
-//! noticed.
+//! An unknown field is not an error, because newer clients may send more fields. The response lists the unknown fields, so that
+//! the client can notice typos.
 
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};

@@ -1,5 +1,5 @@
-//! Runs a client's search on all shards. The data node that received the search groups the shards by primary, and makes one call
-//! to each of those nodes.
+//! Runs a client's search on all shards. The data node that received the search groups the shards by the node that has their
+//! primary, and makes one call to each of those nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
-//! The write-ahead journal of one copy: an append-only file of records, each durable when it is acknowledged.
+//! The write-ahead journal of one copy: an append-only file of records. A record is durable before it is acknowledged.
 //!
 //! Records are written in *frames*. A frame is `length (u32 LE) | CRC-32 of the payload (u32 LE) | payload`. The payload is a
-//! format byte followed by JSON. Each fsync covers exactly *one* frame, so a crash can only tear the last frame. A valid frame
-//! after an invalid one proves that the invalid one is corrupt, not torn. The copy then counts as unreadable.
+//! format byte followed by JSON. Each fsync covers exactly *one* frame, so a crash can only tear the last frame. If a valid frame
+//! follows an invalid frame, the invalid frame is therefore corrupt, not torn. The whole copy then counts as unreadable.
 //!
-//! The file is preallocated with zeros after the last frame. So the fsync of a new frame changes no metadata, and doesn't wait
-//! for other work of the file system.
+//! The file is preallocated with zeros after the last frame. So the fsync of a new frame changes no file metadata, and doesn't
+//! wait for other work of the file system.
 //!
 //! Caveat: damage to the very last frame can't be distinguished from a torn write.
 

@@ -1,5 +1,5 @@
-//! Recovers a copy from system errors in its journal or database, such as a full disk. Until the copy works again, tracks the
-//! fault that the data node reports for it.
+//! Recovers a copy from system errors in its journal or database, such as a full disk. Until the copy works again, this module
+//! tracks the fault, so that the data node can report it.
 
 use std::io;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! The thread pools for client reads and searches.
 //!
-//! Searches use all the CPU time that they get. So they have one thread per core, at a lower priority than everything else on the
-//! machine: heartbeats, replication and health checks go first. Reads are short and have their own pool, so that they neither
+//! Searches are CPU-bound. So their pool has one thread per core, and those threads have a lower priority than everything else on
+//! the machine. Heartbeats, replication and health checks go first. Reads are short and have their own pool, so that they neither
 //! wait for searches nor delay replication.
 
 use std::future::{Future, poll_fn};

@@ -1,5 +1,5 @@
-//! API types for the checkpoints that a data node receives when it registers. A copy that is behind its shard's checkpoint shows
-//! the node that its disk was rolled back.
+//! API types for the checkpoints that a data node receives when it registers. If one of the node's in-sync copies is behind its
+//! shard's checkpoint, the node knows that its disk was rolled back.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,14 +1,18 @@
-//! Compacts a copy: moves it into a new database when most rows of the old database are deleted. A *row* is a key with its value
-//! and stamp.
+//! Compacts a copy: moves the copy's data into a new database when most rows of the old database are deleted. A *row* is a key
+//! with its value and stamp.
 //!
-//! Databases retain the space of deleted rows, on disk and in memory. They also delete slowly, since each deletion may be a
-//! transaction of its own. So compaction copies the live rows into a new database. The old one does not change meanwhile: new
-//! writes go only to the copy's write-ahead journal. Then a new journal refers to the new database, and the old database is
-//! removed.
+//! Databases retain the space of deleted rows, on disk and in memory. Databases also delete slowly, since each deletion may be a
+//! transaction of its own. So compaction replaces the database:
+//! 1. The live rows are copied into a new database. The old database doesn't change meanwhile, because new writes go only to the
+//!    copy's write-ahead journal.
+//! 2. The journal is replaced by a new journal that refers to the new database.
+//! 3. The old database is removed.
 //!
-//! Invariants: after a crash, either the old or the new journal is in place. That journal and the database that it refers to hold
-//! all data. The next open removes any other database. Nothing is flushed to the new database until the last reader of the old
-//! one has finished, so readers of either database find the same live rows.
+//! Invariants:
+//! - After a crash, either the old or the new journal is in place. That journal and the database that it refers to hold all data.
+//!   Any other database is removed when the copy is next opened.
+//! - Nothing is flushed to the new database until the last reader of the old database has finished. So readers of either database
+//!   find the same live rows.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,5 +1,5 @@
-//! Flushes the changes in a copy's write-ahead journal to its database. If the database rejects a batch, this module finds the
-//! individual values that it rejects, and keeps those in memory and in the journal.
+//! Flushes the changes in a copy's write-ahead journal to the copy's database. If the database rejects a batch, this module finds
+//! out which values caused the rejection, and keeps those values in memory and in the journal.
 
 use super::*;
 

@@ -1,7 +1,8 @@
 //! Checks, after a failed read, whether a copy's database can be read at all.
 //!
-//! A read may fail because of its query or of a single value. Such a read would fail on the shard's other copies too, so it must
-//! not take this copy out of service. To tell it from a broken database, this check reads a sample of other keys.
+//! A read may fail although the database works, because the query or a single stored value is bad. Such a read would fail on the
+//! shard's other copies too, so the failure must not take this copy out of service. To distinguish that case from a broken
+//! database, this check reads a sample of other keys.
 
 use std::io;
 use std::sync::atomic::Ordering;
