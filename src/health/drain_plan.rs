@@ -69,17 +69,17 @@ impl Obstacle {
     /// Describes the nodes that have this obstacle.
     fn describe(self) -> &'static str {
         match self {
-            Self::Full => "nodes with too little free space below disk_watermark",
-            Self::SameDomain => "nodes with free space whose zone or rack already has enough copies",
-            Self::Draining => "nodes that are draining or drained",
-            Self::Maintenance => "nodes that are in maintenance",
-            Self::Down => "nodes that are down",
+            Self::Full => "Nodes with too little free space below disk_watermark",
+            Self::SameDomain => "Nodes with free space whose zone or rack already has enough copies",
+            Self::Draining => "Nodes that are draining or drained",
+            Self::Maintenance => "Nodes that are in maintenance",
+            Self::Down => "Nodes that are down",
             Self::Unhealthy => {
-                "nodes that are unreachable, or out of disk space or file descriptors (see `status`)"
+                "Nodes that are unreachable, or out of disk space or file descriptors (see `status`)"
             }
-            Self::ZeroCapacity => "nodes with capacity 0",
-            Self::Deleting => "nodes that are deleting an older copy",
-            Self::HasCopy => "nodes that already have a copy",
+            Self::ZeroCapacity => "Nodes with capacity 0",
+            Self::Deleting => "Nodes that are deleting an older copy",
+            Self::HasCopy => "Nodes that already have a copy",
         }
     }
 }
@@ -196,25 +196,25 @@ impl<'a> Shortage<'a> {
         if self.unplaced.shards > 0 {
             let Tally { shards, bytes } = self.unplaced;
             sentences
-                .push(format!("there is no eligible target for {shards} of them ({})", bytes_needed(bytes)));
+                .push(format!("There is no eligible target for {shards} of them ({})", bytes_needed(bytes)));
         }
         sentences.extend(self.obstacles.iter().map(|(obstacle, nodes)| self.sentence(*obstacle, nodes)));
         if self.state.num_nodes() == 1 {
-            sentences.push("there is no other node".to_owned());
+            sentences.push("There is no other node".to_owned());
         }
         if !self.sourceless.is_empty() {
             let shards = listed(self.sourceless.iter(), self.sourceless.len());
             sentences
-                .push(format!("shard {shards} has no live in-sync copy to copy from: bring its nodes back"));
+                .push(format!("Shard {shards} has no live in-sync copy to copy from: bring its nodes back"));
         }
         if !self.busy.is_empty() {
             let shards = listed(self.busy.iter(), self.busy.len());
-            sentences.push(format!("shard {shards} is initializing or failing over: retry in a few seconds"));
+            sentences.push(format!("Shard {shards} is initializing or failing over: retry in a few seconds"));
         }
         let stuck = listed(self.stuck.iter().map(|shard| shard.id), self.stuck.len());
-        sentences.push(format!("affected shards: {stuck}"));
+        sentences.push(format!("Affected shards: {stuck}"));
         if self.unplaced.shards > 0 {
-            sentences.push(format!("to fix this: {}", self.remedies().join("; or ")));
+            sentences.push(format!("To fix this: {}", self.remedies().join("; or ")));
         }
         sentences.join(". ")
     }

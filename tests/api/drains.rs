@@ -60,7 +60,7 @@ async fn a_drain_that_cannot_finish_names_who_could_help(served: &Served) {
             "cannot drain d3",
             "are draining or drained: d4",
             "already have a copy: d1",
-            "affected shards: ",
+            "Affected shards: ",
             "`nodes undrain d4`",
             "add a data node",
         ] {

@@ -185,7 +185,7 @@ async fn a_drain_without_a_way_out(served: &Served) {
     call(api, "PATCH", "/v1/nodes/d4", Some(json!({"capacity": 0})), 200).await;
     call(api, "POST", "/v1/nodes/d4/maintenance", Some(json!({"duration_ms": 600_000})), 200).await;
     let refused = call(api, "POST", "/v1/nodes/d3/drain", None, 422).await;
-    assert_says(&refused.body["detail"], &["there is no eligible target", "to fix this: `nodes "]);
+    assert_says(&refused.body["detail"], &["There is no eligible target", "To fix this: `nodes "]);
     // What a dry run says of the whole cluster: nothing is infeasible as it is, and figures go with it.
     let plan = call(api, "POST", "/v1/rebalance", Some(json!({"dry_run": true})), 200).await.body;
     assert_eq!((&plan["infeasible"], &plan["lower_bound_moves"]), (&json!([]), &json!(0)), "{plan}");

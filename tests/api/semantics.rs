@@ -138,6 +138,6 @@ async fn a_drain_that_cannot_finish_says_why(served: &Served) {
     // Four nodes hold three copies of everything: one may go, two may not.
     call(api, "POST", "/v1/nodes/d4/drain", None, 200).await;
     let refused = call(api, "POST", "/v1/nodes/d3/drain", Some(json!({"dry_run": true})), 422).await;
-    assert!(refused.body["detail"].as_str().unwrap().contains("shard "), "{}", refused.body);
+    assert!(refused.body["detail"].as_str().unwrap().contains("Affected shards: "), "{}", refused.body);
     call(api, "DELETE", "/v1/nodes/d4/drain", None, 200).await;
 }

@@ -188,7 +188,8 @@ mod tests {
 
     #[test]
     fn wire_format_is_stable() {
-        let expected = concat!(r#"{"method":"POST","uri":"/v1/self","headers":[]}"#, "\n ");
+        let expected =
+            concat!(r#"{"method":"POST","uri":"/v1/self","headers":[["x-request-id","1"]]}"#, "\n ");
         assert_eq!(message("/v1/self", 1), expected);
     }
 

@@ -111,9 +111,9 @@ fn full_nodes_are_named_with_the_bytes_that_they_lack() {
         &detail,
         &[
             "cannot drain a: 1 of its 3 copies cannot be moved",
-            "there is no eligible target for 1 of them (100 B)",
-            "nodes with too little free space below disk_watermark: c (lacks 75 B for 1 of them; it is at 0% of 250 B capacity_bytes)",
-            "nodes that already have a copy: b",
+            "There is no eligible target for 1 of them (100 B)",
+            "Nodes with too little free space below disk_watermark: c (lacks 75 B for 1 of them; it is at 0% of 250 B capacity_bytes)",
+            "Nodes that already have a copy: b",
             "register them with a higher capacity_bytes; or add a data node with free space for 100 B",
         ],
     );
@@ -180,9 +180,9 @@ fn ineligible_nodes_are_named_with_remedies() {
             "are draining or drained: c",
             "are in maintenance: d",
             "are down: e",
-            "nodes with capacity 0: f",
-            "nodes that already have a copy: b",
-            "to fix this: `nodes undrain c`; or `nodes maintenance d end`; or start e again; or `nodes set f --capacity 1`",
+            "Nodes with capacity 0: f",
+            "Nodes that already have a copy: b",
+            "To fix this: `nodes undrain c`; or `nodes maintenance d end`; or start e again; or `nodes set f --capacity 1`",
         ],
     );
     cluster.apply(Command::SetIntent { node: id("c"), if_match: None, wish: Wish::EndDrain });
@@ -207,7 +207,7 @@ fn crowded_racks_are_named() {
     assert_says(
         &cluster.refusal("a"),
         &[
-            "nodes with too little free space below disk_watermark: c (lacks 55 B for 1 of them;",
+            "Nodes with too little free space below disk_watermark: c (lacks 55 B for 1 of them;",
             "zone or rack already has enough copies: b2 (zone none, rack r2; 1 of them)",
             "add a data node in a rack other than r2 with free space for 100 B",
         ],
@@ -219,7 +219,7 @@ fn draining_the_only_node_is_rejected() {
     let cluster = Cluster::of(&[("a", "r", None)], &[&["a"]]);
     assert_says(
         &cluster.refusal("a"),
-        &["there is no other node", "add a data node with free space for 100 B"],
+        &["There is no other node", "add a data node with free space for 100 B"],
     );
 }
 
@@ -230,7 +230,7 @@ fn shards_without_a_source_are_listed_separately() {
     let down = |name: &str| Change::Down { node: id(name), incarnation: Incarnation(1) };
     cluster.apply(Command::Coordinate { changes: vec![down("b")] });
     // Shard 1 needs a failover. Shard 0 can be copied.
-    assert_says(&cluster.refusal("a"), &["1 of its 2 copies", "shard 1 is initializing or failing over"]);
+    assert_says(&cluster.refusal("a"), &["1 of its 2 copies", "Shard 1 is initializing or failing over"]);
     cluster.apply(Command::Coordinate { changes: vec![down("a")] });
-    assert_says(&cluster.refusal("a"), &["shard 0, 1 has no live in-sync copy to copy from"]);
+    assert_says(&cluster.refusal("a"), &["Shard 0, 1 has no live in-sync copy to copy from"]);
 }
