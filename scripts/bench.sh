@@ -8,6 +8,8 @@
 #   scripts/bench.sh steady       10 minutes of full write load; exits with 1 on an election or a failed request
 #   scripts/bench.sh scale        memory, follower catch-up, snapshots, the shard map and 5,000 watchers as the shard count grows
 #   scripts/bench.sh migration    moves primaries under load; exits with 1 on a failed request, or on lost, stale or duplicated data
+#   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
+#   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
 # Options:
 #   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls)
 #   --compare FILE                also measures another build's ruvector-cluster binary in the same run; may be repeated (writes)
@@ -21,11 +23,11 @@ cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 
-usage() { sed -n '2,17s/^# \{0,1\}//p' scripts/bench.sh; }
+usage() { sed -n '2,19s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    writes | reads | failover | tls | steady | scale | migration) part=$1 && shift ;;
+    writes | reads | failover | tls | steady | scale | migration | routing | planner) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
@@ -51,12 +53,10 @@ done
 
 need_toolchain
 wants() { [ "$part" = all ] || [ "$part" = "$1" ]; }
-packages=(-p ruvector-cluster)
-if [ "$part" != migration ]; then packages+=(-p ruvector-cluster-bench-control); fi
 if wants writes || wants reads || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
-if wants migration; then packages+=(-p vector-node -p ruvector-cluster-bench-migration); fi
 say "building the release binaries (the first build takes several minutes)"
-cargo build --release --locked "${packages[@]}"
+# Always the same packages, since another selection would enable other features and rebuild the dependencies.
+cargo build --release --locked -p ruvector-cluster -p vector-node --package=ruvector-cluster-bench-{control,micro,migration}
 bin="${CARGO_TARGET_DIR:-target}/release"
 
 begin_work bench
@@ -73,9 +73,10 @@ for each in reads failover tls; do
 done
 if wants steady; then run bench-control steady ${steady[@]+"${steady[@]}"}; fi
 if wants scale; then run bench-control scale ${scale[@]+"${scale[@]}"}; fi
-if wants migration; then
-    run bench-migration ${migration[@]+"${migration[@]}"}
-    say "measuring client routing with a cached shard map (compiles on the first run)"
-    cargo bench --locked -p ruvector-cluster-client --bench route -- --table || status=$?
+if wants migration; then run bench-migration ${migration[@]+"${migration[@]}"}; fi
+if wants routing; then "$bin/bench-route" || status=$?; fi
+if wants planner; then
+    "$bin/bench-placement" --large || status=$?
+    "$bin/bench-placement" --strategies || status=$?
 fi
 exit "$status"

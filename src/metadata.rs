@@ -1,4 +1,4 @@
-//! The replicated state: data nodes, shards, migrations and the rebalance policy. Only [`apply`] changes it.
+//! The replicated state: data nodes, shards, migrations and the rebalance policy. Only `apply` changes it.
 //!
 //! The state consists of records called *rows*, such as one for each node, shard and migration. The state is also stored on disk
 //! row by row.

@@ -30,6 +30,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("clients/rust", &["data-node", "protocol"]),
     ("examples/data-node", &["client", "data-node", "protocol", "axum"]),
     ("bench/control", &["axum"]),
+    ("bench/micro", &["ruvector-cluster", "protocol"]),
     ("bench/migration", &["check", "protocol", "witness"]),
     ("verify/chaos", &["check", "data-node", "protocol", "witness"]),
     ("verify/check", &["protocol"]),
@@ -188,10 +189,7 @@ impl Source {
 
     fn is_test(&self) -> bool {
         let in_folder = self.path.starts_with("tests/") || self.path.contains("/tests/");
-        in_folder
-            || self.path.ends_with("/tests.rs")
-            || self.path.contains("/benches/")
-            || self.path.starts_with("bench/placement/")
+        in_folder || self.path.ends_with("/tests.rs") || self.path.starts_with("bench/micro/")
     }
 }
 

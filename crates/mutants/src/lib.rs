@@ -5,7 +5,7 @@
 //! startup. The feature does not compile without debug assertions, so a release build can't include a mutant.
 
 #[cfg(all(feature = "armed", not(debug_assertions)))]
-compile_error!("a release build must not contain mutants: leave the feature `armed` off");
+compile_error!("a release build must not contain mutants: disable the feature `armed`");
 
 #[cfg(feature = "armed")]
 use std::sync::atomic::{AtomicUsize, Ordering};

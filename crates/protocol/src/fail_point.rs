@@ -9,7 +9,7 @@
 //! - While the file `hold.NAME` exists, the action at the fail point is skipped.
 
 #[cfg(all(feature = "fail-points", not(debug_assertions)))]
-compile_error!("a release build must not contain fail points: leave the feature `fail-points` off");
+compile_error!("a release build must not contain fail points: disable the feature `fail-points`");
 
 /// What the code at a fail point must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

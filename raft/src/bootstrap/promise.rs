@@ -52,9 +52,8 @@ pub(crate) enum PromiseError {
     #[error("the node is still checking whether a running cluster has a member at its address")]
     Listening,
     #[error(
-        "cluster {0} is running and has a member at this address with a different data directory; remove that member \
-         (DELETE /v1/members/NAME), and if this node then does not find the cluster, pass one of the cluster's control \
-         nodes in --seeds"
+        "cluster {0} is running, and still lists a control node that had this address and another data directory. Remove that \
+         member (DELETE /v1/members/NAME). If this node still does not join, add one of the cluster's control nodes to --seeds"
     )]
     AddressOfMember(String),
     #[error("the node is not among the proposed members")]

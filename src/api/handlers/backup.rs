@@ -67,7 +67,7 @@ async fn check_state(state: &Arc<Metadata>) -> Result<(), ApiError> {
         .map_err(|e| ApiError::new(Code::Internal, format!("cannot validate the state: {e}")))?;
     let Some(first) = violations.first() else { return Ok(()) };
     let detail = format!(
-        "no backup was made: the state violates its invariants ({} in total), first: {first}. This is a bug: keep the data directories",
+        "no backup was made: the state violates its invariants. Violation 1 of {}: {first}. This is a bug, so keep the data directories for analysis",
         violations.len()
     );
     Err(ApiError::new(Code::Internal, detail))

@@ -326,12 +326,16 @@ impl Tree {
     fn read_valid(&mut self, dir: &Path) -> Result<Result<RowsImage, Option<&'static str>>, RowsError> {
         let meta = match self.tree.get(META_KEY) {
             Ok(Some(meta)) => meta,
-            Ok(None) => return Ok(Err((!self.tree.is_empty()).then_some("the log position is missing"))),
-            Err(_) => return Ok(Err(Some("the log position is unreadable"))),
+            Ok(None) => {
+                return Ok(Err(
+                    (!self.tree.is_empty()).then_some("the record of the last applied log index is missing")
+                ));
+            }
+            Err(_) => return Ok(Err(Some("the record of the last applied log index is unreadable"))),
         };
         let meta = match Meta::decode(&meta) {
             Ok(Some(meta)) => meta,
-            Ok(None) => return Ok(Err(Some("checksum mismatch in the log position"))),
+            Ok(None) => return Ok(Err(Some("the record of the last applied log index is corrupt"))),
             Err(found) => {
                 return Err(RowsError::Newer { dir: dir.display().to_string(), found, supported: FORMAT });
             }

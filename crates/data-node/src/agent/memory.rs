@@ -69,7 +69,7 @@ impl Memory {
         let read = fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<Stored>(&bytes)?));
         let stored = read.unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(file = %file.display(), %error, "cannot read the saved control nodes and peer history; the file will be overwritten");
+                tracing::warn!(file = %file.display(), %error, "cannot read the file in which this node remembers the control nodes' addresses and the other data nodes; it will be overwritten");
             }
             Stored::default()
         });
@@ -139,7 +139,7 @@ impl Memory {
         let written = tokio::task::spawn_blocking(move || write(&path, &stored)).await;
         let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
         if let (Err(error), false) = (&written, state.is_failing) {
-            tracing::warn!(file = %file.display(), %error, "cannot save the control nodes and peer history, retrying");
+            tracing::warn!(file = %file.display(), %error, "cannot write the file in which this node remembers the control nodes' addresses and the other data nodes; retrying");
         }
         (state.is_unsaved, state.is_failing) = (written.is_err(), written.is_err());
     }

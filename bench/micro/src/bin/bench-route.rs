@@ -1,12 +1,12 @@
 //! Benchmarks routing with the cached shard map.
 //!
-//! `cargo bench -p ruvector-cluster-client --bench route` builds the map of 1,000,000 shards with 3 copies each on 10,000 nodes.
+//! `scripts/bench.sh routing` builds the map of 1,000,000 shards with 3 copies each on 10,000 nodes.
 //! It prints:
 //! - the map's memory, both measured and computed;
 //! - the time to build the map, and the time to apply a change;
 //! - the time of `route(key)`, both alone and while another thread updates the map continuously.
 //!
-//! `-- --table` prints only these figures, and skips the measurement by criterion. `-- --shards N --nodes N` sets other sizes.
+//! `--shards N --nodes N` sets other sizes.
 
 #![allow(
     clippy::unwrap_used,
@@ -17,15 +17,14 @@
 
 use std::hint::black_box;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use criterion::Criterion;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use ruvector_cluster_client::hashing;
-use ruvector_cluster_client::ids::{Epoch, NodeId, Revision, ShardId};
-use ruvector_cluster_client::map::{CompactMap, MapCache};
-use ruvector_cluster_client::wire::{
+use ruvector_cluster_protocol::hashing;
+use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::map::{CompactMap, MapCache};
+use ruvector_cluster_protocol::wire::{
     MapNode, MapShard, NodeStatus, Shard, ShardMap, ShardStatus, WatchChange, WatchEvent,
 };
 
@@ -249,15 +248,4 @@ fn main() {
         println!("route(key) under {rate:.0} changes/s: p50 {p50:.0} ns, p99 of batches {p99:.0} ns");
         done.store(true, Ordering::Relaxed);
     });
-
-    if !std::env::args().any(|argument| argument == "--table") {
-        let mut criterion = Criterion::default().measurement_time(Duration::from_secs(5));
-        let mut next = keys.iter().cycle();
-        criterion.bench_function("route", |bencher| {
-            bencher.iter(|| {
-                let routed = cache.route(next.next().unwrap()).unwrap();
-                black_box(routed.primary().and_then(|primary| primary.addr().map(str::len)))
-            });
-        });
-    }
 }

@@ -1,12 +1,11 @@
 //! Measures the planner's running time and the quality of its plans. Its figures are in docs/reference/performance.md.
 //!
-//! `cargo bench --bench placement` prints a table (best time of several runs, transfers and their minimum, copies per node),
-//! then measures the cases with 100,000 shards using criterion. `-- --table` prints only the table. `-- --table --large` adds a
-//! million shards on ten thousand nodes. `-- --strategies` compares the strategies.
+//! `scripts/bench.sh planner` runs it. It prints a table of the best time of several runs, the transfers and their minimum, and
+//! the copies per node. `--large` adds a million shards on ten thousand nodes. `--strategies` compares the strategies instead.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-#[path = "../../tests/placement/cluster.rs"]
+#[path = "../../../../../tests/placement/cluster.rs"]
 #[allow(dead_code, reason = "only the tests use the rest of this module")]
 mod cluster;
 mod strategies;
@@ -15,7 +14,6 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use cluster::{Cluster, Condition, NOW_MS, Node};
-use criterion::Criterion;
 use ruvector_cluster::leader_view::LeaderView;
 use ruvector_cluster::metadata::Metadata;
 use ruvector_cluster::placement::{PlanOptions, Planned, planned};
@@ -188,15 +186,4 @@ fn main() {
         return;
     }
     table(has("--large"));
-    if has("--table") {
-        return;
-    }
-    let mut criterion = Criterion::default().configure_from_args().sample_size(20);
-    for (name, cluster) in clusters(100_000, 1_000, 10) {
-        let case = Case::new(name, cluster);
-        criterion.bench_function(&format!("100000 shards, 1000 nodes: {}", case.name), |bencher| {
-            bencher.iter(|| black_box(case.plan()));
-        });
-    }
-    criterion.final_summary();
 }
