@@ -9,18 +9,19 @@
 //! Invariants:
 //! 1. The leader marks a node's lease as expiring before it proposes to declare the node down. From then on the node gets no
 //!    grant until the node's new status is committed.
-//! 2. [`Liveness::expired`] returns a node only once `1.05 * lease_ms` has passed since the node's last grant, or once the node
-//!    has released its lease (invariant 4). A new leader assumes that every node got a grant at the moment when this leader took
+//! 2. [`Liveness::expired`] returns a node only if `1.05 * lease_ms` has passed since the node's last grant, or if the node has
+//!    released its lease (invariant 4). A new leader assumes that every node got a grant at the moment when this leader took
 //!    over.
-//! 3. A grant names the node's `assigned_revision`: the last revision that took a primary role from the node. Suppose that
-//!    revision `r` takes a shard's primary role from the node. An earlier grant, which names a revision below `r`, still lets the
-//!    node serve that shard until the grant expires. [`Liveness::is_lease_over_below`] says whether all such grants have expired.
+//! 3. A grant carries the node's `assigned_revision`. Despite its name, this is the last revision in which the node lost a
+//!    primary role. Suppose that revision `r` takes a shard's primary role from the node. An earlier grant, which carries a
+//!    revision below `r`, still lets the node serve that shard until the grant expires. [`Liveness::is_lease_over_below`] says
+//!    whether all such grants have expired.
 //! 4. An incarnation releases its lease when it announces that it has stopped serving. That incarnation never gets another grant,
 //!    even if more of its messages arrive later.
 //!
 //! Caveats:
-//! - This module doesn't change a node's status. The coordinator proposes that change, and only during the term in which the
-//!   coordinator decided on it.
+//! - This module doesn't change a node's status. The coordinator decides on such a change and proposes it. The proposal is valid
+//!   only in the term of that decision.
 //! - The caller must read the node's committed record and call [`Liveness::observe_heartbeat`] under one lock, so that the node's
 //!   timers are never combined with an outdated record.
 //! - All times are milliseconds of the leader's boot clock, and mean nothing to another process.

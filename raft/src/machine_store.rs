@@ -9,11 +9,11 @@
 //! - The timestamps passed to the state machine (*log time*) never decrease.
 //! - Applying never waits for the disk.
 //! - A snapshot is built from a clone of the rows, so building it doesn't block applying.
-//! - A snapshot is built only once the log entries since the previous snapshot take as many bytes as the previous snapshot.
-//!   Otherwise a large state would be rewritten repeatedly, each time to purge only a few entries.
+//! - A new snapshot waits until the log has grown by at least the size of the previous snapshot, in bytes. Otherwise a large
+//!   state would be rewritten repeatedly, each time to purge only a few entries.
 //!
 //! Caveat: openraft may apply entries that this node has appended to its log but not yet synced to disk. [`crate::rows_writer`]
-//! stores the effects of those entries only once the entries are synced.
+//! waits for the sync before it stores the effects of those entries.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};

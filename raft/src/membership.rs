@@ -3,7 +3,7 @@
 //! A node joins as a learner. While there are fewer than `max_voters` voters, the leader promotes learners that have caught up,
 //! one at a time. A learner that replaces a voter is promoted in the same joint-consensus change that removes that voter. Raft
 //! ids are never reused: a node whose data directory was wiped gets a new id, and so is a new member. The new member can have the
-//! old member's name only once the old member is removed or replaced.
+//! old member's name only after the old member is removed or replaced.
 //!
 //! Caveat: leaders of two different terms may both attempt a change. That is safe, because openraft allows only one uncommitted
 //! change at a time, and each change is checked against the membership that it modifies.

@@ -1,8 +1,8 @@
 //! Decides which control nodes the leader promotes to voters, and which voters it demotes or removes. The decisions are pure
 //! functions of what the leader knows about the members.
 //!
-//! If there are fewer than `max_voters` voters, a learner is promoted, but only while every voter responds. If a voter is dead,
-//! adding another voter could raise the quorum size, and the cluster would then need the new voter for every quorum. The
+//! A learner is promoted if two conditions hold: there are fewer than `max_voters` voters, and every voter responds. If a voter
+//! is dead, adding another voter could raise the quorum size, and the cluster would then need the new voter for every quorum. The
 //! exception is a learner that is designated to replace the dead voter. That learner may be promoted, because the dead voter
 //! leaves in the same membership change, so the quorum size stays the same.
 

@@ -1,7 +1,7 @@
 //! `nodes maintenance`: begins or ends a planned outage of a data node.
 //!
-//! With `--wait`, the command returns once the node is safe to stop. That is the case when the node has no primaries, and
-//! stopping it would leave none of its shards more than one copy short.
+//! With `--wait`, the command returns once the node is safe to stop. That requires two things. First, the node has no primaries.
+//! Second, each of its shards would lack at most one copy after the stop.
 
 use std::time::Duration;
 

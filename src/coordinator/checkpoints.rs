@@ -5,7 +5,7 @@
 //! - The primary's position has the shard's current epoch. That position qualifies at once, because a primary stores a write only
 //!   after all other in-sync copies have it.
 //! - The primary's position has an earlier epoch. The write at that position may be unacknowledged, and the next primary may
-//!   truncate it. So a position qualifies only once every in-sync copy has reported reaching it. A copy's report counts only if
+//!   truncate it. So a position qualifies only after every in-sync copy has reported reaching it. A copy's report counts only if
 //!   its node had already applied its current assignment for the shard.
 //!
 //! Neither case depends on which control node leads, so uncommitted checkpoints stay valid after a leadership change.

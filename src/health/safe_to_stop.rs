@@ -1,7 +1,7 @@
 //! Decides whether a data node can be stopped without an outage or a dangerous loss of redundancy.
 //!
-//! - A node in maintenance is safe to stop once it has no primaries, and stopping it would leave none of its shards more than one
-//!   copy short.
+//! - A node in maintenance is safe to stop if two conditions hold. First, the node has no primaries. Second, each of its shards
+//!   would lack at most one copy after the stop.
 //! - A draining node is safe to stop once the drain has finished.
 //!
 //! The inputs are the objects that the API returns, so the command line can make this decision itself, even for a cluster that

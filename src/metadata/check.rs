@@ -35,7 +35,7 @@
 //! Invariants of the transition that one command causes ([`check_step`]):
 //!
 //! 11. A shard's epoch never decreases. A change of primary raises the epoch. Such a change also raises the `assigned_revision`
-//!     of the old primary's node. That field is the last revision that took a primary role from the node.
+//!     of the old primary's node. Despite its name, that field is the last revision in which the node lost a primary role.
 //! 12. A change of the in-sync set raises the set's version.
 //! 13. A new primary was in sync before the command, with four exceptions:
 //!     - An operator forced this copy to become primary.

@@ -1,7 +1,7 @@
 //! Lists which *command version* introduced each command and each field. A command version identifies a set of commands and the
 //! rules for applying them. The versions exist so that control nodes of different builds can share one Raft log.
 //!
-//! The leader proposes a command of version N only once all control nodes support N (`proposer.rs`, `server/upgrade.rs`). The log
+//! The leader proposes a command of version N only when all control nodes support N (`proposer.rs`, `server/upgrade.rs`). The log
 //! entry carries N, so a control node that doesn't support N stops instead of applying the entry.
 //!
 //! The `match` expressions here have no wildcards, so a new variant or field does not compile until it has a version. Prefer a

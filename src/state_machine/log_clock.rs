@@ -6,7 +6,7 @@
 //! time (`metadata/wall_clock.rs`), and [`LogClock::judge`] decides when to correct that offset.
 //!
 //! Log time stands still only while all control nodes are down. Afterwards, only the wall clock shows how long the outage was. A
-//! wall clock may be wrong just after a machine boots, so it is trusted only once it has run without a jump for [`STEADY_MS`].
+//! wall clock may be wrong just after a machine boots, so it is trusted only after it has run without a jump for [`STEADY_MS`].
 //!
 //! The offset was introduced with version 3 of the command set (`server/upgrade.rs`). A cluster that has not been upgraded to
 //! that version stores no offset. Such a cluster displays log time as wall-clock time, without correction. Its log time jumps

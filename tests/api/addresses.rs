@@ -1,4 +1,4 @@
-//! Addresses at which nobody can be reached are refused, by whoever would pass them on.
+//! An address that names no machine or port is refused, instead of being passed on to other nodes.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Backups of a cluster that serves, and what resuming it means: nothing.
+//! Backups of a running cluster. Resuming a cluster that was not restored changes nothing.
 
 use ruvector_cluster::backup;
 use ruvector_cluster_protocol::wire::ResumeResponse;

@@ -1,4 +1,4 @@
-//! Bad input gets the right problem, names what is wrong, and changes nothing.
+//! Invalid input changes nothing, and gets the right error, which names what is wrong.
 
 use serde_json::{Value, json};
 

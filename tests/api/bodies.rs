@@ -1,4 +1,4 @@
-//! Bodies as people save and send them.
+//! Request bodies that are compressed, or in another encoding than UTF-8.
 
 use std::io::Read;
 

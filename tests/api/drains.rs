@@ -1,4 +1,4 @@
-//! Draining, as an operator meets it: what a dry run shows, what is refused and why, and that a drain ends.
+//! Drains from an operator's view: what a dry run shows, which drains are refused and why, and that a drain finishes.
 
 use serde_json::{Value, json};
 

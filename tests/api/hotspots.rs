@@ -1,4 +1,4 @@
-//! A skewed load: heartbeats tell it, the hot spots show it, a rebalance spreads it.
+//! Heartbeats report a skewed load, `GET /v1/hotspots` shows it, and rebalancing spreads it.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Reads of one row on control nodes that do not lead.
+//! Reads of a single node, shard or migration on followers.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Whoever reads the log of a node stops, or dies: the node goes on, ends in order, and says how many lines are missing.
+//! The process that reads a node's stderr stalls or dies. The node keeps serving, shuts down gracefully, and reports how many log
+//! lines it dropped.
 
 use std::io::{BufRead, BufReader, PipeReader};
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! The HTTP API on the built binary: every field of the contract, what is refused and how, and what repeats mean.
+//! Tests the HTTP API of the built binary: every documented field, the errors, and the effect of repeated requests.
 
 #![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
 

@@ -1,5 +1,5 @@
-//! What operators set: nodes' capacity, place and labels, maintenance, the policy, pausing. With good and with bad input, each
-//! refusal naming the field and what to do.
+//! What operators set: a node's capacity, location and labels, maintenance, the policy, and pauses of rebalancing. Each refusal
+//! of invalid input names the field and the remedy.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! `GET /v1/map` as it is and packed by gzip.
+//! `GET /v1/map`, uncompressed and gzipped.
 
 use std::io::Read;
 

@@ -1,4 +1,5 @@
-//! Streams through proxies as they are set up by default: HTTP/1.0 to this side, and buffers that are filled before anything is passed on.
+//! Event streams through a proxy with default settings. Such a proxy speaks HTTP/1.0 to the node, and fills its buffer before it
+//! forwards anything.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Migrations that can't be: each is refused with its reason, and nothing changes.
+//! Each impossible migration is refused with its reason, and changes nothing.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! A repeat under the same Idempotency-Key is told what it was told, whatever has become of its conditions since.
+//! A retry with the same `Idempotency-Key` gets the original response, even if the state has changed since.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What repeating, conditions and pages mean.
+//! The semantics of repeated writes, conditional requests and pagination.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Watches and long polls: nothing is missed, nothing told twice.
+//! Watches and long polls deliver each change exactly once.
 
 use std::time::Duration;
 

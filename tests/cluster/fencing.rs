@@ -1,5 +1,5 @@
-//! Whoever lost a shard does not answer for it: silent nodes lose their primaries, returning ones are refused by epoch,
-//! paused ones answer nothing that was asked after their successor's first answer.
+//! A node that lost a primary role no longer serves that shard. A silent node loses its primary roles, and is fenced by the epoch
+//! when it returns. A paused node serves no request that was sent after the new primary's first response.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

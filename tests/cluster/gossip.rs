@@ -1,4 +1,5 @@
-//! Gossip between real processes: whoever knows one address finds all, and a node that the leader can't hear is heard of by others.
+//! Gossip between real processes. A node that knows one address finds all nodes. If the leader gets no heartbeats from a running
+//! node, gossip still shows that node as alive.
 
 use std::collections::BTreeSet;
 use std::path::Path;

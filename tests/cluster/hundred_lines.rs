@@ -1,4 +1,4 @@
-//! The data node of a hundred lines (examples/data-node) keeps what the library promises for it, under three real control nodes.
+//! The 100-line data node (examples/data-node) provides the library's guarantees, under three real control nodes.
 
 use std::path::PathBuf;
 

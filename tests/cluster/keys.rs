@@ -1,4 +1,4 @@
-//! An Idempotency-Key holds at whichever control node a request comes in, and when another leads by then.
+//! A request with an `Idempotency-Key` takes effect once, whichever control node receives it, and across leader changes.
 
 use serde_json::json;
 

@@ -1,4 +1,5 @@
-//! The one seed that all founders were given loses its disk, and comes back by those who know its address.
+//! All initial members have the same single seed. That seed loses its disk, and rejoins because the other members know its
+//! address.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The built binaries as processes: what a cluster promises, while control nodes and data nodes are killed and paused.
+//! Tests the cluster's guarantees on processes of the built binaries, while control nodes and data nodes are killed and paused.
 
 #![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
 

@@ -1,4 +1,4 @@
-//! What cannot be asked of the members, and what comes on the peer port from elsewhere: a precise answer, and nothing changes.
+//! Impossible membership changes, and foreign requests on the peer port, get a precise error and change nothing.
 
 use ruvector_cluster_protocol::wire::MemberRole;
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! Members change while the cluster serves: one that is dead is replaced, an empty one joins, and one that was removed says so.
+//! Membership changes while the cluster serves: a dead member is replaced, a node with an empty directory joins, and a removed
+//! node reports its removal.
 
 use std::sync::{Arc, Mutex};
 

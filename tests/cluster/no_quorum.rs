@@ -1,4 +1,4 @@
-//! A leader whose followers are gone answers what it can, and says of the rest that there is no leader.
+//! A leader that has lost its followers serves the requests that need no quorum, and rejects the others with `no_leader`.
 
 use std::time::Duration;
 

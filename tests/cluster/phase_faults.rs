@@ -1,8 +1,11 @@
-//! A migration under every fault in each of its phases, on real processes: whoever is to die does so by its own SIGKILL at a
-//! fail point (crates/protocol/src/fail_point.rs), at the very moment when it learns of the phase.
+//! Injects every fault into each phase of a migration, on real processes. The node that is to die kills itself with SIGKILL at a
+//! fail point (crates/protocol/src/fail_point.rs), as soon as it learns of the phase.
 //!
-//! Whatever happens: the migration ends, as the table expects; its slot is free; every shard has its copies again, no node
-//! holds a copy that is not its own; every vector that was acknowledged is found, and writes never ceased to be taken.
+//! In every case:
+//!
+//! - The migration ends as the table expects, and frees its slot.
+//! - Every shard has all its copies again, and each node holds only the copies assigned to it.
+//! - Every acknowledged vector is found, and the cluster has kept accepting writes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The machines of a whole cluster lose their power at once, and each control node is there again at its first start.
+//! All machines of a cluster lose power at once. Each control node then recovers at its first start.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;

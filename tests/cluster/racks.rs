@@ -1,4 +1,5 @@
-//! The loss of one rack costs a shard one copy at most, at every revision watched, while racks suffice.
+//! While there are enough racks, losing one rack would cost each shard at most one copy. This is checked at every revision that a
+//! watch delivers.
 
 use ruvector_cluster_check::racks::RackWatch;
 use ruvector_cluster_protocol::ids::Revision;

@@ -1,4 +1,4 @@
-//! Control nodes that were away catch up; a cluster that was wholly gone goes on.
+//! Restarted control nodes catch up. A cluster whose control nodes were all killed continues after their restart.
 
 use std::time::Duration;
 

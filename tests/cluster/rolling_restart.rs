@@ -1,4 +1,4 @@
-//! All control nodes are restarted, one after the other, under writes: a client that tries once more sees no error.
+//! All control nodes are restarted, one after the other, under writes: a client that retries once sees no error.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! All control nodes' states hash equal at equal revision, also of one that was killed and rebuilt its state from its files.
+//! At the same revision, all control nodes have the same state hash. That includes a node that was killed and rebuilt its state
+//! from its files.
 
 use std::collections::BTreeMap;
 

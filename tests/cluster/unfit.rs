@@ -1,4 +1,4 @@
-//! What does not work although its process runs, or no longer runs, is named by every control node, and leads nothing.
+//! Every control node reports the nodes that are dead, or that run but can't serve. Such nodes lose their primary roles.
 
 use ruvector_cluster_protocol::wire::{
     CopyFault, Explanation, FailingCopy, Health, HealthStatus, Member, MemberRole, Node, NodeStatus, Trouble,

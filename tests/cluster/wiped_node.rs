@@ -1,5 +1,5 @@
-//! A data node wiped and started under its old name: it loses its in-sync seats, no shard is promoted onto its emptiness,
-//! and it is filled again.
+//! A data node is wiped and started under its old name. It leaves every in-sync set, its empty copies are never promoted, and
+//! they are filled again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

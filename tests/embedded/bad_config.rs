@@ -1,4 +1,4 @@
-//! Configurations that can't be: an error that names the field and the remedy, before anything is started.
+//! An invalid configuration fails before anything is started, with an error that names the field and the remedy.
 
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A Cluster's beginning and end.
+//! Starting, stopping and dropping a `Cluster`.
 
 use std::net::TcpListener;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The library's face: Clusters in this process, several at once, over real sockets and files.
+//! Tests the embedded API, with several `Cluster`s at once in this process, on real sockets and files.
 
 #![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
 

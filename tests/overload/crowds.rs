@@ -1,5 +1,4 @@
-//! Connections that say nothing, bodies that never end, watches without number: none of it keeps a data node from being heard, or
-//! control nodes from each other.
+//! Idle connections, unfinished request bodies and too many watches block neither heartbeats nor traffic between control nodes.
 
 use std::collections::BTreeSet;
 

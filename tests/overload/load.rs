@@ -1,4 +1,5 @@
-//! More clients than there are places for: they are refused before anything is proposed, and neither a leader nor a lease is lost.
+//! More clients than the concurrency limit allows. Excess requests are refused before anything is proposed, the leader keeps its
+//! leadership, and no lease is lost.
 //!
 //! It lasts for [`SECONDS`], or for as long as RUVECTOR_CLUSTER_OVERLOAD_SECONDS says.
 

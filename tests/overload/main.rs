@@ -1,4 +1,5 @@
-//! More than a control node takes, on the built binaries: apart from the other tests, which it would starve, and one at a time.
+//! Overloads control nodes of the built binary. These tests run one at a time, and apart from the other tests, which they would
+//! starve.
 
 #![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
 

@@ -1,4 +1,4 @@
-//! "Why is shard 7 on n3, and why does it not move?", answered for each thing that can be the reason.
+//! Tests each possible explanation for "Why is shard 7 on n3, and why does it not move?"
 
 use ruvector_cluster::coordinator::explain;
 use ruvector_cluster::leader_view::{LeaderView, Now};

@@ -1,4 +1,5 @@
-//! Shards that have no copies get their first ones where levelling would end: they cost nothing there, and moves later do.
+//! A shard's first copies are placed where balancing would put them. Placing a first copy needs no transfer, but moving it later
+//! would.
 
 use proptest::prelude::*;
 use ruvector_cluster::placement::{LoadMoves, PlanOptions, Planned, Purpose, planned};

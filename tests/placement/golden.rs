@@ -1,12 +1,13 @@
 //! Golden scripts in `tests/golden/placement`: one behaviour a file, named for it.
 //!
-//! Above the line `---` stands what is said of the cluster, below it what `plan` answers; each plan is then carried out, and must
-//! leave nothing to plan. `UPDATE_GOLDEN=1` writes what is below the lines anew: read the diff.
+//! The commands above a line `---` describe the cluster, and the expected output of `plan` follows that line. Each plan is then
+//! carried out, after which planning must yield no moves. `UPDATE_GOLDEN=1` regenerates the expected output. Review the diff.
 //!
-//! `copies 3`, `shards 12`, `node a [rack=r1] [zone=z1] [capacity=2] [room=BYTES]`, `shard 0 a b c [bytes=N]` (the primary
-//! first), `drain a`, `maintain a`, `down a`, `up a`, `heard a`, `unheard a` (by gossip), `capacity a 0.5`, `strategy ketama`, `wipe a` (it
-//! comes back empty), `after SECONDS`; `settle` carries a plan out without telling it; `plan` tells it. A plan is made an hour
-//! after the last command, when a node that is down is to be replaced, unless `after` said otherwise.
+//! The commands are `copies 3`, `shards 12`, `node a [rack=r1] [zone=z1] [capacity=2] [room=BYTES]`, `shard 0 a b c [bytes=N]`
+//! (the primary first), `drain a`, `maintain a`, `down a`, `up a`, `heard a`, `unheard a` (by gossip), `capacity a 0.5`,
+//! `strategy ketama`, `wipe a` (it comes back empty), `after SECONDS`, `settle` and `plan`. `settle` carries out a plan without
+//! printing it, and `plan` also prints it. By default, a plan is made an hour after the last command, so that the copies of down
+//! nodes are due to be rebuilt. `after` changes that delay.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

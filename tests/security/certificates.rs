@@ -1,4 +1,4 @@
-//! Certificates that must not count, the keys of data nodes, and the operator's own certificate.
+//! Certificates that must be rejected, the keys of data nodes, and the operator's own certificate.
 
 use ruvector_cluster_security::{Authority, Credentials, Issued, NodeKey, NodeKind, files, now_ms};
 use serde_json::{Value, json};

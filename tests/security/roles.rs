@@ -1,4 +1,4 @@
-//! Each caller against each route. Who is let in is written out here, apart from the table in the code.
+//! Each caller against each route. The expected permissions are listed here, independently of the route table.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Tokens from their creation to their end, also at followers.
+//! Tokens from their creation to their expiry or revocation, on followers too.
 
 use std::time::Duration;
 

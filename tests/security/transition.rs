@@ -1,4 +1,4 @@
-//! An open cluster is upgraded, secured and enforced under load, and opened again.
+//! Under load, a cluster without security is upgraded, gets TLS, and enforces access control. Security is then turned off again.
 //!
 //! It begins with the binaries in the folder `RUVECTOR_CLUSTER_TEST_RELEASED_DIR`, or else with those of this build.
 

@@ -1,4 +1,4 @@
-//! Asking one node over HTTP.
+//! Sends HTTP requests to one node.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! One HTTP/1.1 connection without a client library behind it: it is opened and kept as a test says, and asking costs little.
+//! One HTTP/1.1 connection without a client library. The test decides when it opens and closes, and each request is cheap.
 
 use std::io;
 

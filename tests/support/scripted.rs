@@ -1,6 +1,6 @@
 //! A data node in the test's own process: it speaks the protocol of docs/reference/api.md ("What data nodes send") and holds no data.
 //!
-//! It makes every assignment so at once, reports it, and can stop its heartbeats, which a real one does not do on demand.
+//! It carries out and reports every assignment at once. Unlike a real data node, it can stop its heartbeats on demand.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! Following `GET /v1/watch`: the map at every revision, across the death of the control node that is asked.
+//! Follows `GET /v1/watch`, and yields the map at every revision, even if the control node that serves the watch dies.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Upgrades from each release: what it stored opens whole, and a rolling upgrade under load fails and stalls no request.
+//! Tests upgrades from each release. All data that the release stored is readable, and no request fails or stalls during a
+//! rolling upgrade under load.
 //!
 //! scripts/test-upgrade.sh unpacks the releases and runs this alone, since it bounds the time of writes.
 

@@ -1,6 +1,7 @@
-//! The directories and the backup that a release wrote open in this build, whole.
+//! This build reads all data from the directories and the backup that a release wrote.
 //!
-//! `stored` has `control` (node c1), `data` (node d1), `backup.snapshot`, and in `expected.json` what the release returned for them.
+//! The archive `stored` has `control` (node c1), `data` (node d1), `backup.snapshot`, and in `expected.json` what the release
+//! returned for them.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

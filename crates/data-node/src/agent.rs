@@ -11,12 +11,12 @@
 //! Invariants:
 //! - The response to a heartbeat grants a lease. The lease counts from when that heartbeat was *sent*, on a monotonic clock that
 //!   keeps running while the machine is suspended.
-//! - Each grant names a revision, and takes effect only once the node has installed its assignments up to that revision.
+//! - Each grant carries a revision, and takes effect only after the node has installed its assignments up to that revision.
 //! - Only a grant extends the lease. Without a new grant, the lease expires by itself.
 //! - Assignments are installed one update at a time. An older revision is never installed after a newer one.
 //! - The agent rejects a response whose generation is lower than the generation that the host has stored. If a response has a
 //!   higher generation, the host persists that generation before the agent acts on the response.
-//! - During a shutdown, the node reports that it has stopped only once it no longer serves as the primary of any shard.
+//! - During a shutdown, the node reports that it has stopped only after it has ceased to serve as the primary of any shard.
 //!
 //! Caveat: checking the lease when a request arrives is not enough. The host must also check the lease ([`LeaseWatch::runs`])
 //! right before responding.

@@ -12,12 +12,12 @@
 //! 1. A copy persists an epoch before it responds under that epoch, and rejects lower epochs.
 //! 2. A copy accepts a write only if the copy's log ends with the preceding write. So if two logs contain the same position, they
 //!    are equal up to that position.
-//! 3. A primary assigns each position once, and starts to serve only after every *required* copy equals the primary's copy. A
-//!    copy is required if it is in the committed in-sync set, or in a proposed set that may yet be committed.
-//! 4. A write is acknowledged, and readable at the primary, only once it is durable on every required copy. So a value that a
+//! 3. A primary assigns each position once. The primary starts to serve only after every *required* copy equals the primary's
+//!    copy. A copy is required if it is in the committed in-sync set, or in a proposed set that may yet be committed.
+//! 4. A write is acknowledged, and readable at the primary, only after it is durable on every required copy. So a value that a
 //!    client has read can't be lost, since only in-sync copies are promoted.
 //! 5. A primary responds only if, at the time of the response, its lease, its epoch and its copy are all still valid.
-//! 6. A copy that is being filled stores new writes, although it may still lack older data. The copy is full only once its
+//! 6. A copy that is being filled stores new writes, although it may still lack older data. The copy is full only when its
 //!    content reflects every write up to its last position. Only full copies count as having stored a write.
 //! 7. A copy is created only as a learner copy or during the shard's first initialization (the assignment's flag `founding`). A
 //!    copy is deleted only on the order of an assignment whose epoch is at least the copy's adopted epoch.

@@ -1,7 +1,7 @@
 //! Non-blocking logging to stderr.
 //!
 //! A dedicated thread writes the lines from a bounded queue. A line is dropped and counted if the queue is full or if stderr is a
-//! pipe that its reader has closed. After the next successful write, the log reports how many lines were dropped. Only
+//! pipe that its reader has closed. After the next successful write, the thread logs how many lines were dropped. Only
 //! [`Log::drain`] blocks, for at most a second.
 
 use std::backtrace::{Backtrace, BacktraceStatus};

@@ -4,8 +4,8 @@
 //! send heartbeats. In this module, each connection takes one of a fixed number of slots. When all slots are taken and a new
 //! connection arrives, the server closes (*evicts*) some of the connections that have been idle longest. A connection is idle
 //! before its first request, between requests, and while a request is still arriving. If no connection is idle, the new
-//! connection is refused. So no number of idle or slow clients can lock others out, and no timeout has to distinguish a slow
-//! client from a hostile one.
+//! connection is refused. So idle or slow clients can't lock others out, however many there are, and no timeout has to
+//! distinguish a slow client from a hostile one.
 //!
 //! Invariants:
 //! - There are never more connections than slots.

@@ -2,8 +2,8 @@
 //! the first of these methods that works:
 //!
 //! 1. An event stream of `GET /v1/watch`. A broken stream resumes from the cached revision.
-//! 2. Long polls of `GET /v1/watch`, if streams fail to open or keep breaking, although the control nodes serve other requests.
-//!    Some proxies buffer streams or cut them off.
+//! 2. Long polls of `GET /v1/watch`. The client falls back to these if two conditions hold: several streams in a row have failed,
+//!    and the control nodes still serve other requests. That happens behind a proxy that buffers streams or cuts them off.
 //! 3. Periodic conditional requests for `GET /v1/map`, if long polls don't work either.
 //!
 //! After a fallback, the client retries streams with a delay that doubles each time. Every method continues from the cached map,

@@ -1,7 +1,8 @@
 //! Periodically tells some of this member's *seeds* that the cluster exists. The seeds are the addresses of control nodes in the
 //! member's configuration. Only the seeds that are not members get the announcement.
 //!
-//! Such a seed may be an initial member that lost its disk. Without the announcement, that node could bootstrap a second cluster.
+//! For example, one of the initial members loses its disk, and an operator removes it from the membership. The node then restarts
+//! at the same address with an empty directory. Without the announcement, that node could bootstrap a second cluster.
 //!
 //! [`super::announcements`] is the receiving side.
 

@@ -1,7 +1,7 @@
 //! Ensures that a control node helps to bootstrap at most one cluster, even if several nodes propose one at the same time.
 //!
 //! A *proposer* is a node that proposes a cluster id and the initial members. Each proposed member persists a *promise* to join
-//! that cluster and no other. The proposer starts the cluster only once all members have promised.
+//! that cluster and no other. The proposer starts the cluster only after all members have promised.
 //!
 //! Invariants:
 //! 1. A cluster id identifies one proposal, whose members never change.

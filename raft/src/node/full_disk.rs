@@ -3,7 +3,7 @@
 //! A leader with a full disk can't accept writes, but it still serves reads and grants leases. A leadership transfer is risky,
 //! because once it has started, only a new term ends it. From the start of the transfer until a new leader is elected, openraft
 //! serves no read and doesn't confirm the leadership, so no lease can be granted. The leader therefore probes the voters first,
-//! and doesn't transfer in two cases:
+//! and keeps the leadership in two cases:
 //! - No other voter meets all three conditions: it responds, it has free space, and it has the whole log.
 //! - The leader's last entries can't commit, because too many voters have full disks. Those voters could not store a vote or a
 //!   new leader's first entry either. So after a transfer, no leader could serve reads.

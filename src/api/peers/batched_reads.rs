@@ -7,7 +7,7 @@
 //! Invariants:
 //! - The message that serves a read is sent after the read has arrived at the follower.
 //! - The leader confirms its leadership after it has received the message.
-//! - The follower responds only once its own state has reached the revision that the leader returned.
+//! - The follower responds only after its own state has reached the revision that the leader returned.
 //!
 //! Caveat: a leader that runs an older build doesn't support the message. The follower then forwards each read as a separate
 //! request, and tries the message again later.

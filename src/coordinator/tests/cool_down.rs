@@ -1,5 +1,5 @@
 //! Tests the hysteresis of balancing, and the cool-down of recently moved shards across leader changes. Moves that restore a
-//! placement rule wait for neither.
+//! placement rule are exempt from both.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Computes the exact minimum number of transfers for a small problem: a min-cost flow from shards through zones and racks to
-//! nodes, solved by shortest augmenting paths. It shares only the problem definition with the planner: the caps and each node's
-//! marks.
+//! nodes, solved by shortest augmenting paths. It shares only the problem definition with the planner: the limits on a shard's
+//! copies per zone and rack, and each node's lowest and highest balanced number of copies.
 
 use std::collections::VecDeque;
 

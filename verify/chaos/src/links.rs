@@ -5,7 +5,8 @@
 //! uses the link `a -> b`, and replies use `b -> a`. A gossip datagram comes from its sender's peer port. The proxy forwards it
 //! from that sender's proxy port, so that the reply also passes through the proxy.
 //!
-//! A dropping link buffers TCP data and delivers it when healed, as retransmission would. Datagrams are lost.
+//! A failed link that drops traffic buffers TCP data, and delivers that data once the link is healed, as retransmission would.
+//! Datagrams are lost.
 //!
 //! Caveats: the proxy accepts a connection before it knows whether the target does, so a dead node looks like one that hangs up.
 //! Requests between the control nodes' client listeners (`/v1/hello`, during discovery) bypass the proxy.

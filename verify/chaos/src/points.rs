@@ -1,4 +1,4 @@
-//! Clients that write and read points at random `vector-node`s, and record the responses for the checkers.
+//! Clients that write and read vectors (*points*) at random `vector-node`s, and record the responses for the checkers.
 //!
 //! Each round uses new keys, which keeps each key's history small. A point's first component is its value, which is
 //! unique to the write.

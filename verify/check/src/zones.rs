@@ -1,10 +1,10 @@
 //! Checks a register for linearizability without a search. All written values must be distinct.
 //!
-//! The method is from Gibbons and Korach ("Testing shared memories", 1997). A value's *cluster* is its write and its reads. If
-//! one of those returned before another was called, the register held the value from the first return to the last call: a forward
-//! zone. Otherwise it held the value at some moment between the last call and the first return: a backward zone. The history is
-//! linearizable if and only if no read returned before its write was called, no two forward zones overlap, and no backward zone
-//! lies within a forward one.
+//! The method is from Gibbons and Korach ("Testing shared memories", 1997). Consider the operations on one value: its write and
+//! its reads. If one of those returned before another was called, the register held the value from the first return to the last
+//! call: that interval is a *forward zone* (unrelated to a node's zone). Otherwise it held the value at some moment between the
+//! last call and the first return: that interval is a *backward zone*. The history is linearizable if and only if no read
+//! returned before its write was called, no two forward zones overlap, and no backward zone lies within a forward one.
 
 use std::collections::BTreeMap;
 

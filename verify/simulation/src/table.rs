@@ -1,9 +1,9 @@
 //! The migration fault table: tests every fault in every migration phase, with one run per cell.
 //!
-//! A [`Cell`] names a kind of migration, a phase and a fault. The `rig` drives a small cluster with clients into that phase, and
-//! keeps it there by holding back the reports that would end the phase. It then injects the fault, and lets the cluster settle.
-//! Meanwhile the `witness` checks each committed state. [`expected`] defines the valid results. [`print`](mod@print) runs all
-//! cells and prints the table as Markdown.
+//! A [`Cell`] names a kind of migration, a phase and a fault. The module `rig` drives a small cluster with clients into that
+//! phase, and keeps it there by holding back the reports that would end the phase. It then injects the fault, and lets the
+//! cluster settle. Meanwhile the module `witness` checks each committed state. [`expected`] defines the valid results.
+//! [`print`](mod@print) runs all cells and prints the table as Markdown.
 //!
 //! Invariant: a cell's run depends only on its name and the seed.
 //!

@@ -1,7 +1,7 @@
 //! Tracks when a data node's lease expires.
 //!
-//! The response to a heartbeat grants a lease, which counts from when that heartbeat was sent. The grant names a revision, and
-//! takes effect only once the node has applied its assignments up to that revision.
+//! The response to a heartbeat grants a lease, which counts from when that heartbeat was sent. The grant carries a revision, and
+//! takes effect only after the node has applied its assignments up to that revision.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -1,7 +1,7 @@
 //! What a data node persists about its cluster, in case the control nodes are replaced or restored.
 //!
-//! - The control nodes that the data node has discovered. After a restart, the data node tries these too, because the control
-//!   nodes in its configuration may be gone.
+//! - The addresses of the control nodes that the data node has discovered. After a restart, the data node tries these too,
+//!   because the control nodes in its configuration may be gone.
 //! - The node's *peers*: the other data nodes with which it has shared a shard. From the peers, a cluster that was restored from
 //!   a backup learns which nodes joined after the backup was taken.
 //! - The highest epoch in the node's assignments. From this epoch, a restored cluster learns which epochs are already used. The

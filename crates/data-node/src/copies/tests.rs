@@ -1,4 +1,4 @@
-//! Tests of the shell, with in-memory stores and virtual time.
+//! Tests of `Copies`, which runs a node's replication state machines, with in-memory stores and virtual time.
 
 mod world;
 

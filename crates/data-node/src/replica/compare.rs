@@ -3,8 +3,8 @@
 //!
 //! Each range is compared in these steps:
 //! 1. The copy reads its own entries in the range ([`Own`]), and sends one hash (*digest*) of all of them.
-//! 2. The source reads the same range, but no more bytes than the size limit for one response. If the digests match, the source
-//!    responds `same`, and the range is done. Otherwise the source responds `differs`.
+//! 2. The source reads the same range, up to the size limit for one response. If the digests match, the source responds `same`,
+//!    and the range is done. Otherwise the source responds `differs`.
 //! 3. The copy sends a separate digest for each entry.
 //! 4. The source returns the entries that the copy lacks, and lists the entries that both sides have.
 //!

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - The primary serves nothing until every required copy equals the primary's copy (the field `opened`).
-//! - The primary stores a write locally only once the write is durable on every other required copy.
+//! - The primary stores a write locally only after the write is durable on every other required copy.
 //! - Each position is assigned once. Before a restart, the node may already have assigned positions in the epoch that is on its
 //!   disk. So a process acts as primary only in an epoch that the same process has adopted. The primary also assigns no position
 //!   before its adoption of the epoch is on disk (the field `adopted`).

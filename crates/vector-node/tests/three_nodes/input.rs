@@ -1,4 +1,4 @@
-//! Metadata, bad points and bodies as clients send them.
+//! Tests how a node handles its clients' input: metadata, invalid vectors and request bodies.
 
 use serde_json::{Value, json};
 

@@ -1,9 +1,10 @@
-//! The valid results of a migration, for each cell.
+//! The valid results of a migration, for each cell of the migration fault table.
 //!
 //! The rules are from docs/concepts/migration.md, "Faults":
 //! - Faults of control nodes, and duplicate or late reports, don't change the result.
 //! - A participant that restarts in time resets the migration to `preparing`.
-//! - A participant that is declared down aborts the migration. From `handing_over` on, it aborts only if the target is unfit.
+//! - A participant that is declared down aborts the migration. From `handing_over` on, the migration aborts only if the target is
+//!   unfit.
 //!
 //! Where both results are valid, two correct outcomes race: the expiry of the old primary's lease completes the hand-over, and
 //! declaring the target down reverts it.

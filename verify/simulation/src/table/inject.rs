@@ -1,4 +1,5 @@
-//! Injects a cell's fault while the phase is held, then releases the held reports.
+//! Injects the fault of one run (a *cell*) of the migration fault table. Reports are held back meanwhile, so that the migration
+//! stays in its phase, and are released afterwards.
 
 use std::sync::Arc;
 

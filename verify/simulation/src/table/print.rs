@@ -1,4 +1,4 @@
-//! Runs cells on several threads, and prints the table.
+//! Runs the cells of the migration fault table on several threads, and prints the table.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};

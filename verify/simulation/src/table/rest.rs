@@ -1,4 +1,5 @@
-//! The end of a cell: the operator's clean-up, and the conditions that must hold once the cluster has settled.
+//! The end of one run (a *cell*) of the migration fault table: the operator's clean-up, and the conditions that must hold once
+//! the cluster has settled.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Runs one cell's cluster, from the bootstrap to the final checks.
+//! Runs the cluster for one cell of the migration fault table, from the bootstrap to the final checks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

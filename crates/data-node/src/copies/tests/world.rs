@@ -1,4 +1,4 @@
-//! Data nodes for tests of the shell, with in-memory disks and an in-memory network. The test acts as the coordinator.
+//! Data nodes for tests of `Copies`, with in-memory disks and an in-memory network. The test acts as the coordinator.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
