@@ -1,8 +1,8 @@
 //! Removes unnecessary transfers from a plan, after the numbers of copies have been balanced.
 //!
-//! Balancing picks one move or chain of moves at a time, each the cheapest at that point. Sending a moved copy back to its
-//! original node saves a transfer, but balancing gives such a move the cost 0 rather than -1. So the plan may contain more
-//! transfers than needed.
+//! Balancing picks one move or chain of moves at a time, each the cheapest at that point. A move's cost is the number of
+//! transfers that it adds. Sending a moved copy back to its original node saves a transfer, but balancing gives such a move the
+//! cost 0 rather than -1. So the plan may contain more transfers than needed.
 //!
 //! This pass tentatively sends a moved copy back to its original node. The pass then tries to restore the balance, using only
 //! moves that add no transfer. If that fails, the pass undoes the tentative change.

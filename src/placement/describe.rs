@@ -1,7 +1,7 @@
 //! Formats the planner's results as text: node names, zones and racks, times, and why a copy can't be placed.
 //!
-//! Each reason why a copy can't be placed has a sentence and a machine-readable code. The codes must stay stable. The sentences
-//! are for an operator on call, so they name nodes and figures. Long lists are truncated.
+//! If a copy can't be placed, the cause is reported as a message and a machine-readable code. The codes must stay stable. The
+//! messages are for an operator on call, so they name nodes and figures. Long lists are truncated.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

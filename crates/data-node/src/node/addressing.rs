@@ -8,7 +8,7 @@
 //!
 //! Older builds don't support named calls, and respond with 404. The caller then uses a path without the names. But if the target
 //! has accepted a named call before, a 404 has two possible causes:
-//! - The target was downgraded to an older build, and so has registered again.
+//! - The target was downgraded to an older build. A downgrade restarts the node, and a node registers at every start.
 //! - The target is dead, and another server has its address.
 //!
 //! To tell the two apart, the caller asks the control plane whether the target has registered again.
