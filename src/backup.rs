@@ -131,7 +131,7 @@ pub enum BackupError {
         source: RowsError,
     },
     /// The rows decode, but violate the state's invariants.
-    #[error("{file} holds a state that violates its invariants ({} in total); the first violation: {}", .violations.len(), .violations[0])]
+    #[error("{file} holds a state that violates the state machine's invariants; violation 1 of {}: {}", .violations.len(), .violations[0])]
     Violations {
         /// The file.
         file: String,

@@ -146,7 +146,7 @@ pub enum Refusal {
     #[error("the message is addressed to a different raft id")]
     WrongNode,
     /// The sender belongs to another cluster.
-    #[error("the receiver belongs to another cluster")]
+    #[error("the calling node and the called node are not in the same cluster")]
     WrongCluster,
     /// The wire versions are incompatible. The text names both.
     #[error("{0}")]

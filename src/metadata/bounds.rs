@@ -1,4 +1,4 @@
-//! Limits on how many ended migrations, events and cached request outcomes the replicated state retains.
+//! Retention limits of the replicated state: for events, cached request outcomes, and migrations that have ended.
 
 /// Number of ended migrations retained, and of recent events.
 pub(super) const MAX_HISTORY: usize = 10_000;

@@ -10,9 +10,10 @@
 //! - [`decode_json_body`]: decodes compressed or UTF-16 request bodies to plain UTF-8, for servers.
 //!
 //! For data nodes (feature `data-node`, on by default):
-//! - [`data_node`]: [`node`] is a complete data node except for its database and its HTTP server. [`agent`], [`replica`],
-//!   [`copies`] and [`handler`] are its components. `agent` talks to the control nodes, `replica` is the replication state
-//!   machine of one copy, and `copies` runs those state machines. `handler` is for databases that do their own replication.
+//! - [`data_node`]: the modules for building a data node. Its submodule [`node`] is a complete data node except for the database
+//!   and the HTTP server. [`agent`], [`replica`], [`copies`] and [`handler`] are that node's components. `agent` talks to the
+//!   control nodes, `replica` is the replication state machine of one copy, and `copies` runs those state machines. `handler` is
+//!   for databases that do their own replication.
 //! - [`gossip`]: node discovery and failure detection over UDP.
 //! - [`metrics`]: the metrics that all nodes expose at `/metrics`.
 //! - `testing` (feature): an in-memory stand-in for the control plane, for tests of data nodes.

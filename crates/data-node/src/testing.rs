@@ -6,7 +6,7 @@
 //! (docs/internals/design.md, "Leases"), validates heartbeats and reports, advances migrations when reports arrive, and serves
 //! long polls and watches.
 //!
-//! The test makes the decisions that the real coordinator makes automatically: the initial placement of shards
+//! Unlike the real coordinator, the mock leaves these decisions to the test: the initial placement of shards
 //! ([`Coordinator::found`]), which nodes are down ([`Coordinator::expire`]), and which shards migrate. The test can also inject
 //! [`Faults`].
 //!

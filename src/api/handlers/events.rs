@@ -80,8 +80,11 @@ fn position(event: &StoredEvent) -> Position {
 fn cursor(text: &str) -> Result<Position, ApiError> {
     let parsed =
         text.split_once('.').and_then(|(r, seq)| Some((Revision(r.parse().ok()?), seq.parse().ok()?)));
-    parsed
-        .ok_or_else(|| ApiError::malformed("query parameter `cursor` must be a `next_cursor` from this list"))
+    parsed.ok_or_else(|| {
+        ApiError::malformed(
+            "query parameter `cursor` must be the `next_cursor` of an earlier response from this endpoint",
+        )
+    })
 }
 
 struct Filter {
