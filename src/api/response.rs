@@ -108,7 +108,9 @@ impl Page {
     /// 400 if the cursor is not valid for this list.
     pub(crate) fn after_parsed<T: std::str::FromStr>(&self) -> Result<Option<T>, ApiError> {
         let refuse = |_| {
-            ApiError::malformed("query parameter `cursor` must be the `next_cursor` of an earlier response from this endpoint".to_owned())
+            ApiError::malformed(
+                "query parameter `cursor` must be the `next_cursor` of an earlier response from this endpoint",
+            )
         };
         self.after.as_deref().map(|text| text.parse().map_err(refuse)).transpose()
     }

@@ -1,5 +1,5 @@
-//! Calls the methods of a `ShardHandler`, and reports the results to the coordinator. A data node implements that trait if it does
-//! its own replication.
+//! Calls the methods of a `ShardHandler`, and reports the results to the coordinator. A data node implements that trait if it
+//! does its own replication.
 //!
 //! Each shard is handled independently ([`HandlerHost::reconcile`]): this module starts the call that the shard's assignment
 //! requires, and sends the shard's reports. Both happen after every change to the shard. They also happen periodically, to start
