@@ -24,7 +24,7 @@ const ENTRY_HEADER_BYTES: usize = 18;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// The bytes were written by a newer version, or by another program.
-    #[error("unknown format {tag} of {what}")]
+    #[error("cannot decode {what}: its format tag {tag} is unknown to this build")]
     Format {
         /// The kind of value.
         what: &'static str,

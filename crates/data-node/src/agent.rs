@@ -188,7 +188,7 @@ pub enum AgentError {
     #[error("the control nodes rejected this node's registration")]
     Refused(#[source] ControlError),
     /// The host failed.
-    #[error("the shard host failed: {0}")]
+    #[error("cannot access the local copies: {0}")]
     Host(#[from] HostError),
 }
 

@@ -21,7 +21,7 @@ pub(crate) fn wrong_disks(state: &Metadata, leader_view: &LeaderView) -> Option<
     let nodes: Vec<&NodeId> = wrong.map(|(node, _)| node).collect();
     nodes.first()?;
     let detail = format!(
-        "data nodes have returned with an empty disk, or one that is older than the backup: {}",
+        "data nodes have returned with an empty disk, or with a disk that is older than the backup: {}",
         some(&nodes)
     );
     let advice = "Restart them with their up-to-date disks, which may have the latest writes. Then";
