@@ -152,16 +152,22 @@ impl<'a> Layout<'a> {
     /// if fewer copies than now, and fewer than `replication_factor - 1`, would survive the loss of one rack or zone, although
     /// there are enough of those.
     pub(crate) fn narrows(&self, shard: usize, leaving: NodeIndex, coming: Option<usize>) -> bool {
+        let nodes = self.copies[shard].iter().map(|copy| copy.node);
+        self.narrows_among(nodes.filter(|node| self.problem.nodes[*node].usage.is_up()), leaving, coming)
+    }
+
+    /// Like [`Layout::narrows`], but counts the copies on `nodes`, whether those are up or not.
+    pub(crate) fn narrows_among(
+        &self,
+        nodes: impl Iterator<Item = NodeIndex> + Clone,
+        leaving: NodeIndex,
+        coming: Option<usize>,
+    ) -> bool {
         let wanted = self.problem.replication_factor;
         if self.caps.copies < wanted {
             return false;
         }
-        let copies = || {
-            self.copies[shard]
-                .iter()
-                .map(|copy| copy.node)
-                .filter(|node| self.problem.nodes[*node].usage.is_up())
-        };
+        let copies = || nodes.clone();
         let now: Places = copies().map(|node| self.problem.nodes[node].rack).collect();
         let staying = copies().filter(|node| *node != leaving).map(|node| self.problem.nodes[node].rack);
         let then: Places = staying.chain(coming).collect();

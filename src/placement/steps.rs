@@ -240,11 +240,28 @@ fn of_shard(layout: &Layout<'_>, shard: usize, dropped: Nodes) -> Vec<(Action, W
     if is_removed(primary) {
         steps.extend(hand_over(&mut primary, leads_to, Why::Surplus));
     }
-    let gone = change.removed.iter().copied().chain(dropped);
+    let gone = removable(layout, after, &change.removed).into_iter().chain(dropped);
     steps.extend(gone.map(|from| (Action::Remove { from }, Why::Surplus)));
     let why = if is_away(primary) { Why::Maintenance } else { Why::BalancePrimaries };
     steps.extend(hand_over(&mut primary, leads_to, why));
     steps
+}
+
+/// Returns those of the `removed` copies that can still go without reducing fault tolerance. The solver removes a surplus copy
+/// before it moves others, but the steps remove it last, and by then the moves may have made it useful.
+fn removable(layout: &Layout<'_>, after: &[Copy], removed: &Nodes) -> Nodes {
+    let mut held: Nodes = after.iter().map(|copy| copy.node).chain(removed.iter().copied()).collect();
+    let mut removable = Nodes::new();
+    for &node in removed {
+        let all = held.iter().copied();
+        let up = all.clone().filter(|other| layout.problem.nodes[*other].usage.is_up());
+        // The solver may count on an absent copy to return, so a removal is only wrong if it narrows in both cases.
+        if !(layout.narrows_among(up, node, None) && layout.narrows_among(all, node, None)) {
+            held.retain(|other| *other != node);
+            removable.push(node);
+        }
+    }
+    removable
 }
 
 /// Splits the added copies into those that fit the caps before any balancing, and the rest. The former must not wait for

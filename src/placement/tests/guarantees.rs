@@ -5,11 +5,11 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 
-use super::super::problem::{Action, NodeSpec, NodeUse, Problem, ShardUse};
+use super::super::problem::{Action, Copy, NodeSpec, NodeUse, Problem, ShardUse};
 use super::super::solve::{Balancing, Solution, solve};
 use super::oracle::best;
 use super::quality::{copying_steps, is_even, marks, transfers};
-use super::{carry_out, cases, counts, node, same_cases, settle, settled, worst_crowding};
+use super::{carry_out, cases, counts, fresh, node, same_cases, settle, settled, worst_crowding};
 
 /// Asserts that each node holds its weighted quota, rounded down or up. Valid only if no rack is too small.
 fn assert_within_one_of_quota(problem: &Problem) {
@@ -22,6 +22,33 @@ fn assert_within_one_of_quota(problem: &Problem) {
         let held = u128::from(counts[number]);
         assert!((quota / weight..=quota.div_ceil(weight)).contains(&held), "node {number} of {counts:?}");
     }
+}
+
+/// A move to a second rack leaves two copies in each rack. Removing the surplus then would leave one rack with a single copy.
+#[test]
+fn surplus_copy_stays_if_a_move_of_the_same_plan_makes_it_useful() {
+    use NodeUse::{Draining, Full, Open};
+    let nodes = [
+        (0, Full),
+        (0, Full),
+        (1, Open),
+        (3, Draining),
+        (0, Full),
+        (3, Open),
+        (1, Full),
+        (1, Open),
+        (1, Full),
+        (0, Full),
+        (0, Full),
+    ];
+    let mut problem = fresh(1, nodes.map(|(rack, usage)| NodeSpec { usage, ..node(500, rack) }).to_vec());
+    (problem.zone_of_rack, problem.zones, problem.replication_factor) = (vec![0, 1, 0, 1], 2, 3);
+    let shard = &mut problem.shards[0];
+    shard.copies = [6, 2, 3, 7].into_iter().map(|node| Copy { node, in_sync: true }).collect();
+    (shard.usage, shard.has_primary) = (ShardUse::Open, true);
+    let solution = solve(&problem, Some(Balancing::FULL));
+    carry_out(&mut problem, &solution);
+    assert_eq!(problem.shards[0].copies.len(), 4, "{:?}", solution.steps);
 }
 
 /// Builds a cluster of 45 nodes in 5 racks, with the given weights and 600 shards.
