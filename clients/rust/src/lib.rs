@@ -11,9 +11,9 @@
 //!
 //! For data nodes (feature `data-node`, on by default):
 //! - [`data_node`]: the modules for building a data node. Its submodule [`node`] is a complete data node except for the database
-//!   and the HTTP server. [`agent`], [`replica`], [`copies`] and [`handler`] are that node's components. `agent` talks to the
-//!   control nodes, `replica` is the replication state machine of one copy, and `copies` runs those state machines. `handler` is
-//!   for databases that do their own replication.
+//!   and the HTTP server. That node is built from three other submodules: [`agent`] talks to the control nodes, [`replica`] is
+//!   the replication state machine of one copy, and [`copies`] runs those state machines. A database that does its own
+//!   replication uses the submodule [`handler`].
 //! - [`gossip`]: node discovery and failure detection over UDP.
 //! - [`metrics`]: the metrics that all nodes expose at `/metrics`.
 //! - `testing` (feature): an in-memory stand-in for the control plane, for tests of data nodes.

@@ -1,8 +1,8 @@
 //! No-op histograms that replace the crate `base2histogram` (`[patch.crates-io]` in the workspace's Cargo.toml).
 //!
-//! openraft 0.10.0-alpha.37 records the durations of its processing stages in histograms. It exposes those histograms only with
-//! the feature `runtime-stats`, which this workspace doesn't enable. Even so, the real crate fills 25.6 MiB of tables when a
-//! process creates its first histogram. That is more than all other memory of an idle control node.
+//! openraft 0.10.0-alpha.37 records the durations of its processing stages in histograms. openraft exposes those histograms only
+//! with the feature `runtime-stats`, which this workspace doesn't enable. Even so, the real crate fills 25.6 MiB of tables when a
+//! process creates its first histogram. Those tables take more memory than everything else in an idle control node.
 //!
 //! openraft 0.10.2 has its own no-op histograms, so remove this crate when upgrading to that version.
 

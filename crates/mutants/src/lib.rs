@@ -1,8 +1,10 @@
-//! Deliberate bugs in the production code, to show that the simulation and the model checker detect them.
+//! Switches on deliberate bugs in the production code. The bugs test whether the simulation and the model checker detect faulty
+//! code.
 //!
-//! A *mutant* disables one safety rule. The code that enforces the rule calls [`is_on`]. Without the feature `armed`, that call
-//! always returns `false`, so the compiler removes the buggy branch. With the feature, a process enables at most one mutant, at
-//! startup. The feature does not compile without debug assertions, so a release build can't include a mutant.
+//! Each bug (a *mutant*) disables one safety rule. The code that enforces the rule calls [`is_on`], and skips the rule if the
+//! call returns `true`. Without the feature `armed`, that call always returns `false`, so the compiler removes the buggy branch.
+//! With the feature, a process enables at most one mutant, at startup. The feature does not compile without debug assertions, so
+//! a release build can't include a mutant.
 
 #[cfg(all(feature = "armed", not(debug_assertions)))]
 compile_error!("a release build must not contain mutants: disable the feature `armed`");

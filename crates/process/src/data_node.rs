@@ -1,4 +1,4 @@
-//! Default setup for a data node's process: logging, signal handling and listener limits.
+//! Sets up a data node's process with default logging, signal handling and connection limits.
 
 use std::io;
 

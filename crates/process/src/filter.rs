@@ -69,8 +69,8 @@ fn check(directive: &str) -> Result<(), String> {
         }
         let meant = meant(directive, LEVELS.into_iter().chain(TARGETS));
         return Err(format!(
-            "{directive:?} is not a log level or a known log target{meant}; levels are {}; write a target as \
-             `{directive}=debug`",
+            "{directive:?} is not a log level or a known log target{meant}; the levels are {}; if you meant a \
+             target (a module), add a level, as in `{directive}=debug`",
             LEVELS.join(", ")
         ));
     }

@@ -1,8 +1,9 @@
-//! Process setup shared by control nodes and data nodes: logging, the log filter, signals, an HTTP server with a connection
-//! limit, and argument parsing.
+//! Sets up the process of a control node or a data node. The crate provides logging, the log filter, signals, an HTTP server with
+//! a connection limit, and argument parsing.
 //!
-//! This crate doesn't know what the process serves. It never uses `eprintln!`, which blocks on a full pipe and panics on a closed
-//! one.
+//! This crate doesn't know what the process serves.
+//!
+//! The crate never uses `eprintln!`, because that macro blocks on a full pipe and panics on a closed one.
 
 pub mod arguments;
 pub mod data_node;

@@ -1,8 +1,8 @@
-//! Non-blocking logging to stderr.
+//! Writes the log to stderr without blocking the caller.
 //!
-//! A dedicated thread writes the lines from a bounded queue. A line is dropped and counted if the queue is full or if stderr is a
-//! pipe that its reader has closed. After the next successful write, the thread logs how many lines were dropped. Only
-//! [`Log::drain`] blocks, for at most a second.
+//! A dedicated thread writes the lines from a bounded queue. A line is dropped and counted if the queue is full, or if stderr is
+//! a closed pipe. After the next successful write, the thread logs how many lines were dropped. Only [`Log::drain`] blocks, for
+//! at most a second.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::cell::Cell;

@@ -4,14 +4,14 @@
 //! send heartbeats. In this module, each connection takes one of a fixed number of slots. When all slots are taken and a new
 //! connection arrives, the server closes (*evicts*) some of the connections that have been idle longest. A connection is idle
 //! before its first request, between requests, and while a request is still arriving. If no connection is idle, the new
-//! connection is refused. So idle or slow clients can't lock others out, however many there are, and no timeout has to
-//! distinguish a slow client from a hostile one.
+//! connection is refused. Because of eviction, even a large number of idle or slow clients can't lock other clients out. The
+//! server therefore needs no timeout to distinguish a slow client from a hostile one.
 //!
 //! Invariants:
 //! - There are never more connections than slots.
 //! - A connection with a request in progress is never evicted. A request is *in progress* once it has fully arrived or its
-//!   response has started, whichever is first. It stays in progress until the whole response is written to the socket. A chunk of
-//!   the response counts as unwritten for as long as the HTTP library, hyper, holds the chunk.
+//!   response has started, whichever is first. The request stays in progress until the whole response is written to the socket. A
+//!   chunk of the response counts as unwritten for as long as the HTTP library, hyper, holds the chunk.
 //!
 //! Caveats:
 //! - Handlers must bound the duration of their requests, because a connection with a request in progress keeps its slot. The

@@ -1,4 +1,4 @@
-//! Signal handling.
+//! Handles SIGTERM, SIGINT and SIGHUP.
 
 use std::io;
 

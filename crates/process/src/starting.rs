@@ -1,8 +1,9 @@
-//! Answers liveness and readiness probes while a data node is starting: while it waits to join the cluster, or opens its copies.
+//! Answers liveness and readiness probes while a data node is starting. During that time, the node waits to join the cluster or
+//! opens its copies.
 //!
-//! Only plaintext `/livez` and `/readyz` requests are answered. Every other connection stays unread until the real server starts,
-//! as if the connection were still in the kernel's listen backlog. Rejecting those connections would mislead the callers. A
-//! client would conclude that the node has no TLS, and another data node would conclude that a write was lost.
+//! Only plaintext `/livez` and `/readyz` requests are answered. Every other connection stays unread until the node's main HTTP
+//! server starts, as if the connection were still in the kernel's listen backlog. Rejecting those connections would mislead the
+//! callers. A client would conclude that the node has no TLS, and another data node would conclude that a write was lost.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};

@@ -1,8 +1,8 @@
 //! Decodes the JSON body of a request to plain UTF-8. Control nodes and data nodes share this code.
 //!
 //! A body may be compressed with gzip, deflate or zstd, or with several of them in layers. Its text may be UTF-8, UTF-16 or
-//! UTF-32, with or without a byte order mark. No JSON text begins like a gzip or zstd file, so these two formats are recognized
-//! even without a `Content-Encoding`.
+//! UTF-32, with or without a byte order mark. gzip and zstd are recognized by their first bytes, even without a
+//! `Content-Encoding` header. That is unambiguous, because no JSON text begins with those bytes.
 //!
 //! Invariant: no decoding step produces more bytes than the limit that the caller sets. All decoded output is counted against the
 //! caller's memory budget, through a callback.
@@ -37,7 +37,7 @@ pub enum BodyError {
     UnsupportedCoding(String),
     /// `Content-Encoding` names too many codings, or an inner layer is too large.
     #[error(
-        "the body has more than {MAX_CODINGS} compression layers, or an inner layer is too large: compress it only once"
+        "the body has more than {MAX_CODINGS} compression layers, or an inner layer is too large: compress the body only once"
     )]
     TooManyCodings,
     /// The body is truncated, damaged, or not compressed as its header says.
@@ -204,7 +204,9 @@ impl Coding {
                 Ok(Box::new(decoder))
             }
             #[cfg(not(feature = "node"))]
-            Self::Zstd => Err(io::Error::other("zstd needs the feature `data-node`")),
+            Self::Zstd => Err(io::Error::other(
+                "this program was built without the Cargo feature `data-node`, so it cannot decode zstd",
+            )),
         }
     }
 

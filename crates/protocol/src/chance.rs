@@ -1,4 +1,4 @@
-//! The random number generator for jitter, idempotency keys and the choice of a control node.
+//! Generates random numbers for jitter, idempotency keys and the choice of a control node.
 //!
 //! The default is the system's generator. A future that runs inside [`seeded`] gets a deterministic generator.
 

@@ -1,4 +1,4 @@
-//! The clock trait. All code reads the time through this trait, so that a simulation can substitute its own clock.
+//! Defines the trait for reading the time. All code uses this trait, so that a simulation can substitute its own clock.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

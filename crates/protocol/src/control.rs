@@ -1,9 +1,10 @@
-//! The HTTP client with which data nodes and other programs call the control nodes.
+//! The HTTP client for the control nodes. Data nodes and other programs use this client.
 //!
 //! Any control node serves any request. If a control node is unreachable, times out or knows no leader, the client tries the next
-//! node. The client starts with the configured addresses (*seeds*), and learns the other members from responses. Members that the
-//! client knows only from gossip (discovery over UDP) are tried last. A server that is not a control node, such as a data node
-//! given as a seed, counts as unreachable. Writes go to the leader first, if it is known.
+//! node. The client starts with the configured addresses (*seeds*), and learns the other members from responses. The client may
+//! also discover members through gossip over UDP, and tries those members last. If an address belongs to another kind of server,
+//! such as a data node, the client treats the address as unreachable. If the client knows the leader, it sends writes to the
+//! leader first.
 //!
 //! Every wait is bounded. `attempt_timeout_ms` limits one attempt, and `deadline_ms` limits a call with all its attempts. All
 //! calls share a limit on the rate of retries (the *retry budget*), so that many clients don't overload a recovering cluster.
@@ -14,9 +15,9 @@
 //! - Every attempt of a write carries the same `Idempotency-Key`, so the write takes effect at most once, even if it is retried
 //!   after a 504 (`outcome_unknown`).
 //! - A non-retryable error is returned immediately, as a [`Problem`].
-//! - The calls that a lease depends on (registration, heartbeats, assignments) are [urgent](Call::urgent) and exempt from the
-//!   retry budget. The data node already sends these calls at a bounded rate. If the budget delayed them, the cluster would
-//!   declare the data node down.
+//! - A data node's lease depends on its calls to register, send heartbeats and pull assignments. These calls are
+//!   [urgent](Call::urgent), which exempts them from the retry budget. The data node already sends these calls at a bounded rate.
+//!   If the budget delayed them, the cluster would declare the data node down.
 //!
 //! Caveats:
 //! - A call that fails with [`ControlError::Unavailable`] or [`ControlError::RetriesExhausted`] may have taken effect.

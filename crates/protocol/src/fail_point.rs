@@ -3,8 +3,8 @@
 //! Without the feature `fail-points`, every fail point returns the constant [`Go::On`] (continue), so the compiler removes the
 //! check. A release build with the feature does not compile.
 //!
-//! With the feature, the fail point `NAME` looks for two files in the directory that the environment variable
-//! `RUVECTOR_CLUSTER_FAIL_POINTS` names:
+//! With the feature, the fail point `NAME` looks for two files. The environment variable `RUVECTOR_CLUSTER_FAIL_POINTS` gives
+//! their directory.
 //! - If the file `kill.NAME` exists, the process removes the file and kills itself with SIGKILL. So the kill happens only once.
 //! - While the file `hold.NAME` exists, the action at the fail point is skipped.
 

@@ -1,5 +1,5 @@
-//! Gossip lets control nodes and data nodes discover each other, and detect which nodes are alive. To take part, a node needs the
-//! address of only one other node.
+//! Discovers nodes by gossip, and detects which nodes are alive. Control nodes and data nodes both take part. To join, a node
+//! needs the address of only one other node.
 //!
 //! Twice a second, each node sends a UDP message to a few other nodes. The message has the sender's own state, and the states
 //! that the sender has learned from others. A change reaches all nodes within seconds. The crate chitchat implements the
@@ -9,12 +9,13 @@
 //! Invariants:
 //! - A sighting is only a hint, and never decides which node owns a shard.
 //! - The sighting is empty while gossip is not running.
-//! - The memory for other nodes' states is bounded, and no datagram can crash the process (see the module `datagram`).
+//! - The states of other nodes take a bounded amount of memory, and no datagram can crash the process (see the module
+//!   `datagram`).
 //!
 //! Caveats:
 //! - Datagrams are authenticated only in a secure cluster.
-//! - chitchat identifies each run of a node by a number from the wall clock. chitchat calls that number the *generation*, but it
-//!   is unrelated to the cluster's generation.
+//! - chitchat identifies each run of a node's process by a number from the wall clock. chitchat calls that number the
+//!   *generation*. The number is unrelated to the cluster's generation, which rises with each restore from a backup.
 //! - After a node restarts, its previous run counts as alive for a few seconds, until the failure detector notices that the run
 //!   is silent.
 

@@ -1,10 +1,12 @@
-//! Maps a key to its shard: XXH64 with seed 0 over the key's UTF-8 bytes, then jump consistent hash.
+//! Maps a key to its shard. The key's UTF-8 bytes are hashed with XXH64 (seed 0), and jump consistent hash turns the result into
+//! a shard id.
 //!
 //! Clients, data nodes and control nodes, in every language and version, must compute the same shard for a key.
 //! `tests/data/hash_vectors.json` has test vectors computed by other implementations.
 //!
-//! A hash determines only the shard, not the nodes that store the shard. Clients read those nodes from the map. The [`Ring`] is
-//! only an optional placement strategy of the control nodes, and a baseline for measurements.
+//! A hash determines only the shard, not the nodes that store the shard. Clients look up those nodes in the shard map. The
+//! consistent hash [`Ring`] plays no part in routing. The control nodes can optionally use the ring to place copies, and
+//! measurements use it as a baseline.
 
 mod ring;
 

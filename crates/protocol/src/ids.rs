@@ -1,4 +1,4 @@
-//! The identifier types, such as node and shard ids, and the fixed-point decimal type that all crates share.
+//! Defines the identifier types that all crates share, such as node and shard ids. Also defines a fixed-point decimal type.
 //!
 //! Each type is a newtype with one meaning. Invalid values can't be constructed, so a value from the network or from disk is
 //! validated exactly once, when it is parsed.

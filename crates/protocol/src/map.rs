@@ -1,7 +1,7 @@
 //! The client's cache of the shard map. The map is immutable, and is only ever replaced by a newer one.
 //!
-//! Readers load the current map through an atomic pointer, so they neither block nor delay a writer. An update builds a new map,
-//! which shares its unchanged parts with the old one, and swaps the pointer.
+//! Readers load the current map through an atomic pointer, so a reader never waits and never delays a writer. An update builds a
+//! new map, which shares its unchanged parts with the old one, and swaps the pointer.
 //!
 //! Invariants:
 //! - The cached pair (generation, revision) never decreases.

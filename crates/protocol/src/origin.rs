@@ -1,12 +1,13 @@
-//! Protection against cross-site request forgery: rejects state-changing requests from web pages of another origin.
+//! Rejects state-changing requests from web pages of another origin. This check protects against cross-site request forgery.
 //!
-//! A browser sends requests for any page that its user visits, from inside the user's network. The page can't read the response,
-//! but the request takes effect. Browsers identify the page in `Origin` (on all requests except GET and HEAD) and in
-//! `Sec-Fetch-Site` (Fetch Metadata; sent only to loopback addresses and on TLS connections). A request with neither header is
-//! not from a browser, and is allowed.
+//! Any page that a user visits can make the browser send requests from inside the user's network. The page can't read the
+//! response, but the request takes effect. Browsers say where a request comes from in two headers. They send `Origin` with all
+//! requests except GET and HEAD. They send `Sec-Fetch-Site` (Fetch Metadata) only to loopback addresses and on TLS connections. A
+//! request with neither header is not from a browser, and is allowed.
 //!
-//! It is not enough that `Origin` matches `Host`. An attacker can point their own host name at an address in this network (DNS
-//! rebinding), and both headers then carry that name. So a page is trusted only if the page's host is one of these:
+//! A page can't be trusted just because the header `Origin` matches the header `Host`. An attacker can point their own host name
+//! at an address in the user's network (DNS rebinding), and both headers then carry that name. So a page is trusted only if the
+//! page's host is one of these:
 //! - a name or address that the cluster publishes as its own;
 //! - the local machine;
 //! - the IP address that the browser connected to.

@@ -1,5 +1,5 @@
-//! Rate-limits the logging of a recurring error: one line when the error first occurs, one line per minute with a count, and one
-//! line when the error stops.
+//! Rate-limits the logging of a recurring error. The log gets one line when the error first occurs, one line per minute with a
+//! count, and one line when the error stops.
 //!
 //! Otherwise an error that occurs in a loop, or on every request, would fill the disk with the same line.
 

@@ -1,13 +1,15 @@
-//! A DNS resolver that falls back to a name's last known addresses while the name servers fail or are slow.
+//! Resolves host names, even during a DNS outage. While the name servers fail or are slow, the resolver falls back to a name's
+//! last known addresses.
 //!
 //! A successful lookup always takes precedence, so address changes are picked up. If a lookup doesn't succeed in time, the
-//! resolver returns the name's last known addresses. The lookup continues, and its result is cached on arrival. So if the address
-//! has changed, a caller that fails to connect to the old address gets the new address on its next attempt.
+//! resolver returns the name's last known addresses. A slow lookup continues in the background, and its result is cached on
+//! arrival. So if the address has changed, a caller that fails to connect to the old address gets the new address on its next
+//! attempt.
 //!
 //! Invariants:
 //! - Concurrent callers share one lookup per name.
-//! - The number of concurrent lookups is limited, since each lookup occupies a thread of the blocking pool, which file I/O also
-//!   needs.
+//! - The number of concurrent lookups is limited, since each lookup occupies a thread of tokio's blocking pool. File I/O needs
+//!   the same threads.
 //! - The cache is bounded.
 //!
 //! Caveat: a process that starts during a DNS outage has an empty cache.

@@ -1,15 +1,16 @@
-//! Keeps a [`MapCache`], the client's cache of the shard map, up to date. This module loads the map, then follows changes with
-//! the first of these methods that works:
+//! Keeps the client's cached shard map ([`MapCache`]) up to date. This module loads the map, then follows changes with the first
+//! of these methods that works:
 //!
 //! 1. An event stream of `GET /v1/watch`. A broken stream resumes from the cached revision.
-//! 2. Long polls of `GET /v1/watch`. The client falls back to these if two conditions hold: several streams in a row have failed,
-//!    and the control nodes still serve other requests. That happens behind a proxy that buffers streams or cuts them off.
+//! 2. Long polls of `GET /v1/watch`. The client falls back to long polls if two conditions hold: several streams in a row have
+//!    failed, and the control nodes still serve other requests. Both conditions hold behind a proxy that buffers streams or cuts
+//!    them off.
 //! 3. Periodic conditional requests for `GET /v1/map`, if long polls don't work either.
 //!
 //! After a fallback, the client retries streams with a delay that doubles each time. Every method continues from the cached map,
-//! so no change is lost or applied twice. If the cached revision has been compacted, the client reloads the whole map. Such a
-//! reload is also how the client notices that the cluster was restored from a backup: the map carries the generation, but events
-//! don't.
+//! so no change is lost or applied twice. If the control nodes no longer retain the changes since the cached revision, the client
+//! reloads the whole map. Such a reload is also how the client notices that the cluster was restored from a backup: a restore
+//! raises the cluster's generation, which appears in the whole map but not in events.
 //!
 //! All reads of the map are stale reads, which any control node serves from its local state. A stale map is better than none, and
 //! using it is safe, because data nodes reject requests with a stale epoch.

@@ -5,8 +5,8 @@
 //! The server rejects an operator's request that has an unknown field, and names the field. The server ignores unknown fields in
 //! requests from data nodes, since a data node of a newer version may send additional fields.
 //!
-//! Soft fields come from the leader's memory, and are not replicated. Their type is an `Option`, and they are `null` while the
-//! responding control node has no value for them.
+//! Some response fields (*soft fields*) come from the leader's memory, and are not replicated. Their type is an `Option`, and
+//! they are `null` while the responding control node has no value for them.
 
 mod admin;
 mod assignment;

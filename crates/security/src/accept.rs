@@ -1,4 +1,5 @@
-//! The server side of a connection. Detects TLS or plaintext from the first byte, and tracks how the client authenticated.
+//! Accepts a client's connection on the server. Detects TLS or plaintext from the first byte, and tracks how the client
+//! authenticated.
 
 use std::io;
 use std::net::IpAddr;

@@ -1,8 +1,11 @@
 //! Reads *access files*: the JSON files that tell a client how to reach a secure cluster. The command line and the Rust and
 //! Python clients all use them.
 //!
-//! A file holds the control nodes' URLs (`urls`), the certificate of the cluster's CA (`ca_pem`), the random id that all
-//! certificates of the cluster contain (`trust`), and optionally a bearer token (`token`).
+//! An access file has these fields:
+//! - `urls`: the control nodes' URLs.
+//! - `ca_pem`: the certificate of the cluster's CA.
+//! - `trust`: a random id that identifies the cluster in all its certificates.
+//! - `token` (optional): a bearer token.
 
 use std::path::{Path, PathBuf};
 

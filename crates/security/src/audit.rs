@@ -1,7 +1,7 @@
 //! Logs denied requests, and keeps a list of the recent ones for the command `security status`.
 //!
-//! Anyone can cause a denial, so the log and the list are bounded. The log has one line per minute for each combination of caller
-//! and kind of request. The line gives the number of denials.
+//! Anyone can cause a denial, so the log and the list are bounded. For each caller and each kind of request, the log gets at most
+//! one line per minute. The line gives the number of denials.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,14 +1,14 @@
 //! The cluster's certificate authority, and its rotation.
 //!
 //! During a rotation there are two CAs. The new CA signs the nodes' certificates. Each node certificate comes with a
-//! *cross-signature*: the new CA's certificate, signed by the old CA. So a node that trusts either CA accepts the new
-//! certificates.
+//! *cross-signature*: the new CA's certificate, signed by the old CA. So a node accepts the new certificates whether it trusts
+//! the old CA or the new CA.
 //!
 //! Invariant: this module chooses a certificate's name, role, validity and key usages. The node that requests the certificate
 //! can't choose any of them.
 //!
-//! The machine that creates a CA may have a wrong clock, and the CA must work anyway. So a CA is valid from 1970, and never
-//! expires earlier than the CA that it replaces. A cross-signature is valid until the year 9999.
+//! The machine that creates a CA may have a wrong clock, and the CA must work anyway. So a CA is valid from 1970, and a new CA
+//! never expires before the old CA. A cross-signature is valid until the year 9999.
 
 use std::fmt;
 use std::time::Duration;

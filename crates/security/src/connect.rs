@@ -1,5 +1,6 @@
 //! Opens client connections to nodes. All control nodes of a cluster share one TLS server name, and all data nodes share another.
-//! The client requests the server name for the kind of node that it expects to reach, regardless of the URL's host.
+//! The client chooses the server name by the kind of node that it expects to reach. The URL's host does not affect the server
+//! name.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! A process's current credentials and trusted CAs. The process's listeners, its HTTP clients and its gossip (node discovery over
-//! UDP) share these credentials, and pick up changes without a restart.
+//! Holds a process's current credentials and trusted CAs. The credentials are shared by the process's listeners, HTTP clients and
+//! gossip (node discovery over UDP). A change reaches all of them without a restart.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! Creates, reads and updates the *security directory*, which holds the certificate authority (CA) and the initial tokens that
-//! control nodes start with.
+//! Creates, reads and updates the *security directory*. A control node reads the certificate authority (CA) and the initial
+//! tokens from this directory when it starts.
 //!
 //! | file | holds |
 //! |---|---|
@@ -12,7 +12,7 @@
 //! and then the old CA's certificate.
 //!
 //! Invariant: `ca.pem` alone determines how far a CA rotation has progressed (its *stage*). So if a directory is only partly
-//! written or partly copied, reading it yields the old stage, the new stage, or an error.
+//! written or partly copied, a reader gets the stage before the update, the stage after the update, or an error.
 //!
 //! A directory is never rejected for the dates in its certificates. A wrong date is fixed by rotating the CA, and the rotation
 //! has to read the directory first.

@@ -1,4 +1,5 @@
-//! `SecurityError`, the error type of this crate. Its message names a file or peer, the violated rule, and the remedy.
+//! Defines `SecurityError`, the error type of this crate. An error's message names a file or peer, the violated rule, and the
+//! remedy.
 
 use std::fmt;
 use std::path::Path;

@@ -1,5 +1,6 @@
-//! Sends reqwest's requests over TLS with the cluster's certificates. reqwest's own TLS support doesn't fit, because it expects
-//! the server's certificate to name the URL's host. The cluster's certificates name the kind of node (control or data) instead.
+//! Sends HTTP requests over TLS with the cluster's certificates. The requests are built with the crate reqwest. This module can't
+//! use reqwest's own TLS support, because reqwest expects the server's certificate to name the URL's host. The cluster's
+//! certificates name the kind of node (control or data) instead.
 
 use std::error::Error;
 use std::fmt;

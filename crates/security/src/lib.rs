@@ -11,8 +11,8 @@
 //! Invariants:
 //! - No `Debug`, `Display` or error reveals a secret.
 //! - No token is sent without TLS.
-//! - The crate installs no default crypto provider for rustls, and enables neither rustls's built-in providers nor a TLS feature
-//!   of reqwest. Any of these would affect the program that embeds the crate.
+//! - The crate does not affect the TLS setup of a program that embeds it. The crate installs no default crypto provider for
+//!   rustls. It also enables none of rustls's built-in providers, and no TLS feature of reqwest.
 
 mod accept;
 mod access;

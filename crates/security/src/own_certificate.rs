@@ -1,6 +1,8 @@
-//! Loads a server certificate that the operator supplies, for example from a company's CA. The cluster's own clients request a
-//! TLS server name that is specific to the cluster. A node presents the operator's certificate to clients, such as browsers, that
-//! request any other name.
+//! Loads a server certificate that the operator supplies, for example from a company's CA.
+//!
+//! A node chooses its certificate by the TLS server name that the client asks for. The cluster's own clients ask for a name that
+//! is specific to the cluster, and get the certificate from the cluster's CA. Other clients, such as browsers, ask for a
+//! different name and get the operator's certificate.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,9 +1,10 @@
-//! The cryptography of TLS 1.3: adapters from rustls's provider traits to ring. No algorithm is implemented here.
+//! Supplies rustls with the cryptography for TLS 1.3. This module implements rustls's provider traits by calling the crate ring.
+//! No algorithm is implemented here.
 //!
-//! rustls has such a provider behind its feature `ring`. But Cargo unifies features, so enabling `ring` here would also enable it
-//! for any program that embeds this crate. If that program used rustls with the default provider, it would have two providers,
-//! and `ClientConfig::builder()` would panic. rustls 0.24 will ship its providers as separate crates. Once that version is
-//! released, replace this module with the crate `rustls-ring`.
+//! rustls has such a provider behind its feature `ring`. But Cargo unifies features, so enabling that feature here would also
+//! enable it for any program that embeds this crate. If that program also used rustls's default provider, rustls would have two
+//! providers to choose from, and `ClientConfig::builder()` would panic. rustls 0.24 will ship its providers as separate crates.
+//! Once that version is released, replace this module with the crate `rustls-ring`.
 
 mod key_exchange;
 mod signing;

@@ -1,4 +1,5 @@
-//! The roles that a token can have, the permissions that API routes require, and which callers have which permission.
+//! Defines roles and permissions. A token has a role, and an API route requires a permission. This module decides which callers
+//! have which permission.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,5 +1,5 @@
-//! Authenticates and authorizes every request against the roster, on control nodes and data nodes. The logic is pure: the current
-//! time is a parameter.
+//! Authenticates and authorizes every request, on control nodes and data nodes. A request is checked against the *roster*, which
+//! lists the hashes of the cluster's tokens and of the data nodes' TLS keys. The logic is pure: the current time is a parameter.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -83,7 +83,7 @@ impl Denied {
     #[must_use]
     pub fn undecided(self) -> Self {
         let detail =
-            "this node does not know the token or key, and cannot reach the leader to check it; nothing was done"
+            "this node does not know the caller's token or TLS key, and cannot reach the leader to check it; nothing was done"
                 .to_owned();
         if self.may_be_outdated() { Self { cause: Cause::Undecided, detail, ..self } } else { self }
     }

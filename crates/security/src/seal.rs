@@ -1,8 +1,8 @@
 //! Encrypts the UDP datagrams with which nodes discover each other (gossip). An encrypted datagram is a random 24-byte nonce,
 //! followed by the XChaCha20-Poly1305 ciphertext.
 //!
-//! Caveat: a recorded datagram can be replayed. A replay can make a down node appear alive in gossip. The only effect is that the
-//! leader delays rebuilding that node's copies.
+//! Caveat: a recorded datagram can be replayed. A replay can make a down node appear alive in gossip. The leader then delays
+//! rebuilding that node's copies on other nodes. A replay has no other effect.
 
 use std::fmt;
 

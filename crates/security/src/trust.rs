@@ -1,5 +1,5 @@
-//! The names in the nodes' certificates. A name identifies a node's role (control or data) and its cluster, not its address. The
-//! cluster is identified by a random *trust id*.
+//! Defines the names that appear in the nodes' certificates. A name identifies the node's role (control or data) and the node's
+//! cluster. It does not contain the node's address. The cluster is identified by a random *trust id*.
 
 use std::fmt;
 

@@ -2,7 +2,7 @@
 //!
 //! Raft's votes and heartbeats time out after roughly 100 ms. If each timeout cancelled the request's handshake, no handshake
 //! would finish on a busy machine or a slow link, and the retries would add load. So the handshake continues, and the next
-//! request to the same host takes it over.
+//! request to the same host uses that handshake instead of starting a new one.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -60,13 +60,14 @@ impl Roots {
         match verified {
             Ok(()) => Ok((holder, leaf.validity)),
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Err(format!(
-                "{leaf} is not signed by {}: the side with the older CA has missed a rotation; give it the current security \
-                 directory, or run `ruvector-cluster security refresh` on its access file",
+                "{leaf} is not signed by {}: the side with the older CA has missed a rotation; give that side the current \
+                 security directory, or run `ruvector-cluster security refresh` on that side's access file",
                 self.names
             )),
             Err(error) => Err(format!(
                 "{leaf} failed verification against {} ({error}): the two sides may have different CAs with the same name; give all \
-                 control nodes the same security directory, and run `ruvector-cluster security refresh` with it on the access files",
+                 control nodes the same security directory, then update the access files from that directory with \
+                 `ruvector-cluster security refresh`",
                 self.names
             )),
         }

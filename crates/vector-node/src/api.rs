@@ -215,7 +215,7 @@ async fn search(
     let take = move |request: SearchRequest| {
         check_vector(&request.vector, app.dimensions)?;
         if request.k > MAX_RESULTS {
-            return Err(ApiError::invalid(format!("k must be at most {MAX_RESULTS}")));
+            return Err(ApiError::invalid(format!("field `k` must be at most {MAX_RESULTS}")));
         }
         Ok(Nearest { vector: request.vector, k: request.k })
     };

@@ -1,4 +1,5 @@
-//! The complete command line of `vector-node`: the options of version 0.1.0 (`Options`), and those added since.
+//! Defines the complete command line of `vector-node`. It combines the options of version 0.1.0 (the struct `Options`) with the
+//! options of later versions.
 
 use clap::Parser;
 

@@ -1,4 +1,4 @@
-//! Superseded forms of this crate's API, which the node itself does not use.
+//! Keeps the superseded parts of this crate's Rust API. The node itself does not use them.
 
 #![allow(deprecated, reason = "defines the deprecated items")]
 

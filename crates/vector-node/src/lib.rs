@@ -2,8 +2,8 @@
 //! ruvector-core.
 //!
 //! The data node library ([`ruvector_cluster_data_node::node`]) provides replication, transfers, fencing, a write-ahead journal,
-//! and routing between nodes. This crate has what the author of a vector database adds: [`store`] (one shard's database),
-//! [`value`] (the encoding of values), [`api`] (HTTP), [`options`] and [`node`] (startup and shutdown).
+//! and routing between nodes. This crate adds the parts that are specific to the vector database: [`store`] (one shard's
+//! database), [`value`] (the encoding of values), [`api`] (HTTP), [`options`] and [`node`] (startup and shutdown).
 
 pub mod api;
 mod command_line;

@@ -1,8 +1,9 @@
 //! Validates the metadata that a client attaches to a vector, and prepares it for storage. The metadata is stored as JSON text,
 //! never as a parsed tree, so numbers keep every digit and object keys keep their order.
 //!
-//! Data nodes of version 0.1.0 do parse the text, and if they can't parse the metadata of one vector, every search of that
-//! vector's shard fails. Such nodes may hold copies during an upgrade, so this module refuses metadata that they couldn't parse.
+//! Data nodes of version 0.1.0 do parse the text. If such a node can't parse the metadata of one vector, every search of that
+//! vector's shard fails. Nodes of version 0.1.0 may still hold copies during an upgrade, so this module rejects metadata that
+//! those nodes couldn't parse.
 
 use serde_json::value::RawValue;
 

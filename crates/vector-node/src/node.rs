@@ -1,4 +1,5 @@
-//! Runs a `vector-node`: opens it, registers it, serves requests, and shuts it down gracefully.
+//! Runs a `vector-node` from startup to graceful shutdown. The node opens its data directory, registers with the control nodes,
+//! and serves requests.
 
 use std::net::SocketAddr;
 

@@ -1,19 +1,19 @@
 //! Stores one copy's vectors in a ruvector-core database. Each vector is stored with its stamp, the position of its last write.
 //!
-//! According to the source of ruvector-core 2.4, each call of `insert_batch` or `delete` is one transaction of the underlying
-//! store, redb. The transaction is durable when the call returns. The search index is in memory, and is rebuilt on open. This
-//! module works around what ruvector-core lacks:
+//! According to the source of ruvector-core 2.4, each call of its methods `insert_batch` and `delete` is one transaction of the
+//! underlying store, redb. The transaction is durable when the call returns. The search index is in memory, and is rebuilt when
+//! the database is opened. This module works around what ruvector-core lacks:
 //!
 //! - ruvector-core has no write positions. So the stamp is stored in the vector's metadata, which is written in the same
 //!   transaction as the vector.
-//! - ruvector-core has no write log, no atomicity across keys and no fast deletes. The write-ahead journal that
-//!   `ruvector-cluster-data-node` puts in front of the database provides all three.
+//! - ruvector-core has no write log, no atomicity across keys and no fast deletes. The crate `ruvector-cluster-data-node`
+//!   provides all three with a write-ahead journal in front of the database.
 //! - ruvector-core does not overwrite cleanly. Its HNSW index keeps the old vector of an overwritten id, and still returns the
-//!   old vector in searches. Also, an insert without metadata keeps the old metadata. So this module uses the exact flat index,
-//!   and stores metadata with every vector.
+//!   old vector in searches. Also, an insert without metadata keeps the old metadata. So this module uses ruvector-core's flat
+//!   index (exact search) instead of HNSW, and stores metadata with every vector.
 //!
-//! ruvector-core shares one open database among all users of the same path. That does no harm, because each copy gets its own
-//! path.
+//! ruvector-core shares one open database among all users of the same path. The sharing does no harm, because each copy gets its
+//! own path.
 
 #[cfg(test)]
 mod tests;
@@ -76,10 +76,12 @@ pub enum VectorsError {
         wants: usize,
     },
     /// A row has no stamp, so another program wrote it.
-    #[error("the row of {0:?} has no write position, so vector-node did not write it")]
+    #[error(
+        "the stored point {0:?} has no write position, so a program other than vector-node wrote the point"
+    )]
     Unstamped(String),
     /// A row that was just listed can't be found.
-    #[error("the row of {0:?} is missing")]
+    #[error("the database listed the point {0:?}, but cannot find it")]
     Missing(String),
 }
 

@@ -19,7 +19,7 @@ const HEAD_BYTES: usize = 5;
 #[derive(Debug, thiserror::Error)]
 pub enum PointError {
     /// Written by something else, or damaged.
-    #[error("a value of {0} bytes is not an encoded point")]
+    #[error("a value of {0} bytes is not a valid encoding of a vector and its metadata")]
     Layout(usize),
     /// The metadata are damaged.
     #[error("the metadata is not valid JSON")]

@@ -1,5 +1,5 @@
-//! Parses option values such as durations (`1.5h`), sizes (`10MB`) and ratios (`85%`). The parsers accept the forms that users
-//! type, and those that the command line and the dashboard print.
+//! Parses option values such as durations (`1.5h`), sizes (`10MB`) and ratios (`85%`). The parsers accept values as users
+//! commonly write them. They also accept values as the command line and the dashboard print them.
 //!
 //! Units are case-insensitive, and may be separated from the number by spaces. Each error shows the expected form.
 
@@ -71,7 +71,7 @@ pub fn switch(text: &str) -> Result<bool, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "on" | "true" | "yes" | "1" | "enabled" => Ok(true),
         "off" | "false" | "no" | "0" | "disabled" => Ok(false),
-        _ => Err(format!("{text:?} is neither on nor off (true or false, yes or no, 1 or 0)")),
+        _ => Err(format!("{text:?} is not a boolean: use on/off, true/false, yes/no or 1/0")),
     }
 }
 

@@ -1,5 +1,5 @@
 //! Wraps the bodies of HTTP requests and responses, to track whether a connection has a request in progress. The server never
-//! evicts such a connection to make space for a new one.
+//! closes a connection with a request in progress to make space for a new connection.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,5 +1,9 @@
-//! Classifies the result of sending a request once to one control node: a success, a failure after which another control node may
-//! succeed, or a rejection that every control node would repeat.
+//! Classifies the result of one attempt to call a control node.
+//!
+//! The result is one of these:
+//! - a success;
+//! - a failure, after which an attempt on another control node may succeed;
+//! - a rejection, which every control node would repeat.
 
 use http::header::HeaderMap;
 use http::{HeaderName, StatusCode, header};

@@ -1,15 +1,16 @@
-//! Binds a client to one cluster, so that it accepts no response from the control nodes of another cluster.
+//! Binds a client to one cluster. A bound client accepts no response from the control nodes of another cluster.
 //!
 //! Addresses outlive clusters: containers and DHCP reuse addresses, and a control node that lost its disk may bootstrap a new
 //! cluster at its old address. So each request carries the client's cluster id, and each response carries the control node's
-//! cluster id. Control nodes of older versions neither check nor send the id. So the client's first request to such a node asks
-//! for the node's cluster id. The client asks again after each failure.
+//! cluster id. Control nodes of older versions neither check nor send the id. So the client first asks such a node for its
+//! cluster id, with `GET /v1/cluster`. The client asks again whenever a request to that node has failed.
 //!
 //! A cluster that is restored from a backup has a new id. If the backup came from the client's cluster, directly or through
-//! earlier restores, the restored cluster says so in its responses. The client then binds to the new id.
+//! earlier restores, the restored cluster's responses name the client's cluster as a predecessor. The client then binds to the
+//! new id.
 //!
-//! Invariant: without TLS, a bound client sends only `GET /v1/cluster` to a URL until the client has verified that the URL
-//! belongs to its cluster.
+//! Invariant: without TLS, a bound client verifies that a URL belongs to the client's cluster before using the URL. The only
+//! request that the client sends to an unverified URL is `GET /v1/cluster`.
 //!
 //! Caveat: a control node of an older version is checked again only after a failure. If another cluster takes over that node's
 //! address between two successful requests, the client doesn't notice.
@@ -58,8 +59,8 @@ enum Proof {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{url} is a control node of cluster {theirs}, and this client belongs to cluster {ours}: if {ours} lost its control nodes, restore \
-     them from a backup (`ruvector-cluster snapshot restore`); to join {theirs}, start with an empty data directory, which discards \
-     this node's copies from {ours}"
+     them from a backup (`ruvector-cluster snapshot restore`); to join {theirs}, start this node with an empty data directory, \
+     which discards the shard copies that it holds for {ours}"
 )]
 pub struct Stranger {
     /// Base URL of the control node that responded.

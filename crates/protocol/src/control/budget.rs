@@ -1,10 +1,11 @@
-//! Limits how often a client retries calls to the control nodes, with a token bucket that all its calls share (the *retry
-//! budget*).
+//! Limits how often a client retries calls to the control nodes. All calls of the client share one token bucket, the *retry
+//! budget*.
 //!
 //! Each retry takes one token. Each new call adds a fraction of a token, and the bucket also refills over time. While the control
 //! nodes are healthy, the bucket is full. A full bucket has enough tokens to ride out an election or the loss of a control node.
-//! During a longer outage, retries increase the load by at most the fraction that each call adds. The design follows Finagle's
-//! RetryBudget and "Site Reliability Engineering", chapter 21.
+//! A longer outage can empty the bucket. Apart from the refill over time, new calls must then pay for each retry: if a call adds
+//! a tenth of a token, retries increase the load by at most a tenth. The design follows Finagle's RetryBudget and "Site
+//! Reliability Engineering", chapter 21.
 
 use std::sync::{Mutex, PoisonError};
 

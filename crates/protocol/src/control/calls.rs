@@ -1,4 +1,5 @@
-//! The methods of `ControlClient` for individual API routes: those that data nodes call, and those that fetch the shard map.
+//! Implements the methods of `ControlClient` for individual API routes. The methods cover the requests of data nodes, and the
+//! requests for the shard map.
 
 mod compat;
 

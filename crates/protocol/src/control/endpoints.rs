@@ -1,8 +1,10 @@
-//! The control nodes that a client knows: their URLs, which node responded last, and which node is the leader.
+//! Keeps a client's list of control nodes. The module records their URLs, which node responded last, and which node is the
+//! leader.
 //!
 //! Invariant: in the client's list, the configured addresses (*seeds*) come first and are never dropped. Next come the cluster's
-//! members, as listed in responses. Each new list of members replaces the previous list. Control nodes known only from gossip
-//! (discovery over UDP) come last. Gossip is not authenticated, so those nodes are tried only if no other node responds.
+//! members, as listed in responses. The client keeps only the most recently received set of members. Last come the control nodes
+//! that the client has only discovered through gossip over UDP. Gossip is not authenticated, so those nodes are tried only if no
+//! other node responds.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

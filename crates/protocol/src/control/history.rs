@@ -1,9 +1,10 @@
-//! The methods of `ControlClient` for what a data node remembers about its cluster across restarts.
+//! Lets a data node use what it has saved about its cluster. The methods of `ControlClient` in this module serve two purposes:
 //!
-//! - The node saves the addresses of the control nodes and passes those addresses to the client after a restart, since the
-//!   control nodes in its configuration may be gone.
-//! - After the cluster is restored from a backup, the node sends its *history*: the stored cluster id and generation, its highest
-//!   epoch, and its peers (the data nodes with which it has shared a shard).
+//! - The node saves the addresses of the control nodes. After a restart, the node passes those addresses to its `ControlClient`,
+//!   since the configured control nodes may be gone.
+//! - After the cluster is restored from a backup, the node sends its *history* to the control nodes. The history consists of the
+//!   node's stored cluster id and generation, the node's highest epoch, and the node's peers. A peer is a data node with which
+//!   the node has shared a shard.
 
 use http::{HeaderName, Method};
 
@@ -48,7 +49,7 @@ impl ControlClient {
             Err(error) if matches!(error.status(), Some(404 | 405)) => Ok(None),
             // A retry would be rejected too, and it is better for the node to serve its copies than to stay out.
             Err(error) if matches!(error.status(), Some(400 | 413 | 422)) => {
-                tracing::warn!(%node, %error, "the control nodes rejected this node's report of its stored cluster id, generation, epoch and peers; continuing without the report, and no data is dropped");
+                tracing::warn!(%node, %error, "the control nodes rejected this node's history (its stored cluster id, generation, epoch and peers); the node continues anyway, and drops no data");
                 Ok(None)
             }
             Err(error) => Err(error),

@@ -6,13 +6,14 @@
 //! Each member publishes key-value pairs, and gives each change to those pairs a version number. This module parses the format of
 //! chitchat 0.13 (protocol version 1), and accepts a datagram only if:
 //! - names and values have a bounded length;
-//! - versions ascend, and versions and counters stay below limits that are far from overflow;
+//! - the version numbers ascend;
+//! - version numbers and counters are too small to be at risk of overflow;
 //! - the datagram deletes no key and resets no member's state;
 //! - the datagram doesn't set the values of the local node;
 //! - there are at most [`MAX_MEMBERS`] members, counting those that chitchat already knows.
 //!
-//! These checks bound chitchat's memory: they limit a member's versions, and each version sets at most one value. The module does
-//! no I/O.
+//! These checks bound chitchat's memory: each member has a limited number of versions, and each version sets at most one value.
+//! The module does no I/O.
 //!
 //! Caveat: an accepted datagram can't harm the process, but its content may still be false.
 

@@ -1,4 +1,5 @@
-//! Tells `ControlClient`, the HTTP client for the control nodes, about the control nodes that were discovered through gossip.
+//! Tells `ControlClient` which control nodes were discovered through gossip. `ControlClient` is the HTTP client that calls the
+//! control nodes.
 
 use tokio_util::sync::CancellationToken;
 

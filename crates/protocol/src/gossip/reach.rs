@@ -1,4 +1,4 @@
-//! A filter on gossip destinations, with which tests simulate network partitions.
+//! Filters the destinations of gossip datagrams, so that tests can simulate network partitions.
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! Runs one instance of chitchat, the crate that implements the gossip protocol, from opening its socket until the instance ends.
+//! Runs one instance of the gossip protocol, which the crate chitchat implements. This module opens the instance's socket, and
+//! manages the instance until it ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! `Sighting`, the list of nodes that appear to be alive according to gossip. It is built from the values that each node
+//! Lists the nodes that appear to be alive according to gossip. The list, a `Sighting`, is built from the values that each node
 //! publishes about itself, such as its name and address. Those values are validated, and their size is bounded.
 
 use std::collections::BTreeMap;

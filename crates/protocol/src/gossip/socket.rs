@@ -1,9 +1,10 @@
 //! The UDP socket for gossip. It validates each incoming datagram ([`super::datagram`]) before passing it to chitchat, the crate
 //! that implements the gossip protocol.
 //!
-//! Only chitchat's own socket can parse and create chitchat's messages. So there are two sockets: a public socket that other
-//! nodes send to, and chitchat's socket, which is bound to a private loopback address. A relay forwards datagrams between the
-//! two. The relay costs two more system calls per datagram, on the order of ten microseconds.
+//! Only chitchat's own socket can parse and create chitchat's messages, but datagrams must be validated before they reach that
+//! socket. So there are two sockets: a public socket that other nodes send to, and chitchat's socket, which is bound to a private
+//! loopback address. A relay forwards datagrams between the two. The relay costs two more system calls per datagram, on the order
+//! of ten microseconds.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,9 +1,11 @@
-//! A consistent hash ring with the same points as libketama, for comparison with clusters that place their data with libketama.
+//! Builds a consistent hash ring with the same points as libketama. The ring allows a comparison with clusters that use libketama
+//! to place their data.
 //!
 //! Each MD5 digest of a node's name yields four points on the ring. Among `n` nodes of total weight `W`, a node of weight `w`
-//! gets `floor(40 * w * n / W)` digests. This module computes that exactly, with integers. libketama uses floats and multiplies a
-//! rounded quotient, so it may give a node one digest fewer when the exact result is an integer. For example, with 61 equal
-//! nodes, libketama gives each node 39 digests instead of 40. memcached's clients avoid that error by adding a small constant.
+//! gets `floor(40 * w * n / W)` digests. This module computes the number of digests exactly, with integers. libketama uses floats
+//! and multiplies a rounded quotient, so it may give a node one digest fewer when the exact result is an integer. For example,
+//! with 61 equal nodes, libketama gives each node 39 digests instead of 40. memcached's clients avoid that error by adding a
+//! small constant.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,10 @@
-//! A compact, immutable form of the shard map. Building the map of the next revision from this form is cheap.
+//! A compact, immutable form of the shard map. In this form, the next revision of the map is cheap to build from the current
+//! revision.
 //!
 //! Invariant: applying all changes up to revision R yields the same map as fetching the whole map at revision R.
 //!
-//! Caveat: the order of a shard's in-sync set (`in_sync`) has no meaning. This form lists the set in the order of the shard's
-//! copies, while [`CompactMap::to_wire`] sorts the set by node id.
+//! Caveat: the order of a shard's in-sync set (`in_sync`) has no meaning. The compact form lists the set in the order of the
+//! shard's copies, while [`CompactMap::to_wire`] sorts the set by node id.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Fetches a newer shard map when a caller finds that the cached one is stale. All waiting callers share one request at a time.
+//! Fetches a newer shard map when a caller finds that the cached one is stale. At most one request is in flight, and all waiting
+//! callers share its response.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! Updates the client's cached shard map by polling the control nodes, for when no event stream works.
+//! Updates the client's cached shard map by polling the control nodes. The client polls only when event streams don't work.
 
 use crate::control::{Changed, ControlClient, ControlError};
 use crate::map::{MapCache, MapVersion, Way};

@@ -1,5 +1,6 @@
-//! API responses that show a shard or a migration together with the reports that it is waiting for. Until the data nodes send
-//! those reports, the shard or migration can't make progress. Later versions may add fields to these types.
+//! API responses that show what a shard or a migration is waiting for. A shard or migration may need reports from data nodes
+//! before it can make progress. Each response lists the missing reports with the shard or migration. Later versions may add
+//! fields to these types.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! API types about data nodes: a node as clients see it, the node's registration, and parts of a heartbeat and of the response to
-//! a heartbeat.
+//! API types about data nodes. They describe a node as clients see it, and the node's registration. Some of the types are parts
+//! of a heartbeat request or response.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! API responses for operators: the cluster's health with a remedy for each problem, the cluster's status, and the detailed forms
-//! of data nodes and events.
+//! API responses for operators. They give the cluster's health (with a remedy for each problem), the cluster's status, and
+//! details of data nodes and events.
 //!
 //! Later versions may add fields to these types. For some of these types, the parent module ([`super`]) has a counterpart with
-//! fewer fields. Either type can deserialize the response.
+//! fewer fields. A client can deserialize the response into either of the two types.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! The body of a data node's heartbeat, including the problems that the node reports in the field `trouble`: copies with storage
-//! errors, unreachable peers, and the node's own shutdown.
+//! The body of a data node's heartbeat. In the body's field `trouble`, the node reports its problems: copies with storage errors,
+//! unreachable peers, and the node's own shutdown.
 //!
 //! The field `trouble` is absent if there is no problem. Data nodes of older versions never send the field, and control nodes of
 //! older versions ignore it.

@@ -1,4 +1,5 @@
-//! Private keys that sign handshakes: those of the cluster's own certificates, and those that operators supply with `--tls-key`.
+//! Signs TLS handshakes with a private key. The key either belongs to one of the cluster's own certificates, or is supplied by
+//! the operator with `--tls-key`.
 
 use std::fmt;
 use std::sync::Arc;

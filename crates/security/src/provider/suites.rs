@@ -1,4 +1,5 @@
-//! The cipher suites of TLS 1.3: their hashes, and the protection of records (RFC 8446, section 5.2).
+//! Defines the cipher suites of TLS 1.3. Each suite provides a hash function, and encrypts and authenticates TLS records (RFC
+//! 8446, section 5.2).
 
 use ring::{aead, digest, hmac};
 use rustls::crypto::cipher::{

@@ -1,5 +1,5 @@
-//! Validates and executes a request that writes several *points* (vectors with their id and metadata) or deletes several ids. An
-//! error names the point that caused it, and says which part of the batch was written.
+//! Validates and executes a batch request. A batch either writes several *points* (vectors with their id and metadata) or deletes
+//! several points by id. An error names the point that caused the failure, and says which part of the batch was written.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -151,7 +151,7 @@ fn value_of(point: &RawPoint, dimensions: usize) -> Result<Value, ApiError> {
     let bytes = point.id.len() + value.len();
     if bytes > MAX_VALUE_BYTES {
         return Err(ApiError::too_large(format!(
-            "it has {bytes} bytes, more than the limit of {MAX_VALUE_BYTES}"
+            "the point has {bytes} bytes, more than the limit of {MAX_VALUE_BYTES}"
         )));
     }
     Ok(value)

@@ -1,5 +1,7 @@
-//! API types for a cluster that is restored from a backup: the format of the new cluster id, and the request in which a data node
-//! reports what it has stored about the cluster. The node's information may be newer than the backup.
+//! API types for a cluster that is restored from a backup.
+//!
+//! This module defines the format of the restored cluster's id. The module also defines the request in which a data node reports
+//! what it has stored about the cluster. The node's information may be newer than the backup.
 
 use std::collections::BTreeMap;
 

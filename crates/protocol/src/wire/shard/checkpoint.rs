@@ -1,5 +1,7 @@
-//! API types for the checkpoints that a data node receives when it registers. If one of the node's in-sync copies is behind its
-//! shard's checkpoint, the node knows that its disk was rolled back.
+//! API types for the checkpoints that a data node receives when it registers.
+//!
+//! A shard's *checkpoint* is a write position that every in-sync copy has reached. So if one of the node's in-sync copies is
+//! behind the checkpoint, the node's disk must have been rolled back to an earlier state.
 
 use serde::{Deserialize, Serialize};
 
