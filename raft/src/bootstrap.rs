@@ -1,11 +1,11 @@
-//! Makes a starting control node a member of a cluster: the node returns to the cluster that it already belongs to, joins a
+//! Makes a starting control node a member of a cluster. The node returns to the cluster that it already belongs to, joins a
 //! running cluster, or bootstraps a new cluster with its peers.
 //!
 //! A *fresh* node is one whose data directory belongs to no cluster yet. A node's *seeds* are the addresses of control nodes in
 //! its configuration. A fresh node sends a *hello* request to each seed, and the node at that address responds with its identity.
-//! A seed may be the fresh node's own address; the response then has the fresh node's own random Raft id. If a seed belongs to a
-//! cluster, the fresh node asks to join that cluster. Otherwise the node waits until the expected number of fresh nodes respond,
-//! and then:
+//! A seed may be the fresh node's own address. The node recognizes that case because the response contains the node's own random
+//! Raft id. If a seed belongs to a cluster, the fresh node asks to join that cluster. Otherwise the node waits until the expected
+//! number of fresh nodes respond, and then:
 //!
 //! 1. The node with the lowest Raft id becomes the *proposer*: it proposes a cluster id, the initial members and the settings.
 //! 2. Each proposed member persists a *promise* to join that cluster and no other (see the module `promise`). The proposer
@@ -14,24 +14,25 @@
 //!    proposed members.
 //! 4. The other members bind their directories when they receive the first message with that cluster id.
 //!
-//! If the nodes have different seeds, several nodes may become proposers. All but one then withdraw their proposals.
+//! If the nodes have different seeds, several nodes may become proposers. All but one of those proposers then withdraw their
+//! proposals.
 //!
 //! If the seeds yield neither a running cluster nor enough fresh nodes, as can happen with a single seed, the node queries
-//! *additional addresses*. These are the addresses passed to [`Node::set_more_seeds`](crate::Node::set_more_seeds), and the
+//! *additional addresses*. Those are the addresses passed to [`Node::set_more_seeds`](crate::Node::set_more_seeds), and the
 //! addresses of cluster members that have contacted the node (see the module `announcements`). Two restrictions apply to
 //! additional addresses:
-//! - A fresh node at an additional address counts as an initial member only if `bootstrap_expect`, the expected number of initial
-//!   members, is set. All initial members must still agree to the proposal.
-//! - A running cluster at an additional address is ignored if any seed other than the node itself responds.
+//! - A fresh node at an additional address counts as an initial member only if the querying node has the setting
+//!   `bootstrap_expect`, which is the expected number of initial members. All initial members must still agree to the proposal.
+//! - If another node responds at one of the seeds, the querying node ignores any running cluster at an additional address.
 //!
-//! A removed member doesn't rejoin automatically, because an operator decided to remove it. To distinguish a removal from a join
-//! that never finished, the node records in its data directory that it has become a member. After a restart, a node with that
-//! record asks the leader whether the node is still a member. The leader confirms its leadership with a quorum before it
-//! responds.
+//! A removed member doesn't rejoin automatically, because an operator decided to remove it. But a node whose join never finished
+//! is missing from the membership too. To distinguish a removal from an unfinished join, a node that becomes a member records
+//! that fact in its data directory. After a restart, a node with that record asks the leader whether the node is still a member.
+//! The leader confirms its leadership with a quorum before it responds.
 //!
-//! Bootstrap resumes after a crash at any point, as long as the initial members keep their addresses. If a proposer restarts with
-//! a bound directory and an empty log, it crashed during step 3. The proposer then initializes Raft with the members that are
-//! recorded in its own promise. After a crash at an earlier step, the node starts again from the hello requests.
+//! Bootstrap resumes after a crash at any point, as long as the initial members keep their addresses. A bound directory with an
+//! empty log shows that a proposer crashed during step 3. After the restart, that proposer initializes Raft with the members that
+//! are recorded in its own promise. After a crash at an earlier step, the node starts again from the hello requests.
 //!
 //! Nodes wait for each other indefinitely, because an operator may start them at any time. [`Phase`] reports what a node is
 //! waiting for.

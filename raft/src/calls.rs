@@ -1,4 +1,5 @@
-//! Multiplexes small RPCs to another control node as numbered messages on one long-lived stream (a `CallStream`).
+//! Multiplexes small RPCs to another control node on one long-lived stream. Each RPC (a *call*) travels as numbered messages on
+//! that stream, a `CallStream`.
 //!
 //! A separate HTTP request costs HTTP/2 headers, a stream and several wake-ups on both sides. A message on an open stream costs
 //! only its bytes, and messages that are ready together share one write. Responses arrive in any order.
@@ -7,10 +8,10 @@
 //! of the server that uses this crate. The other stream carries Raft heartbeats and read-index requests, which must not queue
 //! behind the application's messages. A stream is opened on first use, and reopened after a failure or an address change.
 //!
-//! Errors mean the same as for a separate request: [`TransportError::Unreachable`] and [`TransportError::Refused`] guarantee that
-//! the call had no effect. After any other error the outcome is unknown. In particular, if a stream breaks, the outcome is
-//! unknown for every call that was written to the stream and has no response yet. The peer's identity and cluster are checked
-//! when the stream opens, and are fixed for the stream's lifetime.
+//! A call's errors have the same meaning as the errors of a separate HTTP request: [`TransportError::Unreachable`] and
+//! [`TransportError::Refused`] guarantee that the call had no effect. After any other error the outcome is unknown. In
+//! particular, if a stream breaks, the outcome is unknown for every call that was written to the stream and has no response yet.
+//! The peer's identity and cluster are checked when the stream opens, and are fixed for the stream's lifetime.
 //!
 //! Bounds: both sides allow [`MAX_CALLS_IN_FLIGHT`] calls in flight. A request larger than [`REQUEST_LIMIT_BYTES`] is sent as a
 //! separate HTTP request. Responses are split into parts and interleaved, so that a large response doesn't block small ones. If

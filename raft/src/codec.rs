@@ -1,8 +1,8 @@
 //! The encoding of everything that this crate stores or sends.
 //!
-//! Every value begins with a one-byte format tag. In small values, the tag is followed by JSON, so that fields can be added. Log
-//! entries use a binary layout, so that commands stay raw bytes: tag, kind, term, index, timestamp (commands only), payload. An
-//! append request is a JSON header followed by its entries, each length-prefixed.
+//! Every value begins with a one-byte format tag. In small values, the tag is followed by JSON, so that later versions can add
+//! fields. Log entries use a binary layout, so that commands stay raw bytes: tag, kind, term, index, timestamp (commands only),
+//! payload. An append request is a JSON header followed by its entries, each length-prefixed.
 //!
 //! Integers are little-endian. The tests in this file pin the exact bytes of each format.
 

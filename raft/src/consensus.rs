@@ -1,12 +1,12 @@
-//! Cancellation-safe wrappers for calls into openraft.
+//! Makes calls into openraft safe to cancel.
 //!
 //! openraft runs its main loop, the *core*, in a task. If a call finds that the core has stopped, openraft awaits that task's
 //! join handle, to learn why the core stopped. If the first call that awaits the handle is cancelled, the next call panics
 //! ("RaftCore should have already quit"), and the process exits without logging why the core stopped. Calls can be cancelled at
 //! any time: by a client disconnect, a deadline, or an abort of the node.
 //!
-//! So if the caller drops a call while the core is stopping, the wrapper lets the call continue in the background, at most until
-//! the core has stopped. While the core runs normally, a dropped call is cancelled as usual.
+//! So if the caller drops a call while the core is stopping, this module lets the call continue in the background. The call ends
+//! at the latest when the core has stopped. While the core runs normally, a dropped call is cancelled as usual.
 //!
 //! Invariant: once openraft is running, only this module calls into openraft. Other modules may read openraft's metrics, because
 //! reading them never awaits the join handle.

@@ -145,7 +145,7 @@ pub enum MembershipError {
     #[error(
         "the name {name} is taken by the control node with raft id {raft_id}; remove that member first with \
          `ruvector-cluster members remove {name}` (DELETE /v1/members/{name}), or add the new node with \
-         `members add --replaces` (\"replaces\")"
+         `members add --replaces` (the field `replaces` of POST /v1/members)"
     )]
     NameTaken {
         /// The name.
@@ -157,7 +157,7 @@ pub enum MembershipError {
     #[error(
         "`{field}` {url} is already used by control node {name}; use a different address, or remove {name} first with \
          `ruvector-cluster members remove {name}` (DELETE /v1/members/{name}), or add the new node with \
-         `members add --replaces` (\"replaces\")"
+         `members add --replaces` (the field `replaces` of POST /v1/members)"
     )]
     AddressTaken {
         /// `client_url` or `peer_url`.
@@ -169,8 +169,8 @@ pub enum MembershipError {
     },
     /// The new node doesn't support the command version in force, and would stop at the first unknown command.
     #[error(
-        "{name} supports command versions up to {known}, but the cluster uses version {needed}; upgrade it to a build whose \
-         `command_version` (GET /version) is at least {needed}"
+        "{name} supports command versions up to {known}, but the cluster uses version {needed}; upgrade {name} to a build \
+         whose `command_version` (GET /version) is at least {needed}"
     )]
     Outdated {
         /// The name of the new node.
@@ -195,7 +195,7 @@ pub enum MembershipError {
     /// The member is the last voter. Without it the cluster could commit nothing, not even a new member.
     #[error(
         "{name} is the last voter and cannot be removed; add another control node first \
-         (`members add`, POST /v1/members) and wait until it is a voter, or stop {name} to shut the cluster down"
+         (`members add`, POST /v1/members) and wait until the new node is a voter, or stop {name} to shut the cluster down"
     )]
     LastVoter {
         /// The voter's name.

@@ -1,16 +1,16 @@
-//! Implements the [`Transport`] between control nodes on HTTP/2 (with prior knowledge, so without an upgrade from HTTP/1.1). axum
-//! is the server, and reqwest the client.
+//! Implements the [`Transport`] between control nodes on HTTP/2. Connections start as HTTP/2 ("prior knowledge"), without an
+//! upgrade from HTTP/1.1. The server uses axum, and the client uses reqwest.
 //!
 //! Every message is a POST to `/peer/v1/<kind>`. Headers carry the version of this protocol (the *wire version*), the sender, the
-//! receiver and the cluster id. A two-way (*duplex*) stream is a single long-lived POST. Its request body and its response body
-//! carry length-prefixed messages at the same time. A receiver that refuses a message responds with 409, with the reason as JSON.
+//! receiver and the cluster id. A two-way (*duplex*) stream is a single long-lived POST. The request body and the response body
+//! of that POST are open at the same time, and both carry length-prefixed messages. A receiver that refuses a message responds
+//! with 409, with the reason as JSON.
 //!
 //! Invariants:
 //! - Heartbeats, votes and read-index requests have a connection of their own, the *urgent* one. So they never queue behind log
 //!   entries, snapshots or application traffic.
-//! - The urgent connection is never used for a request caused by a client. The reason is that a connection stays on the tokio
-//!   runtime that first used it. If a client's request opened the urgent connection, heartbeats would depend on the runtime that
-//!   serves clients.
+//! - A task that serves an API client never uses the urgent connection. A connection stays on the tokio runtime that first used
+//!   it. So if such a task opened the urgent connection, heartbeats would depend on the runtime that serves API clients.
 //! - If several messages for a stream are ready at the same time, they share one write.
 //! - A message whose wire version differs from the receiver's is refused before its body is read.
 //! - Body sizes are bounded.

@@ -1,9 +1,9 @@
-//! Implements openraft's log storage on the write-ahead log and the vote file of `ruvector-cluster-storage`.
+//! Implements openraft's log storage. It uses the write-ahead log and the vote file of the crate `ruvector-cluster-storage`.
 //!
 //! Invariants that openraft requires:
 //! - An entry is readable when `append` returns, and is reported as flushed only after the sync that covers it.
 //! - A vote is on disk when `save_vote` returns. The vote is written only after all earlier appends are on disk, because openraft
-//!   treats the completion of a vote as the completion of all earlier I/O.
+//!   treats a completed `save_vote` as the completion of all earlier I/O.
 //! - The log id of the last purged entry is stored, so that even an empty log can report its last log id.
 //! - `save_committed` doesn't wait for the disk.
 

@@ -1,4 +1,5 @@
-//! The trait through which this crate drives the application: a deterministic state machine over opaque commands.
+//! Defines the trait through which this crate drives the application. The application is a deterministic state machine over
+//! opaque commands.
 //!
 //! The trait exposes none of openraft's types. The application implements [`StateMachine`] without knowing how commands are
 //! replicated. This crate drives the state machine without knowing what the commands mean. For persistence, the state machine
@@ -8,13 +9,14 @@
 //! 1. One task drives the state machine, so calls never overlap. From one `apply` to the next, the log index (`index`) increases
 //!    strictly, and the command's timestamp (`time_ms`) never decreases.
 //! 2. `publish` makes the state visible to readers. It is called after each batch of `apply` calls, and before any command in
-//!    that batch gets its response. So whoever proposed a command can read its effect.
-//! 3. The rows that `apply` reports as changed are persisted in the background. The persisted values may include the effects of
-//!    later commands, but never of entries that are not yet durable in the log. After a restart, `restore` receives all rows as
-//!    of some log index, and the entries after that index are applied again.
+//!    that batch gets its response. So the caller that proposed a command can read the command's effect as soon as the response
+//!    arrives.
+//! 3. `apply` reports which rows it changed, and this crate persists those rows in the background. The persisted values may
+//!    already include the effects of later commands. An entry's effects are persisted only after the entry is durable in the log.
+//!    After a restart, `restore` receives all rows as of some log index, and the entries after that index are applied again.
 //!
-//! An implementation must not read clocks or random sources, nor iterate hash maps: two control nodes that apply the same
-//! commands must hold equal rows.
+//! Two control nodes that apply the same commands must hold equal rows. So an implementation must not read clocks or random
+//! sources, and must not iterate over hash maps.
 
 use std::any::Any;
 use std::sync::Arc;

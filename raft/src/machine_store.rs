@@ -1,4 +1,4 @@
-//! Adapts [`StateMachine`] to openraft: applies committed entries, and builds and installs snapshots.
+//! Adapts [`StateMachine`] to openraft. The adapter applies committed entries, and builds and installs snapshots.
 //!
 //! The state is in memory, and the log is the source of truth. To shorten restarts, the state is also stored on disk as key-value
 //! pairs, called *rows*, which lag behind the log.
@@ -9,7 +9,7 @@
 //! - The timestamps passed to the state machine (*log time*) never decrease.
 //! - Applying never waits for the disk.
 //! - A snapshot is built from a clone of the rows, so building it doesn't block applying.
-//! - A new snapshot waits until the log has grown by at least the size of the previous snapshot, in bytes. Otherwise a large
+//! - A new snapshot is built only after the log has grown by at least the previous snapshot's size in bytes. Otherwise a large
 //!   state would be rewritten repeatedly, each time to purge only a few entries.
 //!
 //! Caveat: openraft may apply entries that this node has appended to its log but not yet synced to disk. [`crate::rows_writer`]

@@ -1,4 +1,4 @@
-//! The types that describe the members of the Raft group, and which of them is the leader.
+//! The types that describe the Raft group's members and its leader.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Membership changes on the leader: adding, promoting and removing members, and transferring leadership.
+//! Carries out membership changes on the leader. The leader adds, promotes and removes members, and transfers leadership.
 //!
 //! A node joins as a learner. While there are fewer than `max_voters` voters, the leader promotes learners that have caught up,
 //! one at a time. A learner that replaces a voter is promoted in the same joint-consensus change that removes that voter. Raft

@@ -1,14 +1,14 @@
-//! Implements openraft's network on a [`Transport`]. Chooses the address, message kind and deadline of each request.
+//! Implements openraft's network on a [`Transport`]. This module chooses the address, message kind and deadline of each request.
 //!
-//! [`Links`] holds the latest address of each member. It also holds this node's Raft id and cluster id, which every message
-//! carries. Each request looks the address up again, because a member may restart at a new address while openraft keeps
+//! [`Links`] holds the latest address of each member. [`Links`] also holds this node's Raft id and cluster id, which every
+//! message carries. Each request looks the address up again, because a member may restart at a new address while openraft keeps
 //! replicating to that member.
 //!
 //! Heartbeats share a long-lived stream with other small RPCs (see [`crate::calls`]). Each vote request is a separate HTTP
 //! request.
 //!
-//! Caveat: openraft passes the heartbeat interval as the deadline of an append, which is too short for the follower to sync its
-//! disk. So the streams that replicate log entries use their own timeout (see [`crate::pipeline`]).
+//! Caveat: openraft passes the heartbeat interval as the deadline of an append. That interval is too short for the follower to
+//! sync its disk. So the streams that replicate log entries use their own timeout (see [`crate::pipeline`]).
 
 use std::collections::BTreeMap;
 use std::future::Future;

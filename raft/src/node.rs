@@ -1,12 +1,13 @@
-//! `Node`, the handle through which the application uses Raft on this control node, for example to propose commands and to read.
+//! Defines `Node`, the application's handle to Raft on this control node. The application uses the handle, for example, to
+//! propose commands and to read.
 //!
 //! The submodule `start` spawns the node's tasks, and the submodule `core` holds the state that the tasks share.
 //!
 //! Invariants:
 //! - A proposal is reported as failed only if nothing was appended. If a proposal was appended but no outcome arrives, it is
 //!   reported as unknown, because it may still commit.
-//! - [`LeadershipState::mine`] says that this node is the leader. That field is set only while the node has every acknowledged
-//!   write.
+//! - The field [`LeadershipState::mine`] says that this node is the leader. A new leader sets that field only after it has
+//!   applied every acknowledged write.
 //! - A fatal error is reported once, and the node handles no requests after the error.
 
 mod batcher;

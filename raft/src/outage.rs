@@ -1,5 +1,5 @@
-//! Tracks when another control node stops responding and when it responds again, so that the start and the end of an outage are
-//! each logged once.
+//! Tracks the outages of other control nodes. An outage starts when a node stops responding, and ends when the node responds
+//! again. The start and the end are each logged once.
 
 use std::time::Duration;
 

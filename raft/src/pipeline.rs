@@ -1,29 +1,32 @@
-//! Pipelined replication to one follower: sends append requests without waiting for earlier responses.
+//! Replicates the log to one follower through a pipeline. The pipeline sends append requests without waiting for earlier
+//! responses.
 //!
 //! openraft passes in a stream of requests, and gets back a stream of responses. The response stream owns the request stream, and
 //! requests are sent only while openraft polls the response stream. openraft drops the response stream when the leadership or the
-//! follower's state changes. The request stream is dropped with it, which immediately frees openraft's log reader for the next
-//! pipeline to that follower.
+//! follower's state changes. Dropping the response stream also drops the request stream, which holds openraft's log reader. So
+//! the reader is immediately free for the next pipeline to that follower.
 //!
 //! Invariants:
-//! - Responses are returned in request order. The stream ends with the first response that doesn't accept its whole request.
-//! - At most [`MAX_IN_FLIGHT`] requests are in flight, and only one until the follower's first response. After a failure,
-//!   openraft backs off before each request until a request succeeds.
-//! - The stream fails if a response is outstanding for longer than [`RESPONSE_TIMEOUT`].
+//! - Responses are returned in request order. If the follower doesn't accept a request in full, the response to that request ends
+//!   the response stream.
+//! - At most [`MAX_IN_FLIGHT`] requests are in flight. Until the follower first responds, the limit is one request. After a
+//!   failure, openraft backs off before each request until a request succeeds.
+//! - The response stream fails if a response is outstanding for longer than [`RESPONSE_TIMEOUT`].
 //!
-//! If several requests end at the same entry, only the response to the last of those requests is returned to openraft. Returning
-//! an earlier response could cause a stale read:
+//! A request *ends at* its last entry or, if it has no entries, at the entry in its field `prev_log_id`. If several requests end
+//! at the same entry, only the response to the last of those requests is returned to openraft. Returning an earlier response
+//! could cause a stale read:
 //! 1. The leader sends request A, with entries.
 //! 2. The leader's process is paused, and another node becomes leader.
 //! 3. The old leader continues, and sends request B, which carries only the commit index. So B ends at the same entry as A.
-//! 4. The response to A arrives. openraft (0.10.0-alpha.37) treats a response as acknowledging every request that ends at or
-//!    before the response's last entry. So openraft would count B as acknowledged, and take that as proof that this node is still
-//!    the leader.
+//! 4. The response to A arrives. The response identifies the last entry that the follower accepted. openraft (0.10.0-alpha.37)
+//!    counts every request that ends at or before that entry as acknowledged. So openraft would count B too, and conclude that
+//!    the old leader was still the leader when it sent B.
 //!
 //! Under steady writes, a request that only carries the commit index is deferred for [`COMMIT_DELAY`]. If a request with entries
-//! follows within that time, it carries the commit index too, and the deferred request is dropped. Deferring halves the messages
-//! of a busy leader. The rule against stale reads also covers a deferred request: if an earlier request ends at the same entry,
-//! the response to the earlier request is not returned.
+//! follows within that time, that request carries the commit index too, and the deferred request is dropped. Deferring halves the
+//! messages of a busy leader. A deferred request could cause the same stale read as request B. So if an earlier request ends at
+//! the same entry as the deferred request, the response to the earlier request is not returned.
 
 use std::collections::VecDeque;
 use std::time::Duration;

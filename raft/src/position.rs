@@ -1,6 +1,6 @@
-//! `Position`, which says how far a state machine has applied the Raft log. A `Position` consists of the last applied entry's log
-//! id, and the membership and timestamp as of that entry. A `Position` is stored with each snapshot, and with the state machine's
-//! key-value pairs on disk.
+//! Defines `Position`, which says how far a state machine has applied the Raft log. A `Position` consists of the last applied
+//! entry's log id, and the membership and timestamp as of that entry. A `Position` is stored with each snapshot, and with the
+//! state machine's key-value pairs on disk.
 //!
 //! This type is unrelated to the position of a vector write.
 

@@ -3,13 +3,13 @@
 //! Invariant: the latest snapshot covers every purged entry, so that the snapshot can be sent to a follower that needs those
 //! entries.
 //!
-//! The state machine's key-value pairs are stored on disk with the id of the last entry applied to them. The state is loaded from
-//! those pairs if that entry is still in the log, or is the last purged entry. Otherwise the state is loaded from the latest
-//! snapshot, or starts empty if there is no snapshot. openraft then applies the remaining committed entries.
+//! The state machine's key-value pairs are stored on disk, together with the log id of the last entry applied to them. The state
+//! is loaded from those pairs if that entry is still in the log, or is the last purged entry. Otherwise the state is loaded from
+//! the latest snapshot, or starts empty if there is no snapshot. openraft then applies the remaining committed entries.
 //!
 //! A node may crash after receiving a snapshot but before installing it. Loading that snapshot is safe, because a snapshot holds
-//! only committed state. If the log conflicts with the snapshot's last entry, the log's entries from that index on were never
-//! committed, and are dropped.
+//! only committed state. The log may have a different entry at the snapshot's last index. In that case, the log's entries from
+//! that index on were never committed, and recovery drops them.
 
 use std::io;
 
@@ -79,7 +79,10 @@ pub(crate) async fn recover(
         if agrees_with_log(&log, &position).await.map_err(failed("read the log"))? {
             base = Some((position, image.rows));
         } else {
-            tracing::warn!(applied = image.applied, "the stored state does not match the log; rebuilding it");
+            tracing::warn!(
+                applied = image.applied,
+                "the stored state does not match the log; rebuilding the state"
+            );
             unusable = true;
         }
     }
@@ -110,7 +113,7 @@ pub(crate) async fn recover(
     if purged > storage.snapshots.latest().map(|snapshot| snapshot.index) {
         tracing::warn!(
             purged,
-            "no snapshot covers the purged log entries; building one from the stored state"
+            "no snapshot covers the purged log entries; building a snapshot from the stored state"
         );
         let mut builder = machine.get_snapshot_builder().await;
         builder.build_snapshot().await.map_err(failed("write a snapshot"))?;

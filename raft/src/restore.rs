@@ -1,9 +1,10 @@
-//! Creates the data directory of the first control node of a cluster that is restored from a backup.
+//! Creates a control node's data directory from a backup. That node becomes the first member of the restored cluster.
 //!
-//! The state is stored as a Raft snapshot at a log index that the caller chooses, and the log starts after that index. The
-//! restored node is the only member. It has a new cluster id and a new Raft id, so it rejects messages from the control nodes of
-//! the old cluster. The other control nodes join with empty directories, like any new node. Some systems instead restore each
-//! node from its own copy of the backup file, but an operator could then mix two different backups in one cluster.
+//! The backup's state is stored as a Raft snapshot at a log index that the caller chooses, and the log starts after that index.
+//! The restored node is the only member. It has a new cluster id and a new Raft id, so it rejects messages from the control nodes
+//! of the old cluster. The other control nodes join with empty directories, like any new node. Some systems instead restore each
+//! node from its own copy of the backup file. This crate doesn't, because an operator could then mix two different backups in one
+//! cluster.
 //!
 //! Invariant: a directory with an unfinished restore can't be opened.
 

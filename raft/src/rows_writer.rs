@@ -1,10 +1,10 @@
-//! Writes the state machine's changed key-value pairs (*rows*) to disk in the background, so that a restart replays less of the
-//! log.
+//! Writes the state machine's changed key-value pairs (*rows*) to disk in the background. With the rows on disk, a restart
+//! replays less of the log.
 //!
 //! After applying entries, the node queues three things: the changed keys, the last applied log index, and the state at that
-//! index. The node doesn't wait for the write. One task takes all queued keys, and waits until the log is synced up to that
-//! index. The task then reads the rows for those keys from the latest queued state, and writes them as one batch. So if a row
-//! changed several times, only its last value is encoded.
+//! index. The node doesn't wait for the write. One background task takes all queued keys, and waits until the log is synced up to
+//! the latest queued index. The task then reads the rows for those keys from the latest queued state, and writes them as one
+//! batch. So if a row changed several times, only its last value is encoded.
 //!
 //! Invariants:
 //! - The rows on disk are never ahead of the durable log.
@@ -12,8 +12,8 @@
 //! - Each key is queued at most once, so the number of rows bounds the queue.
 //!
 //! Caveat: a write failure stops the node. The rows are only a cache, but if the disk can't write the rows, it will soon fail to
-//! write the log too. A full disk is the exception, and doesn't stop the node. The writer then discards further changes, and the
-//! next start has to replay more of the log.
+//! write the log too. A full disk is the exception, and doesn't stop the node. On a full disk, the task discards all further
+//! changes, and the next start has to replay more of the log.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -244,7 +244,10 @@ impl RowsWriter {
                 Ok(Stored::Yes)
             }
             Err(RowsError::Full { dir }) => {
-                tracing::warn!(dir, "the disk is full; the stored state is not updated until the next start");
+                tracing::warn!(
+                    dir,
+                    "the disk is full; the stored state will not be updated until the next start"
+                );
                 Ok(Stored::Full)
             }
             Err(error) => Err(error.into()),

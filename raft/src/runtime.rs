@@ -1,13 +1,13 @@
-//! A tokio runtime for openraft that a simulation can control. Randomness is seeded, blocking work runs inline, and all tasks of
-//! a node can be aborted or paused together.
+//! Runs openraft on tokio in a way that a simulation can control. Randomness is seeded, blocking work runs inline, and all tasks
+//! of a node can be aborted or paused together.
 //!
 //! Each control node has a task-local [`Scope`], which holds its random number generator and tracks its tasks. The node's tasks
-//! draw random numbers from the scope and spawn into it. A spawned task inherits the scope, and openraft spawns tasks only from
-//! its own tasks. So the node needs to enter the scope only once, when it starts.
+//! draw random numbers from the scope, and register the tasks that they spawn with the scope. A spawned task inherits the scope,
+//! and openraft spawns tasks only from its own tasks. So the node needs to enter the scope only once, when it starts.
 //!
 //! Caveat: some code runs outside any scope, such as a request handler that awaits a call into openraft. In such code, randomness
 //! comes from the system, and spawned tasks belong to no node. That is harmless, because openraft neither draws random numbers
-//! nor spawns tasks in those calls.
+//! nor spawns tasks when such code calls it.
 
 use std::future::Future;
 use std::future::poll_fn;

@@ -1,11 +1,12 @@
-//! The transport interface between control nodes. It has an HTTP/2 and an in-memory implementation.
+//! The transport interface between control nodes. One implementation uses HTTP/2, and the other works in memory.
 //!
 //! A [`Transport`] moves opaque bodies, and the receiving [`PeerHandler`] decides which messages to accept. Every message carries
 //! the Raft id of its intended receiver, and a handler refuses messages for other ids. The address alone doesn't identify the
 //! receiver: a node may restart at its old address with a new data directory, and so with a new Raft id.
 //!
-//! Caveats: `rpc` calls may be reordered, but the messages of one `duplex` stream never are. [`TransportError::Unreachable`]
-//! guarantees that the message was not delivered. After any other error, the message may have been delivered.
+//! Caveats: calls of the method `rpc` may be reordered. The method `duplex` opens a two-way stream, whose messages are never
+//! reordered. [`TransportError::Unreachable`] guarantees that the message was not delivered. After any other error, the message
+//! may have been delivered.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

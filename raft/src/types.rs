@@ -1,10 +1,10 @@
 //! The type parameters for openraft.
 //!
-//! This crate configures openraft like standard Raft, with at most one leader per term. openraft's default type of leader id
-//! allows two leaders in one term. With that default, the term alone could not serve as a fencing token.
+//! This crate configures openraft like standard Raft, with at most one leader per term. By default, openraft uses a leader id
+//! that allows two leaders in one term. With that default, the term alone could not serve as a fencing token.
 //!
-//! Commands are opaque bytes with the leader's timestamp, and [`crate::codec`] encodes them for disk and wire. The serde
-//! implementations of commands exist only because openraft requires them.
+//! Commands are opaque bytes with the leader's timestamp, and [`crate::codec`] encodes them for disk and wire. Commands implement
+//! serde's traits only because openraft requires those traits.
 
 use std::fmt;
 

@@ -1,10 +1,10 @@
-//! Decides which control nodes the leader promotes to voters, and which voters it demotes or removes. The decisions are pure
-//! functions of what the leader knows about the members.
+//! Decides which control nodes are voters. The leader promotes learners, and demotes or removes voters, according to these
+//! decisions. The decisions are pure functions of what the leader knows about the members.
 //!
-//! A learner is promoted if two conditions hold: there are fewer than `max_voters` voters, and every voter responds. If a voter
-//! is dead, adding another voter could raise the quorum size, and the cluster would then need the new voter for every quorum. The
-//! exception is a learner that is designated to replace the dead voter. That learner may be promoted, because the dead voter
-//! leaves in the same membership change, so the quorum size stays the same.
+//! A learner that has caught up is promoted if two conditions hold: there are fewer than `max_voters` voters, and every voter
+//! responds. If a voter is dead, adding another voter could raise the quorum size, and the cluster would then need the new voter
+//! for every quorum. Neither condition applies to a learner that is designated to replace the dead voter. The dead voter leaves
+//! in the same membership change, so the quorum size stays the same.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! The file system interface of this crate. [`RealDisk`] uses real files. `SimDisk` simulates lost and torn writes, I/O errors
 //! and a full disk.
 //!
-//! A disk is one flat directory, in which files have plain names. A write is durable only after `sync_data`. A creation, removal
-//! or rename is durable only after `sync_dir`.
+//! A disk is one flat directory, in which files have plain names. A write is durable only after a call to `sync_data`. The
+//! creation, removal or renaming of a file is durable only after a call to `sync_dir`.
 
 use std::io;
 use std::sync::Arc;

@@ -1,18 +1,18 @@
-//! The durable files of a control node: the Raft log, the vote, snapshots, and the state machine's key-value pairs (*rows*).
+//! Stores a control node's durable files. The files hold the Raft log, the vote, snapshots, and the state machine's key-value
+//! pairs (*rows*).
 //!
 //! **The state lives in memory, the log is the source of truth, and the rows on disk lag behind the log.** A log record ([`wal`])
-//! is acknowledged only after the `fdatasync` that covers it. The rows ([`rows`]) cache the state that follows from the log and
-//! the latest snapshot ([`snapshot`]). The rows shorten a restart, but durability never depends on the rows alone. Messages for
-//! operators call the rows the "stored state".
+//! is acknowledged only after the `fdatasync` that covers it. The rows ([`rows`]) are a cache: the same state can be rebuilt from
+//! the latest snapshot ([`snapshot`]) and the log. The rows shorten a restart, but durability never depends on the rows alone.
+//! Messages for operators call the rows the "stored state".
 //!
-//! This crate deals in indices, keys, bytes and files. It knows nothing about Raft or shards. It is the only crate that uses
-//! sled, the embedded database that holds the rows. All file access except sled's goes through [`disk::Disk`], which a simulation
-//! replaces.
+//! This crate deals in indices, keys, bytes and files. It knows nothing about Raft or shards. No other crate uses sled, the
+//! embedded database that holds the rows. All file access except sled's goes through [`disk::Disk`], which a simulation replaces.
 //!
 //! Invariants:
 //! - Nothing is reported as durable before it is on disk.
 //! - The error for a corrupt file gives the file's name, the offset and a remedy ([`error::Damage`]).
-//! - The only damage that is repaired by truncating the log is a torn write at the very end.
+//! - Opening the log truncates it only to remove a torn write at the very end, never to repair other damage.
 
 pub mod disk;
 pub mod error;

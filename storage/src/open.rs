@@ -1,4 +1,5 @@
-//! Opens a control node's data directory, after checking that the directory belongs to this node and is intact and consistent.
+//! Opens a control node's data directory. This module first checks that the directory belongs to this node and is intact and
+//! consistent.
 //!
 //! A directory is rejected in any of these cases:
 //! - Another process has locked it.

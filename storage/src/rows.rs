@@ -1,10 +1,10 @@
-//! The trait for storing the state machine's key-value pairs (*rows*) on disk. The rows lag behind the Raft log, and a restart
-//! replays only the entries that the rows don't reflect yet.
+//! Defines the trait for storing the state machine's key-value pairs (*rows*) on disk. The rows lag behind the Raft log, and a
+//! restart replays only the entries that the rows don't reflect yet.
 //!
-//! The rows are never the source of truth. They are stored with the index of the last entry applied to them, and with a checksum.
-//! The checksum is the sum of the rows' hashes, so each batch of changes can update the checksum without reading the other rows.
-//! If the checksum doesn't match on loading, all rows are dropped with a warning, and rebuilt from the snapshot and the log. The
-//! caller must not store the effects of entries that the log has not synced yet.
+//! The rows are never the source of truth. A checksum and the index of the last applied entry are stored with the rows. The
+//! checksum is the sum of the rows' hashes, so each batch of changes can update the checksum without reading the other rows. If
+//! the checksum doesn't match on loading, all rows are dropped with a warning, and rebuilt from the snapshot and the log. The
+//! caller must store an entry's effects only after the log has synced that entry.
 
 use async_trait::async_trait;
 use bytes::Bytes;

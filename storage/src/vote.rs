@@ -1,12 +1,13 @@
-//! Stores small values that must never be lost or rolled back once saved: the Raft vote, the node's promise during bootstrap to
-//! join a proposed cluster, and the ids of the node and cluster that the data directory belongs to.
+//! Stores small values that must never be lost or rolled back. One such value is the Raft vote. Another is the node's promise to
+//! join a proposed cluster, which the node makes during bootstrap. A third identifies the node and the cluster that own the data
+//! directory.
 //!
 //! Each value is stored in two files, which are written and synced one after the other. If one file is torn or corrupt, the other
-//! file still holds either the last acknowledged value or the value that was being saved. `sequence` rises with each save, and
-//! shows which file is newer.
+//! file still holds either the last acknowledged value or the value that was being saved. The field `sequence` in each file rises
+//! with each save, and shows which file is newer.
 //!
-//! Alternating between the files, with one write for each new value, would not be safe. Corruption of the newer file would look
-//! like a torn write. The older value would then be used, and an acknowledged vote would be lost.
+//! It would not be safe to write each new value to only one file, alternating between the two files. Corruption of the newer file
+//! would look like a torn write. The older value would then be used, and an acknowledged vote would be lost.
 //!
 //! ```text
 //! file: magic "ruvcslt" | format u8 | sequence u64 | length u32 | crc32 u32 of all else | value     (little-endian)

@@ -1,10 +1,11 @@
-//! The write-ahead log that stores a control node's Raft log: opaque records with contiguous indices, in segment files.
+//! Stores a control node's Raft log in a write-ahead log. The log consists of opaque records with contiguous indices, and is
+//! split into segment files.
 //!
-//! A single task writes, with group commit. All appends that were queued during the previous write form one *frame*, which takes
-//! one write and one `fdatasync`. The task then calls each append's completion callback (`done`). A record is readable as soon as
-//! [`Wal::append`] returns, and recent records are served from memory without copying. Truncating the end of the log, purging its
-//! start, and resetting the log to empty are also written as records. So no record is overwritten, and changes reach the disk in
-//! call order.
+//! A single task writes the log, and uses group commit. All appends that were queued during the previous write form one *frame*,
+//! which takes one write and one `fdatasync`. The task then calls each append's completion callback (`done`). A record is
+//! readable as soon as [`Wal::append`] returns, and recent records are served from memory without copying. Three other operations
+//! are also written as records: truncating the end of the log, purging its start, and resetting the log to empty. So no record is
+//! overwritten, and changes reach the disk in call order.
 //!
 //! - A failed sync is fatal: every later call fails, and the process must stop. The kernel may have dropped the pages that it
 //!   could not write, and a second sync would succeed without them.
@@ -14,9 +15,9 @@
 //! - Opening also fails if the log is too short. That is the case if the log ends before an entry that is known to be committed
 //!   or applied, or if the log has fewer frames than at its last clean close.
 //!
-//! Caveat: after a kill or a power failure, two kinds of damage can go undetected, provided that no affected entry is known to be
-//! committed or applied. Corruption of the last frame looks like a torn write, and a log truncated at a frame boundary looks
-//! complete.
+//! Caveat: after a kill or a power failure, two kinds of damage can go undetected. A corrupt last frame looks like a torn write.
+//! A log that was truncated at a frame boundary looks complete. Opening the log detects such damage only if an affected entry is
+//! known to be committed or applied.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

@@ -1,9 +1,9 @@
-//! Tells the leader this control node's new addresses, if they changed across a restart. Until the leader knows the new
-//! addresses, the cluster sends its messages to the old ones.
+//! Sends this control node's new addresses to the leader. A node's addresses may change when the node restarts. Until the leader
+//! knows the new addresses, the cluster sends messages for this node to the old addresses.
 //!
-//! So the leader can't reach the node, and the node has to find the leader. The last leader that the node knew may be outdated,
-//! and may even be the node itself. The node therefore asks the known members first and then its seeds (the configured addresses
-//! of control nodes), and follows their redirects to the leader.
+//! So the leader can't reach the node, and the node has to find the leader. The node can't rely on the leader that it remembers:
+//! leadership may have changed since, or the node itself may have been that leader. The node therefore asks the known members
+//! first and then its seeds (the configured addresses of control nodes), and follows their redirects to the leader.
 //!
 //! The node's own log doesn't show whether the node was removed while it was down. The leader knows the current membership, and
 //! accepts new addresses only from members.

@@ -1,8 +1,9 @@
-//! Periodically tells some of this member's *seeds* that the cluster exists. The seeds are the addresses of control nodes in the
-//! member's configuration. Only the seeds that are not members get the announcement.
+//! Announces the running cluster to control nodes outside it. Each member periodically sends the announcement to its *seeds*, the
+//! addresses of control nodes in its configuration. The member skips seeds that are members themselves.
 //!
-//! For example, one of the initial members loses its disk, and an operator removes it from the membership. The node then restarts
-//! at the same address with an empty directory. Without the announcement, that node could bootstrap a second cluster.
+//! The announcement keeps those nodes from bootstrapping a second cluster. Suppose that one of the initial members loses its
+//! disk, and an operator removes that node from the membership. The node then restarts at the same address with an empty
+//! directory. Without the announcement, the node might never learn that its cluster is still running.
 //!
 //! [`super::announcements`] is the receiving side.
 

@@ -1,20 +1,21 @@
-//! Records evidence of a running cluster, so that a control node with an empty data directory joins that cluster instead of
-//! bootstrapping a second one.
+//! Records evidence that a cluster is already running. With that evidence, a control node with an empty data directory joins the
+//! running cluster instead of bootstrapping a second one.
 //!
-//! A node looks for peers at its *seeds*, the configured addresses of control nodes. Suppose that all initial members were given
-//! the address of one member as their only seed. Call that member A. The only seed of A is A itself. If A loses its disk, it
-//! finds no peers, and could bootstrap a second cluster. But the other members know A's address, so two kinds of evidence reach
-//! A:
-//! - Each member announces the cluster to any of its seeds that is not a member (see [`super::announce`]).
+//! A node looks for peers at its *seeds*, the configured addresses of control nodes. Suppose that all initial members, including
+//! member A, have A's address as their only seed. If A loses its disk, it finds no peers, and could bootstrap a second cluster.
+//! But the other members know A's address, so two kinds of evidence reach A:
+//! - Once A's old Raft id is removed from the membership, the members announce the cluster to A, because A is a seed but not a
+//!   member (see [`super::announce`]).
 //! - Until A's old Raft id is removed from the membership, A receives the messages for that id. Those messages carry the cluster
 //!   id.
 //!
 //! So a node with an empty directory and a single seed waits [`LISTEN_PERIOD`] for such evidence, before it proposes a new
-//! cluster or agrees to another node's proposal. A node with several seeds doesn't wait, for two reasons. The node can learn of a
-//! running cluster from its seeds. And the messages that reach the node may come from an unrelated cluster that used the same
-//! address before.
+//! cluster or agrees to another node's proposal. A node with several seeds doesn't wait, for two reasons. First, the node can
+//! learn of a running cluster from its seeds. Second, the messages that reach the node may come from an unrelated cluster that
+//! used the same address before.
 //!
-//! Caveat: if no member has the wiped node as a seed, no evidence arrives once that node's old Raft id is removed.
+//! Caveat: announcements go only to seeds. A node that loses its disk may not be a seed of any member. Such a node receives no
+//! evidence after its old Raft id is removed.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

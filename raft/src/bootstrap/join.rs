@@ -1,4 +1,4 @@
-//! Join requests: asks a running cluster to add this node, or to update the node's addresses if the node is already a member.
+//! Asks a running cluster to add this node. If the node is already a member, the same join request updates the node's addresses.
 
 use std::sync::Arc;
 

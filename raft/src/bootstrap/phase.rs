@@ -1,5 +1,5 @@
-//! The types that report a control node's progress in bootstrapping or joining its cluster: what the node is still waiting for,
-//! and why an attempt failed.
+//! Describes a control node's progress in bootstrapping or joining its cluster. The types here say what the node is still waiting
+//! for, and why an attempt failed.
 
 use super::promise::PromiseError;
 use crate::error::FatalError;

@@ -1,4 +1,5 @@
-//! Ensures that a control node helps to bootstrap at most one cluster, even if several nodes propose one at the same time.
+//! Ensures that a control node helps to bootstrap at most one cluster. That holds even if several nodes propose a cluster at the
+//! same time.
 //!
 //! A *proposer* is a node that proposes a cluster id and the initial members. Each proposed member persists a *promise* to join
 //! that cluster and no other. The proposer starts the cluster only after all members have promised.
@@ -9,21 +10,22 @@
 //!    proposal is withdrawn.
 //! 3. A withdrawn proposal never starts a cluster. That holds because the proposer's own promise comes last, and the proposer
 //!    doesn't make that promise after withdrawing.
-//! 4. A node that is joining a running cluster has no outstanding promise and makes none. The same holds for a node that belongs
-//!    to a cluster.
+//! 4. A node that is joining a running cluster has no outstanding promise, and makes no new promise. The same holds for a node
+//!    that belongs to a cluster.
 //!
 //! So among proposals that share a member, at most one collects promises from all its members, and no node can bootstrap two
 //! clusters.
 //!
 //! Two proposers would deadlock if each had collected a promise that the other needs. So a node that has promised keeps asking
-//! the proposer for a release. On such a request, the proposer withdraws its proposal in any of these cases:
+//! its proposer for a release. On such a request, the proposer withdraws its proposal in any of these cases:
 //! - The proposer can no longer start the proposed cluster, because the proposer has itself promised to join another cluster, or
 //!   already belongs to one.
-//! - Because of its promise, the asking node had to refuse a rival proposer, and the rival has a lower Raft id than this
-//!   proposer.
+//! - The asking node's promise forced that node to refuse a rival proposer. The rival has a lower Raft id than the proposer that
+//!   receives the request.
 //! - The asking node has found a running cluster to join.
 //!
-//! Among deadlocked proposers, the one with the lowest id never withdraws, and the others back off exponentially.
+//! Among deadlocked proposers, the one with the lowest Raft id never withdraws. The others withdraw, and back off exponentially
+//! before they propose again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,11 +51,12 @@ pub(crate) enum PromiseError {
     Withdrawn,
     #[error("the node is joining a running cluster")]
     Joining,
-    #[error("the node is still checking whether a running cluster has a member at its address")]
+    #[error("the node is still checking whether a running cluster has a member at the node's address")]
     Listening,
     #[error(
-        "cluster {0} is running, and still lists a control node that had this address and another data directory. Remove that \
-         member (DELETE /v1/members/NAME). If this node still does not join, add one of the cluster's control nodes to --seeds"
+        "cluster {0} is running, and still has a member at this node's address. That member used a different data directory. \
+         Remove that member (DELETE /v1/members/NAME). If this node still does not join, add one of the cluster's control \
+         nodes to --seeds"
     )]
     AddressOfMember(String),
     #[error("the node is not among the proposed members")]

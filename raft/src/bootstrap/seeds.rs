@@ -1,5 +1,6 @@
-//! Discovers other control nodes at startup by querying the *seeds*, the configured addresses of control nodes. If the seeds
-//! yield neither a running cluster nor enough initial members, the node also queries addresses that it has learned in other ways.
+//! Discovers other control nodes at startup. The node first queries its *seeds*, the configured addresses of control nodes. If
+//! the seeds yield neither a running cluster nor enough initial members, the node also queries addresses that it has learned in
+//! other ways.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

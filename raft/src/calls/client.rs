@@ -1,8 +1,9 @@
 //! The client side of a stream that multiplexes RPCs to another control node. It tracks which calls have been written to the
 //! stream, and passes each response to its caller.
 //!
-//! Nothing is written before the peer has accepted the stream. A call that is cancelled before it is written is never written. So
-//! a call that is still in [`State::unwritten`] has certainly had no effect. Any other call may have been processed by the peer.
+//! Nothing is written before the peer has accepted the stream. A call that is cancelled before it is written is never written.
+//! The field [`State::unwritten`] holds the calls that still wait to be written, so a call in that field has certainly had no
+//! effect. Any other call may have been processed by the peer.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

@@ -1,5 +1,5 @@
 //! The server side of a stream that multiplexes RPCs from another control node. It runs the calls concurrently, and responds to
-//! each when it completes.
+//! each call as soon as that call completes.
 
 use std::future::Future;
 use std::sync::Arc;

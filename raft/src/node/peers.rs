@@ -1,4 +1,5 @@
-//! Sends requests to other control nodes, and builds the response to `GET /v1/hello`, with which this node identifies itself.
+//! Sends requests to other control nodes. This module also builds the response to `GET /v1/hello`. That response identifies this
+//! node.
 
 use std::time::Duration;
 

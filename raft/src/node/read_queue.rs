@@ -1,4 +1,5 @@
-//! The bounded queue of linearizable reads that wait for a read index. The next read-index request serves all of them at once.
+//! Queues linearizable reads while they wait for a read index. The queue is bounded. The next read-index request serves all
+//! queued reads at once.
 
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc, oneshot};

@@ -1,6 +1,6 @@
 //! Serves linearizable reads on any control node, with Raft's read index. Many readers share one *round*, which obtains one read
-//! index. A round starts only after all its readers have arrived. So for each reader, the read index covers every write that was
-//! acknowledged before that reader arrived.
+//! index. A round serves only the readers that arrived before the round started. So for each reader, the read index covers every
+//! write that was acknowledged before that reader arrived.
 //!
 //! On the leader, a round confirms leadership with a quorum. On other nodes, a round asks the leader for a read index, and the
 //! leader confirms its leadership. In both cases, the node then waits until the entries up to the read index are applied and

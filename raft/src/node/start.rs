@@ -1,10 +1,11 @@
-//! Starts a control node: recovers its files, opens its listener, starts openraft, and spawns the node's tasks.
+//! Starts a control node. This module recovers the node's files, opens its listener, starts openraft, and spawns the node's
+//! tasks.
 //!
 //! All tasks stop with the node. Besides openraft's own tasks, there is one task for each of these jobs:
 //! - submit proposals in batches,
 //! - write the state machine's changed key-value pairs to disk,
 //! - bootstrap or join the cluster,
-//! - notify subscribers of who the leader is,
+//! - notify subscribers when the leader changes,
 //! - transfer leadership when the disk is full,
 //! - obtain read indices for linearizable reads,
 //! - promote learners while this node is the leader,

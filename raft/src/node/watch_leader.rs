@@ -1,5 +1,5 @@
-//! Watches openraft's metrics, and passes changes of the leader and the members on to the rest of this control node. Also reports
-//! when openraft has stopped.
+//! Notifies the rest of this control node when the leader or the membership changes. This module detects the changes in
+//! openraft's metrics. It also reports when openraft has stopped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 //! - Reads see every write immediately.
 //! - A sync covers the writes that were made before the sync started.
 //! - [`SimDisk::crash`] keeps synced data. A random seed decides which sectors of each unsynced write survive.
-//! - Directory changes survive a crash in order. The creations, renames and removals since the last `sync_dir` survive up to some
-//!   point, and all later ones are lost.
+//! - Directory changes (creating, renaming and removing files) reach the disk in order. Of the changes since the last `sync_dir`,
+//!   a crash keeps those up to some point, and loses all later ones.
 //! - A crash yields a new disk for the next process. Calls on the old disk never return, like those of a killed process.
 //! - After a failed sync, the unsynced data stays readable. The next crash loses that data, even if later syncs succeed.
 //!

@@ -24,7 +24,9 @@ pub enum OpenError {
         found: String,
     },
     /// The target directory of a restore is not empty.
-    #[error("{dir} is not empty: it contains {found:?}; restore into an empty or missing directory")]
+    #[error(
+        "{dir} is not empty: it contains {found:?}; restore into a directory that is empty or does not exist"
+    )]
     NotEmpty {
         /// The directory.
         dir: String,
@@ -77,8 +79,8 @@ pub enum OpenError {
     },
     /// Only the rows hold the state before the log, and they can't be opened because the disk is full.
     #[error(
-        "the disk is too full to open the stored state in {dir}, which recovery needs: the log starts after entry \
-         {purged}, and no snapshot reaches that entry; free disk space and restart"
+        "the disk is too full to open the stored state in {dir}; recovery needs that state, because the log starts after \
+         entry {purged} and no snapshot reaches that entry; free disk space and restart"
     )]
     NoRoom {
         /// The directory.

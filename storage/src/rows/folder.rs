@@ -1,11 +1,12 @@
-//! Manages the directory of sled, the embedded database that stores the state machine's key-value pairs. Tracks whether sled's
-//! files are safe to open, and waits until sled has closed them.
+//! Manages the directory of sled, the embedded database that stores the state machine's key-value pairs. This module tracks
+//! whether sled's files are safe to open. It can also wait until sled has closed those files.
 //!
-//! sled syncs its files only occasionally, regardless of what it reports as flushed. That does no harm if only the process is
-//! killed, since the page cache survives. After a power failure the files may be inconsistent, and sled can panic on them, which
-//! ends the process. So the file `rows.boot`, next to the directory, records the boot id that the operating system had when sled
-//! last wrote. If the current boot id differs, the machine has rebooted, and sled's files may be corrupt. `rows.boot` needs no
-//! sync: after a power failure, the file can't match the new boot id, whatever it contains.
+//! sled syncs its files only occasionally, even when it reports the data as flushed. That does no harm if only the process is
+//! killed, since the page cache survives. After a power failure the files may be inconsistent, and sled can panic on them. A
+//! panic ends the process. To detect a possible power failure, this module uses the operating system's *boot id*, which changes
+//! with every boot. The file `rows.boot`, next to sled's directory, holds the boot id from the time of sled's last write. If the
+//! current boot id differs, the machine has rebooted, and sled's files may be corrupt. `rows.boot` needs no sync: whatever the
+//! file contains after a power failure, that content can't match the new boot id.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

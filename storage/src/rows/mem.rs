@@ -1,5 +1,5 @@
-//! Implements [`Rows`], the store of the state machine's key-value pairs, in memory for simulations. In a simulated crash, this
-//! store loses data in the same ways as sled, the real store.
+//! Implements [`Rows`] in memory, for simulations. [`Rows`] is the store of the state machine's key-value pairs. In a simulated
+//! crash, this implementation loses data in the same ways as sled, the real store.
 //!
 //! A killed process loses unwritten batches, since sled buffers them in memory. After a power failure, opening the store may also
 //! fail permanently.

@@ -1,17 +1,18 @@
-//! Implements [`Rows`], the store of the state machine's key-value pairs (*rows*), on one tree of the embedded database sled.
+//! Implements [`Rows`] on the embedded database sled. The state machine's key-value pairs (*rows*) are stored in one sled tree.
 //! This is the only module that uses sled.
 //!
 //! sled 0.34 has weak durability, which this module works around:
 //! - sled's `flush` is not an fsync on Linux. So this module verifies everything it reads against a checksum over all rows.
-//! - Values over about 128 KiB go to files that are never synced. So this module splits large values into *pieces*.
+//! - sled writes values over about 128 KiB to files that it never syncs. So this module splits large values into *pieces*.
 //! - If the process is killed while opening the database, one of sled's own snapshot files can be left half written, and the next
 //!   open would trust that file. So this module removes such files before opening.
 //!
-//! Opening corrupt files can even abort the process. So files that a power failure may have corrupted (see [`super::folder`]) are
-//! opened only if the state can't be rebuilt from a snapshot and the log.
+//! Opening corrupt files can even abort the process. A power failure may corrupt sled's files (see [`super::folder`]). After a
+//! possible power failure, the state is therefore rebuilt from a snapshot and the log. sled's files are opened only if that
+//! rebuild is impossible.
 //!
-//! The tree has one metadata key, "m", and a key for each piece of a row's value. sled's keys are on the left, and their values
-//! on the right:
+//! The tree has one metadata key, "m", and a key for each piece of a row's value. In this table, sled's keys are on the left, and
+//! their values on the right:
 //!
 //! ```text
 //! "m"                                    format u8 | valid u8 | applied u64 | rows u64 | sum u64 | crc32 u32 | position
@@ -21,7 +22,7 @@
 //!
 //! Integers are little-endian unless marked BE. In a key that starts with "r", `key` is the row's key, and the last number is the
 //! number of the piece, counted from 0. `pieces` is how many pieces the value has. The metadata has these fields:
-//! - `valid`: 1 if the rows may be used. It is 0 while all rows are being replaced.
+//! - `valid`: 1 if the rows may be used. The field is 0 while all rows are being replaced.
 //! - `applied`: the index of the last log entry that was applied to the rows.
 //! - `rows`: the number of rows.
 //! - `sum`: the checksum over all rows.

@@ -1,5 +1,5 @@
-//! Encodes and decodes snapshots as byte streams, for backups. Backups use the format of snapshot files, so both share one
-//! verifier.
+//! Encodes and decodes snapshots as byte streams, for backups. Backups use the format of snapshot files, so the same code
+//! verifies backups and snapshot files.
 
 use bytes::{Bytes, BytesMut};
 

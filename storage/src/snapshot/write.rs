@@ -1,4 +1,4 @@
-//! Writes snapshot files, either from this node's state or as received from a peer.
+//! Writes snapshot files. A snapshot is either built from this node's state or received from a peer.
 
 use std::sync::Arc;
 use std::time::Duration;

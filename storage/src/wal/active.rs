@@ -1,9 +1,10 @@
-//! The segment file to which the write-ahead log appends *frames*, which are batches of records. The writer fills the space after
-//! the last frame with zeros in advance.
+//! Appends frames to the current segment file of the write-ahead log. A *frame* is a batch of records. The writer fills the space
+//! after the last frame with zeros in advance.
 //!
-//! The first write to a preallocated block makes the file system sync its own journal too, which doubles the time of a sync. By
-//! writing zeros to many blocks at once, the writer pays that cost once instead of for many later small frames. The zeros don't
-//! affect recovery, because preallocated blocks that were never written read as zeros too.
+//! Segment files are preallocated. The first write to a preallocated block makes the file system sync its own journal too, which
+//! doubles the time of a sync. By writing zeros to many blocks at once, the writer pays that cost once. Otherwise many of the
+//! later small frames would each pay that cost. The zeros don't affect recovery, because preallocated blocks that were never
+//! written read as zeros too.
 
 use bytes::{Bytes, BytesMut};
 

@@ -1,8 +1,8 @@
 //! Records how many frames the write-ahead log had at its last clean close. A *frame* is a batch of records that is written and
 //! synced together.
 //!
-//! A log truncated at a frame boundary looks complete. The count is stored outside the log, so the missing frames are detected
-//! when the log is next opened. The count is only a lower bound, because a process that is killed doesn't update it.
+//! A log that was truncated at a frame boundary looks complete. The frame count is stored outside the log, so the missing frames
+//! are detected when the log is next opened. The count is only a lower bound, because a process that is killed doesn't update it.
 
 use std::sync::Arc;
 

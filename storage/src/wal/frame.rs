@@ -1,5 +1,5 @@
-//! Version 1 of the format of the write-ahead log's segment files. A segment holds *frames*, which are batches of records.
-//! Integers are little-endian.
+//! Defines the file format of the write-ahead log, version 1. The log is split into segment files. A segment holds *frames*,
+//! which are batches of records. Integers are little-endian.
 //!
 //! ```text
 //! segment: magic "ruvcwal" | format u8 | salt u64 | number u64 | crc32 of the 24 bytes before | 0 u32
@@ -11,9 +11,9 @@
 //! Each frame takes one write and one sync, and the next frame is written only after that sync. So an unreadable frame is a torn
 //! write only if no valid frame follows it. If a valid frame follows, the unreadable frame had been synced, and is corrupt.
 //!
-//! The `salt` is the Raft id of the node that owns the data directory, and each frame's checksum includes the salt. So recovery
-//! can't mistake foreign bytes for a frame of this log, whether they are part of a record's body or of a segment from another
-//! directory.
+//! The segment's field `salt` is the Raft id of the node that owns the data directory, and each frame's checksum includes the
+//! salt. So recovery can't mistake other bytes for a frame of this log. Such bytes could come from a record's body, or from a
+//! segment of another data directory.
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -1,5 +1,5 @@
-//! The in-memory index of the write-ahead log: for each entry, its cached bytes or its location in a segment file. The index does
-//! no I/O.
+//! The in-memory index of the write-ahead log. For each entry, the index holds the entry's cached bytes or its location in a
+//! segment file. The index does no I/O.
 //!
 //! Invariants:
 //! - The entries are contiguous.

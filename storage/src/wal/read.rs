@@ -1,5 +1,5 @@
-//! Reads entries of the write-ahead log: recent ones from the cache in memory, and older ones from their segment files. Adjacent
-//! entries share one file read.
+//! Reads entries of the write-ahead log. Recent entries come from the cache in memory, and older entries from their segment
+//! files. Adjacent entries share one file read.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Recovers the write-ahead log at startup: finds its segment files, replays their records, and truncates a torn last write.
+//! Recovers the write-ahead log at startup. Recovery finds the log's segment files, replays their records, and truncates a torn
+//! last write.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -217,7 +217,7 @@ impl Writer {
             if !self.written.apply(record) {
                 tracing::error!(
                     ?record,
-                    "a record that the index accepted is inconsistent with the log on disk"
+                    "a record is inconsistent with the log on disk, although the in-memory index accepted the record"
                 );
             }
         }

@@ -1,4 +1,5 @@
-//! The files of the simulated disk: their visible content, their durable content, and which unsynced changes survive a crash.
+//! Models the files of the simulated disk. Each file has visible content and durable content. This module also decides which
+//! unsynced changes survive a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
