@@ -1,12 +1,12 @@
-//! The *agent*, the part of a data node that talks to the control nodes. It registers the node, sends heartbeats, tracks the
-//! lease, fetches assignments and sends reports (docs/internals/design.md, "Leases").
+//! Talks to the control nodes on behalf of a data node. This part of the node is the *agent*. It registers the node, sends
+//! heartbeats, tracks the lease, fetches assignments and sends reports (docs/internals/design.md, "Leases").
 //!
 //! The agent passes assignments to the *host*: an implementation of [`ShardHost`] that holds the node's copies. An assignment is
 //! *installed* once the host has put it into effect.
 //!
 //! A *session* is one incarnation of the node. The session starts when the node registers, and ends when the control nodes no
-//! longer know the incarnation. The host then stops serving under that incarnation, and the node registers again. A session runs
-//! three concurrent loops: heartbeats, the long poll for assignments, and reports.
+//! longer recognize the incarnation. The host then stops serving under that incarnation, and the node registers again. A session
+//! runs three concurrent loops, which send heartbeats, long-poll for assignments, and send reports.
 //!
 //! Invariants:
 //! - The response to a heartbeat grants a lease. The lease counts from when that heartbeat was *sent*, on a monotonic clock that
@@ -14,9 +14,11 @@
 //! - Each grant carries a revision, and takes effect only after the node has installed its assignments up to that revision.
 //! - Only a grant extends the lease. Without a new grant, the lease expires by itself.
 //! - Assignments are installed one update at a time. An older revision is never installed after a newer one.
-//! - The agent rejects a response whose generation is lower than the generation that the host has stored. If a response has a
-//!   higher generation, the host persists that generation before the agent acts on the response.
-//! - During a shutdown, the node reports that it has stopped only after it has ceased to serve as the primary of any shard.
+//! - The host stores the cluster's generation, which rises with each restore from a backup. The agent rejects a response with a
+//!   lower generation. If a response has a higher generation, the host persists that generation before the agent acts on the
+//!   response.
+//! - During a shutdown, the node first stops serving as primary in all shards. Only then does the node report that it has
+//!   stopped.
 //!
 //! Caveat: checking the lease when a request arrives is not enough. The host must also check the lease ([`LeaseWatch::runs`])
 //! right before responding.
@@ -281,7 +283,7 @@ impl Agent {
             match self.session(&mut outbox, shutdown).await? {
                 SessionEnd::Stopped => return Ok(()),
                 SessionEnd::Unknown => {
-                    tracing::warn!(node = %self.config.node, "the control nodes no longer know this incarnation, registering again")
+                    tracing::warn!(node = %self.config.node, "the control nodes no longer recognize this node's incarnation, registering again")
                 }
             }
         }
@@ -388,7 +390,7 @@ impl Agent {
         let Some(cluster_id) = self.control.learn_cluster_id().await else { return };
         let mut backoff = Backoff::new(100, 2_000);
         while let Err(error) = self.host.save_cluster_id(&cluster_id).await {
-            tracing::error!(node = %self.config.node, %error, "cannot persist the cluster id, retrying; the node serves nothing until then");
+            tracing::error!(node = %self.config.node, %error, "cannot persist the cluster id, retrying; the node serves nothing until the id is on disk");
             tokio::time::sleep(Duration::from_millis(backoff.next_ms())).await;
         }
         self.memory.note_cluster(&cluster_id, generation).await;
@@ -402,7 +404,7 @@ impl Agent {
             && let Err(error) = self.host.save_generation(generation).await
         {
             tracing::error!(node = %self.config.node, %error, generation,
-                "cannot persist the cluster's generation, so the node ignores this response");
+                "cannot persist the cluster's generation, so the node ignores the control node's response");
             return false;
         }
         generation >= held

@@ -1,25 +1,26 @@
-//! Runs replication for all copies on a data node, by providing the tasks, queues, timers and I/O.
+//! Runs replication for all copies on a data node. This module provides the tasks, queues, timers and I/O.
 //!
 //! This module makes no decisions. Each copy, including a primary, has a state machine that makes the decisions: a
 //! [`Replica`](crate::replica::Replica), which takes events and returns effects. [`Copies`] holds all copies of a node, and runs
 //! a task for each copy. The task feeds events to the copy's state machine, and executes the effects. An effect is an operation
 //! on the copy's storage (a *store action*), a message to another copy, a report to the control plane, or a response.
 //!
-//! All dependencies are injected ([`Parts`] and a [`NodeStore`]), so that a real data node and a simulated one with an in-memory
-//! disk run the same code. The node supplies the transport between data nodes. It passes messages from other nodes to
-//! [`Copies::message`], and client requests to [`Copies::write`] and [`Copies::read_with`]. The [`Agent`](crate::agent::Agent),
-//! which talks to the control nodes, delivers assignments through the trait [`ShardHost`](crate::agent::ShardHost).
+//! All dependencies are injected ([`Parts`] and a [`NodeStore`]), so that the same code runs on a real data node and in a
+//! simulation with an in-memory disk. The node supplies the transport between data nodes. The node passes messages from other
+//! nodes to [`Copies::message`], and client requests to [`Copies::write`] and [`Copies::read_with`]. The
+//! [`Agent`](crate::agent::Agent), which talks to the control nodes, delivers assignments through the trait
+//! [`ShardHost`](crate::agent::ShardHost).
 //!
 //! Invariants:
 //! 1. A state machine receives events one at a time, in arrival order. As an exception, the results of earlier effects take
 //!    priority over incoming requests. Store actions are executed in the order in which the state machine returns them.
 //! 2. Before each event, the state machine is told when the node's lease expires. Two events are exceptions: a new assignment,
-//!    and the loss of the lease. An assignment may revoke the primary role, so the state machine must see the assignment before
-//!    it sees a lease that was granted at the same time.
+//!    and the loss of the lease. An assignment may revoke the primary role, and the lease may be renewed at the same time. The
+//!    state machine must see the assignment first, or it would use the renewed lease for the revoked role.
 //! 3. New assignments are acknowledged to the `Agent` once every state machine has applied the assignment for its shard. From
 //!    then on nothing is served under older assignments.
-//! 4. When the node's registration with the control plane (its *session*) ends, the outcome of each pending report counts as
-//!    unknown. A result that arrives later for such a report is ignored.
+//! 4. When the node's registration with the control plane (its *session*) ends, some reports to the control plane may still be in
+//!    flight. The outcome of each counts as unknown. A result that arrives later for such a report is ignored.
 //! 5. The result of a client's read is returned only if the state machine confirms that the copy may still serve as primary. This
 //!    check comes after the data was read.
 //!

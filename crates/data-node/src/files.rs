@@ -1,4 +1,4 @@
-//! Replaces a data node's small JSON files atomically and durably, and syncs directories.
+//! Replaces a data node's small JSON files atomically and durably. This module also fsyncs directories.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

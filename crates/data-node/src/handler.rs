@@ -1,12 +1,12 @@
-//! Turns a data node's assignments into method calls. This is for authors whose data node does its own replication, or only needs
+//! Turns a data node's assignments into method calls. Use this module if your data node does its own replication, or only needs
 //! to follow its assignments.
 //!
-//! The author implements [`ShardHandler`] (the *handler*), which has one method for each step that an assignment may require of
-//! the node (docs/reference/api.md, "What data nodes send"). [`HandlerHost`] (the *driver*) wraps the handler as a
+//! You implement [`ShardHandler`] (the *handler*), which has one method for each step that an assignment may require of the node
+//! (docs/reference/api.md, "What data nodes send"). [`HandlerHost`] (the *driver*) wraps the handler as a
 //! [`ShardHost`](crate::agent::ShardHost), the trait through which assignments arrive from the control nodes. The driver calls
 //! the handler's methods, and reports their results to the coordinator. If a newer assignment makes a call obsolete, the driver
-//! cancels the call and doesn't report its result. Every method has a default implementation that succeeds immediately. For
-//! ready-made replication, see [`copies`](crate::copies).
+//! cancels the call and doesn't report its result. Every method of the handler has a default implementation that succeeds
+//! immediately. For ready-made replication, see [`copies`](crate::copies).
 //!
 //! Some of the handler's methods take a [`Duty`], which holds the assignment and a cancellation token. A call of such a method is
 //! a *task*. These rules apply:
@@ -17,19 +17,20 @@
 //! 3. At most one task runs per shard, even if a cancelled task is slow to exit. The methods [`assigned`](ShardHandler::assigned)
 //!    and [`unassigned`](ShardHandler::unassigned) don't wait for the task, and may be called concurrently with it.
 //! 4. When a task's [`cancel`](Duty::cancel) token fires, the task's result is no longer needed. The task should return soon, and
-//!    may leave its files for the shard's next task to deal with. The driver never drops the task's future, but waits for it to
-//!    complete.
+//!    may leave its files behind. The shard's next task must deal with any such files. The driver never drops the task's future,
+//!    but waits for it to complete.
 //! 5. Across all shards, at most [`HandlerOptions::max_duties`] tasks run concurrently. At most
-//!    [`HandlerOptions::max_long_duties`] of them move or delete data. Other tasks wait in FIFO order.
+//!    [`HandlerOptions::max_long_duties`] of those tasks move or delete data. A task that would exceed a limit waits. Tasks wait
+//!    in FIFO order.
 //!
 //! **The handler is responsible for fencing.** A primary may respond only while the node holds a lease, that is, while
 //! [`LeaseWatch::runs`] returns true. Check the lease after computing the response, right before sending it. In addition, the
 //! primary may respond only under the epoch of the current assignment, the one that was last passed to
 //! [`assigned`](ShardHandler::assigned). The driver can't check either rule, because it never sees a request. When the node's
-//! registration ends, the driver calls [`session_ended`](ShardHandler::session_ended). From then on, the lease is not valid for a
-//! shard until `assigned` is called for that shard again.
+//! registration ends, the driver calls [`session_ended`](ShardHandler::session_ended). After that call, the handler must not
+//! serve a shard, even with a lease, until the driver calls `assigned` for that shard again.
 //!
-//! Caveat: tasks run whenever assignments call for them, even after the lease has expired. That is safe, because no task serves
+//! Caveat: tasks run whenever assignments require them, even after the lease has expired. That is safe, because no task serves
 //! clients.
 
 mod driver;

@@ -1,10 +1,10 @@
-//! The library for building a data node: the node's protocol with the control nodes, and replication between data nodes. Programs
-//! use this library through the crate `ruvector-cluster-client`.
+//! The library for building a data node. It implements the node's protocol with the control nodes, and replication between data
+//! nodes. Programs use this library through the crate `ruvector-cluster-client`.
 //!
 //! - [`node`]: a complete data node, except for the database and the HTTP server.
 //! - [`handler`]: delivers assignments as trait calls, for data nodes that do their own replication.
 //! - [`agent`]: talks to the control nodes: registration, heartbeats, lease, assignments and reports.
-//! - [`replica`]: the replication state machine of one copy, which may be a primary. It does no I/O.
+//! - [`replica`]: the replication state machine of one copy, whether or not the copy is a primary. The state machine does no I/O.
 //! - [`copies`]: the tasks, queues and timers that run those state machines on the caller's storage and transport.
 //! - `testing` (feature): an in-memory mock of the control plane, for tests of data nodes.
 //!
@@ -21,8 +21,8 @@
 //!    simulation can be deterministic. The simulated disk implements this trait, and so does the adapter
 //!    [`Blocking`](copies::Blocking).
 //! 3. [`ReplicaStore`](replica::store::ReplicaStore) executes actions synchronously, with one method for each kind of action, and
-//!    needs no async runtime. [`Kept`](node::Kept) implements it with a write-ahead journal, and
-//!    [`MemoryStore`](replica::memory::MemoryStore) implements it in memory.
+//!    needs no async runtime. The type [`Kept`](node::Kept) implements this trait with a write-ahead journal, and
+//!    [`MemoryStore`](replica::memory::MemoryStore) implements the trait in memory.
 //! 4. [`BlockingStore`](copies::BlockingStore) adds group commit and maintenance to a `ReplicaStore`, so that `Blocking` can
 //!    adapt that store to `CopyStore`. `Kept` implements this trait too.
 //! 5. [`ShardStore`](node::ShardStore) stores values by key, without epochs or logs. A write is acknowledged once it is in the
@@ -32,8 +32,8 @@
 //! - Storage fails with a [`StoreError`](replica::store::StoreError), which clients never see.
 //! - The state machine rejects a request with a [`Refusal`](replica::event::Refusal), which travels between nodes as an
 //!   [`Outcome`](copies::Outcome).
-//! - The node that received the client's request retries the request if that is safe. If no attempt succeeds, the node returns a
-//!   [`RequestError`](node::RequestError). For a batch, a [`BatchError`](node::BatchError) adds the affected keys.
+//! - One node received the request from the client. That node retries the request if a retry is safe. If no attempt succeeds, the
+//!   node returns a [`RequestError`](node::RequestError). For a batch, a [`BatchError`](node::BatchError) adds the affected keys.
 
 pub mod agent;
 pub mod copies;

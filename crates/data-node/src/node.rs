@@ -1,4 +1,4 @@
-//! A complete data node, except for two parts that its author supplies: a shard's database ([`ShardStore`]) and an HTTP server.
+//! Implements a data node, except for two parts. You supply a shard's database ([`ShardStore`]) and an HTTP server.
 //!
 //! ```text
 //!   clients ---> your server ---> DataNode::try_write, try_read, ... -----.
@@ -9,7 +9,7 @@
 //!                                journal ---> your ShardStore
 //! ```
 //!
-//! The node has these parts:
+//! The rest of the node consists of these components:
 //! - The *agent* talks to the control nodes. It renews the lease, and passes assignments to the copies.
 //! - The *gateway* routes each client request using the cached map. If this node is the shard's primary, the gateway executes the
 //!   request on the local copy. Otherwise it forwards the request to the primary over HTTP/2.
@@ -22,8 +22,9 @@
 //! Your server must pass `POST /peer/v1/...` to [`DataNode::answer_peer`]. On those paths, the server must accept cleartext
 //! HTTP/2 with prior knowledge (without an upgrade from HTTP/1.1), since nodes multiplex their messages over one connection.
 //!
-//! Invariant: every response from a copy goes through [`Copies`](crate::copies::Copies), where that copy's own replication state
-//! machine has to approve the response. For a read, the approval is a local check that the node may still serve as primary.
+//! Invariant: every response from a copy goes through [`Copies`](crate::copies::Copies), the type that runs the node's copies.
+//! There, the copy's replication state machine has to approve the response. For a read, the approval is a local check that the
+//! node may still serve as primary.
 //!
 //! Caveat: a node opened with [`DataNode::open`] serves any caller. [`DataNode::open_secure`] adds TLS and role-based
 //! authorization (docs/operating/security.md).

@@ -1,6 +1,6 @@
-//! The replication state machine of one copy of a shard. It decides how the copy replicates writes, when the copy may serve as
-//! primary, and how the copy takes part in migrations. Despite its name, a `Replica` runs for every copy, including the primary
-//! and learner copies.
+//! Implements the replication state machine for one copy of a shard. The state machine decides how the copy replicates writes,
+//! when the copy may serve as primary, and how the copy takes part in migrations. Despite its name, a `Replica` runs for every
+//! copy, including the primary and learner copies.
 //!
 //! The protocol is PacificA (Lin et al., 2008). For each epoch of a shard, the coordinator names a primary and an in-sync set.
 //! The copies handle everything else among themselves. A [`Replica`] takes events ([`event::Event`]) and returns effects
@@ -10,19 +10,21 @@
 //!
 //! Invariants, each depending on the earlier ones:
 //! 1. A copy persists an epoch before it responds under that epoch, and rejects lower epochs.
-//! 2. A copy accepts a write only if the copy's log ends with the preceding write. So if two logs contain the same position, they
-//!    are equal up to that position.
-//! 3. A primary assigns each position once. The primary starts to serve only after every *required* copy equals the primary's
-//!    copy. A copy is required if it is in the committed in-sync set, or in a proposed set that may yet be committed.
-//! 4. A write is acknowledged, and readable at the primary, only after it is durable on every required copy. So a value that a
-//!    client has read can't be lost, since only in-sync copies are promoted.
+//! 2. A copy's *log* is its sequence of writes. A copy accepts a write only if the copy's log ends with the preceding write. So
+//!    if two logs contain the same position, they are equal up to that position.
+//! 3. A primary never assigns the same position twice. The primary starts to serve only after every *required* copy equals the
+//!    primary's copy. A copy is required if it is in the committed in-sync set, or in a proposed set that may yet be committed.
+//! 4. A write is acknowledged, and readable at the primary, only after it is durable on every required copy. Only in-sync copies
+//!    are promoted, so a value can't be lost once a client has read it.
 //! 5. A primary responds only if, at the time of the response, its lease, its epoch and its copy are all still valid.
 //! 6. A copy that is being filled stores new writes, although it may still lack older data. The copy is full only when its
-//!    content reflects every write up to its last position. Only full copies count as having stored a write.
+//!    content reflects every write up to its last position. The primary counts a write as stored on a copy only if that copy is
+//!    full.
 //! 7. A copy is created only as a learner copy or during the shard's first initialization (the assignment's flag `founding`). A
-//!    copy is deleted only on the order of an assignment whose epoch is at least the copy's adopted epoch.
-//! 8. A copy that is known to have lost acknowledged writes, because its disk was rolled back, neither acts as primary nor serves
-//!    requests (see the module `rollback`).
+//!    copy is deleted only if an assignment orders the deletion. That assignment's epoch must be at least the copy's adopted
+//!    epoch.
+//! 8. A copy may lose acknowledged writes if its disk is rolled back. Once such a loss is detected, the copy neither acts as
+//!    primary nor serves requests (see the module `rollback`).
 //!
 //! Caveats:
 //! - The caller passes in the time, from a clock that must keep running while the machine is suspended.

@@ -1,14 +1,15 @@
-//! A data node's part in a secure cluster: the node obtains a certificate for its key when it joins. The node then renews that
-//! certificate, caches the roster, and authorizes its own clients.
+//! Manages a data node's credentials in a secure cluster. When the node joins, it obtains a certificate for its key. The node
+//! then renews that certificate, caches the roster (the cluster's list of hashes of tokens and keys), and authorizes its own
+//! clients.
 //!
-//! [`DataNode::open_secure`](crate::node::DataNode::open_secure) uses this module. A node that is built directly on
-//! [`agent`](crate::agent) calls [`NodeSecurity::open`] and [`NodeSecurity::join`], passes [`NodeSecurity::control`] to its
-//! agent, and keeps [`NodeSecurity::run`] running.
+//! [`DataNode::open_secure`](crate::node::DataNode::open_secure) uses this module. A node may instead be built directly on the
+//! module [`agent`](crate::agent). Such a node calls [`NodeSecurity::open`] and [`NodeSecurity::join`], passes
+//! [`NodeSecurity::control`] to its agent, and keeps [`NodeSecurity::run`] running.
 //!
 //! Invariants:
 //! - The node's key pair is persisted before the public key is sent for signing.
-//! - If the cluster no longer accepts the node's key, for example because the node was removed, the node generates a new key. It
-//!   never asks for a new certificate for the old key.
+//! - If the cluster no longer accepts the node's key, for example because the node was removed, the node generates a new key. The
+//!   node never asks for a new certificate for the old key.
 //!
 //! Caveat: a node that can't reach a control node keeps using its cached roster.
 

@@ -12,8 +12,8 @@
 //!
 //! Caveats:
 //! - There is one control node, which never loses leadership and persists nothing.
-//! - Nothing is throttled or times out, and migrations start immediately.
-//! - A copy that was reported as lost returns to the in-sync set only if the test calls [`Coordinator::migrate`].
+//! - The mock has no throttling and no timeouts, and migrations start immediately.
+//! - After a copy is reported as lost, it returns to the in-sync set only if the test calls [`Coordinator::migrate`].
 //! - Placement rules are not checked.
 //! - Each change scans the whole state, which is fast enough for a few hundred shards.
 

@@ -1,5 +1,5 @@
-//! The loop that sends a data node's heartbeats to the control nodes. The heartbeats renew the node's lease, and report the state
-//! of the node's copies.
+//! Sends a data node's heartbeats to the control nodes. The heartbeats renew the node's lease, and report the state of the node's
+//! copies.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -58,7 +58,7 @@ impl Session<'_> {
             match self.agent.host.store_incarnation(self.incarnation).await {
                 Ok(true) => break,
                 Err(error) if !std::mem::replace(&mut is_logged, true) => {
-                    tracing::warn!(node = %self.agent.config.node, %error, "cannot persist the incarnation, retrying");
+                    tracing::warn!(node = %self.agent.config.node, %error, "cannot persist this node's incarnation, retrying");
                 }
                 Ok(false) | Err(_) => {}
             }

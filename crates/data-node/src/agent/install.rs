@@ -1,5 +1,5 @@
-//! Long-polls the control nodes for a data node's assignments, and puts them into effect on the node's copies (*installs* them),
-//! one update at a time.
+//! Fetches a data node's assignments from the control nodes, using a long poll. This module then *installs* the assignments: it
+//! puts them into effect on the node's copies, one update at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,15 +1,15 @@
-//! What a data node persists about its cluster, in case the control nodes are replaced or restored.
+//! Persists what a data node knows about its cluster. This data is needed if the control nodes are replaced, or are restored from
+//! a backup. The data has three parts:
 //!
-//! - The addresses of the control nodes that the data node has discovered. After a restart, the data node tries these too,
-//!   because the control nodes in its configuration may be gone.
-//! - The node's *peers*: the other data nodes with which it has shared a shard. From the peers, a cluster that was restored from
-//!   a backup learns which nodes joined after the backup was taken.
-//! - The highest epoch in the node's assignments. From this epoch, a restored cluster learns which epochs are already used. The
-//!   stored epoch is updated only when the epoch rises by a large amount, as it does in a restore. So a failover needs no extra
-//!   fsync.
+//! - The control nodes' addresses, as the data node has discovered them. After a restart, the data node also tries these
+//!   addresses, because the control nodes in its configuration may be gone.
+//! - The node's *peers*: the other data nodes with which it has shared a shard. A restored cluster reads this list to learn which
+//!   nodes joined after the backup was taken.
+//! - The highest epoch in the node's assignments. From this epoch, a restored cluster learns which epochs are already used. A
+//!   restore raises epochs by a large amount, and only such a rise updates the stored epoch. So a failover needs no extra fsync.
 //!
-//! Invariant: a new peer is persisted before any assignment that names the peer takes effect. So the peer is on disk before this
-//! node can send it a write.
+//! Invariant: a new peer is persisted before any assignment that names the peer takes effect. So the peer's name is on disk
+//! before this node can send a write to that peer.
 //!
 //! Caveat: if this data can't be written to disk, the node logs the error and continues. Otherwise a node with a full disk could
 //! not apply the assignments that remove its copies.
@@ -69,7 +69,7 @@ impl Memory {
         let read = fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<Stored>(&bytes)?));
         let stored = read.unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(file = %file.display(), %error, "cannot read the file in which this node remembers the control nodes' addresses and the other data nodes; it will be overwritten");
+                tracing::warn!(file = %file.display(), %error, "cannot read this node's list of known control nodes and data nodes; the file will be overwritten");
             }
             Stored::default()
         });
@@ -139,7 +139,7 @@ impl Memory {
         let written = tokio::task::spawn_blocking(move || write(&path, &stored)).await;
         let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
         if let (Err(error), false) = (&written, state.is_failing) {
-            tracing::warn!(file = %file.display(), %error, "cannot write the file in which this node remembers the control nodes' addresses and the other data nodes; retrying");
+            tracing::warn!(file = %file.display(), %error, "cannot write this node's list of known control nodes and data nodes, retrying");
         }
         (state.is_unsaved, state.is_failing) = (written.is_err(), written.is_err());
     }

@@ -116,7 +116,7 @@ impl Session<'_> {
                 }
                 Err(error) if is_unknown(&error) => return Ok(Some(SessionEnd::Unknown)),
                 Err(error) if error.status().is_some_and(|status| !matches!(status, 401 | 403)) => {
-                    tracing::error!(%error, "the control nodes rejected a batch of reports, dropping it");
+                    tracing::error!(%error, "the control nodes rejected a batch of reports, so this node drops the batch");
                     return Ok(None);
                 }
                 Err(error) => tracing::warn!(%error, "cannot send reports, retrying"),

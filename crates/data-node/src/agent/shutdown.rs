@@ -1,12 +1,14 @@
 //! Shuts a data node down gracefully. The node ends its lease early and tells the control nodes. Other nodes then don't have to
 //! wait for the lease to expire.
 //!
-//! 1. Requests in flight complete while heartbeats continue ([`ShardHost::finish`](super::ShardHost::finish)).
+//! 1. The node finishes the requests in flight, and keeps sending heartbeats meanwhile
+//!    ([`ShardHost::finish`](super::ShardHost::finish)).
 //! 2. The lease ends, and the node no longer serves as the primary of any shard.
-//! 3. The node reports that it has stopped. The control nodes immediately mark the node down. In each shard whose primary was on
-//!    the node, they promote an in-sync copy on another node. In the node's other shards, the primary stops waiting for the node
-//!    to store writes.
-//! 4. The node keeps responding to other nodes until its assignments show that no other node waits for it.
+//! 3. The node reports that it has stopped. The control nodes immediately mark the node down. If a shard's primary was on the
+//!    stopped node, the control nodes promote an in-sync copy on another node. If the stopped node held a replica, the shard's
+//!    primary stops waiting for that replica to store writes.
+//! 4. Other nodes may still be waiting for this node. So this node keeps responding to them until its assignments show that no
+//!    other node waits for it.
 //!
 //! Steps 3 and 4 only save time. If the report of step 3 is lost, the other nodes wait for the lease to expire, as after a crash.
 

@@ -1,5 +1,4 @@
-//! Implements the async trait `CopyStore` for a storage backend whose calls block, by running those calls on tokio's blocking
-//! threads.
+//! Adapts a blocking storage backend to the async trait `CopyStore`. The backend's calls run on tokio's blocking threads.
 //!
 //! Caveats:
 //! - A panic in the backend is caught only in builds that unwind. With this workspace's release profile, a panic aborts the
@@ -79,7 +78,7 @@ impl<S: BlockingStore> Blocking<S> {
         if let Err(error) = &done
             && error.is_panic()
         {
-            tracing::error!(%error, "a call to the store panicked");
+            tracing::error!(%error, "a call to the copy's storage panicked");
         }
         done.ok()
     }
@@ -134,7 +133,7 @@ impl<S: BlockingStore> CopyStore for Blocking<S> {
 
     async fn close(&self) {
         if let Some(Err(error)) = self.run(BlockingStore::close).await {
-            tracing::warn!(%error, "cannot close the copy cleanly; the next start takes longer");
+            tracing::warn!(%error, "cannot close the copy cleanly; the node's next start will take longer");
         }
     }
 }

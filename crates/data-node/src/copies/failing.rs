@@ -1,4 +1,5 @@
-//! Describes and classifies the temporary faults, such as a full disk, that keep a copy from being written or read.
+//! Describes and classifies temporary faults of a copy's storage. Such a fault, for example a full disk, prevents writes or
+//! reads.
 
 use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::{CopyFault, FailingCopy};
@@ -60,9 +61,9 @@ impl Failing {
     /// Returns what an operator can do about the fault.
     pub(super) fn remedy(&self) -> &'static str {
         match self.cause {
-            CopyFault::DiskFull => "free space on its disk",
+            CopyFault::DiskFull => "free up space on the copy's disk",
             CopyFault::OpenFiles => "raise the limit of open files",
-            _ => "check its disk",
+            _ => "check the copy's disk",
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The handle through which the rest of a data node sends client requests and other inputs to the task that runs one copy.
+//! Passes inputs to the task that runs one copy. The rest of the data node holds a handle to the task, and uses the handle to
+//! send client requests and other inputs.
 
 use std::sync::Arc;
 

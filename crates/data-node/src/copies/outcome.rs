@@ -1,5 +1,5 @@
-//! The result of a client's request to one shard: the request was executed, it was refused, or its outcome is unknown. If one
-//! data node forwards a request to another, this result is the response.
+//! Defines the result of a client's request to one shard. The request was executed, it was refused, or its outcome is unknown. If
+//! a data node forwards the request, the receiving node responds with this result.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::wire::NodeAddr;

@@ -1,5 +1,5 @@
-//! The traits through which a data node's copies send messages to other data nodes and spawn tasks. A simulation substitutes its
-//! own implementations.
+//! Defines the traits for messaging and for spawning tasks. A data node's copies use these traits to reach other data nodes and
+//! the async runtime. A simulation substitutes its own implementations.
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;

@@ -1,5 +1,5 @@
-//! The async storage traits that `Copies` needs to run a data node's copies: `CopyStore` holds the data of one copy, and
-//! `NodeStore` lists and opens all copies of the node.
+//! Defines the async storage traits for a data node's copies. The type `Copies`, which runs the copies, needs both traits:
+//! `CopyStore` holds the data of one copy, and `NodeStore` lists and opens all copies of the node.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,9 @@
-//! The task that runs the replication state machine ([`Replica`]) of one copy, which may be a primary. The task feeds events to
-//! the state machine one at a time, and executes the effects that the state machine returns.
+//! Runs the replication state machine ([`Replica`]) of one copy. Every copy, including a primary, has its own task. The task
+//! feeds events to the state machine one at a time, and executes the effects that the state machine returns.
 //!
-//! The task has two input queues. The first has priority, and holds the results of earlier effects: storage operations, calls to
-//! other copies, and reports. That queue is never longer than the number of effects in flight. The second queue holds incoming
-//! requests.
+//! The task has two input queues. The first has priority, and holds the results of earlier effects. Those effects are storage
+//! operations, calls to other copies, and reports to the control plane. The first queue is never longer than the number of
+//! effects in flight. The second queue holds incoming requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -362,8 +362,9 @@ impl CopyTask {
         match report.error.as_deref() {
             Some(SET_BACK) if is_new => tracing::error!(
                 %shard, ?position,
-                "the copy is behind the position that the cluster recorded, so it does not serve: was the disk restored from a \
-                 snapshot or a backup? Another in-sync copy replaces it; if there is none, see `ruvector-cluster health`"
+                "the copy seems to have lost acknowledged writes, so it serves no requests: was the disk restored from a \
+                 snapshot or a backup? Another in-sync copy takes over; if the shard has no other in-sync copy, \
+                 see `ruvector-cluster health`"
             ),
             Some(PEER_AHEAD) if is_new => {
                 tracing::info!(%shard, ?position, "another copy has a longer log, yielding the primary role to it");

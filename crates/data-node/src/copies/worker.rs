@@ -1,5 +1,5 @@
-//! The two tasks that access a copy's storage. One task executes, in order, the storage operations (*actions*) that the copy's
-//! replication state machine has requested. The other runs the storage's background maintenance.
+//! Runs the two tasks that access a copy's storage. The copy's replication state machine requests storage operations (*actions*),
+//! and one task executes them in order. The other task runs the storage's background maintenance.
 //!
 //! Queued actions go to the storage as a batch, so that they can share an fsync. An action that fails temporarily is retried with
 //! backoff.

@@ -2,8 +2,8 @@
 //! does its own replication.
 //!
 //! Each shard is handled independently ([`HandlerHost::reconcile`]): this module starts the call that the shard's assignment
-//! requires, and sends the shard's reports. Both happen after every change to the shard. They also happen periodically, to start
-//! retries that are due and to pick up new state from the handler.
+//! requires, and sends the shard's reports. Both steps run after every change to the shard. The steps also run periodically, to
+//! start retries that are due and to pick up new state from the handler.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -184,7 +184,7 @@ impl HandlerHost {
         let (duty, mut tag) = (state.next_id(), state.last_id);
         let Some(shard) = state.shards.get_mut(&id) else { return };
         if shard.becomes_overdue(now, Duration::from_millis(self.options.cancel_ms)) {
-            tracing::warn!(node = %self.node, shard = %id, "a cancelled handler task has not exited, and blocks the shard's other tasks");
+            tracing::warn!(node = %self.node, shard = %id, "a cancelled handler task has not exited, so the shard's next task cannot start");
         }
         let is_still_in_force = match (&shard.in_force, &in_force) {
             (Some(now), Some(then)) => Arc::ptr_eq(now, then),

@@ -1,6 +1,6 @@
-//! Connects a `ShardHandler`, the trait that a data node with its own replication implements, to the `Agent` that talks to the
-//! control nodes. Through the trait [`ShardHost`], the agent passes assignments to the handler, and lists the node's copies for
-//! heartbeats.
+//! Connects a `ShardHandler` to the data node's `Agent`. A data node implements the trait `ShardHandler` if it does its own
+//! replication. The agent talks to the control nodes. Through the trait [`ShardHost`], the agent passes assignments to the
+//! handler, and lists the node's copies for heartbeats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

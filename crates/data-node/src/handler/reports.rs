@@ -1,6 +1,6 @@
-//! Decides which reports about one shard go to the coordinator, for a data node that implements `ShardHandler` to do its own
-//! replication. The reports are recomputed from the current state each time, and a report is repeated for as long as the state
-//! calls for it.
+//! Decides what to report to the coordinator about one shard. This module applies to data nodes that implement `ShardHandler` and
+//! do their own replication. The reports are recomputed from the current state each time, and a report is repeated for as long as
+//! the state requires that report.
 
 use std::collections::BTreeMap;
 

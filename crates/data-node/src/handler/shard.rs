@@ -1,5 +1,5 @@
-//! Tracks one shard's *tasks*: the calls to the data node's `ShardHandler` that the shard's assignments require. This module
-//! records the running task, the result of the previous task, and the task that is due next.
+//! Tracks one shard's *tasks*. An assignment may require a call to the data node's `ShardHandler`, and such a call is a task.
+//! This module records the running task, the result of the previous task, and the task that is due next.
 //!
 //! This module only decides which task runs. The module `driver` makes the calls.
 

@@ -1,4 +1,4 @@
-//! Derives the *task* that an assignment requires of this data node: which method of the `ShardHandler` to call, and which other
+//! Derives a data node's *task* from an assignment. The task says which method of the `ShardHandler` to call, and which other
 //! nodes the call involves.
 //!
 //! Tasks can be compared for equality. If a new assignment requires the same task as the previous assignment, the running task

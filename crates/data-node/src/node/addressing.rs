@@ -1,10 +1,9 @@
-//! Makes each call between data nodes name its target cluster and node, so that a different node at the same address rejects the
-//! call.
+//! Adds the target's identity to each call between data nodes. A different node at the same address can then reject the call.
 //!
-//! Network addresses outlive nodes. Containers and DHCP may give a node's address to another node, which may belong to another
-//! cluster and may even have the same name. So a *named call* has the target cluster and node in its path,
-//! `/peer/v1/at/{cluster}/{node}/...`. Any node other than the target rejects the call with 421. The names are in the path
-//! because the HTTP server, which the data node's author supplies, passes only the path and the body to this crate.
+//! Network addresses outlive nodes. Containers and DHCP may give a node's address to another node. The new node may belong to
+//! another cluster, and may even have the old node's name. So a *named call* has the target's cluster id and node name in its
+//! path, `/peer/v1/at/{cluster}/{node}/...`. Any node other than the target rejects the call with 421. The names are in the path
+//! because this crate gets only the path and the body from the HTTP server. The data node's author supplies that server.
 //!
 //! Older builds don't support named calls, and respond with 404. The caller then uses a path without the names. But if the target
 //! has accepted a named call before, a 404 has two possible causes:

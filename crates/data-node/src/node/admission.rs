@@ -1,7 +1,7 @@
-//! The checks that a data node makes before acting on a request:
+//! Checks a request before the data node acts on it. All of these conditions must hold:
 //! - The request is meant for this node.
 //! - The caller is authorized.
-//! - The request is not a change that a browser sends for a web page of another origin.
+//! - If the request changes data, it is not a cross-origin request from a browser.
 //! - The request fits the node's limits.
 
 use bytes::Bytes;

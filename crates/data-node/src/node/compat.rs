@@ -1,4 +1,4 @@
-//! Superseded forms of the data node's API. Each only delegates to its replacement.
+//! Keeps the superseded parts of the data node's API working. Each part only delegates to its replacement.
 
 #![allow(deprecated, reason = "defines the deprecated items")]
 

@@ -1,11 +1,11 @@
-//! The in-memory index of a copy that is stored on disk. The index holds the copy's keys with their stamps, and the values that
-//! are not yet flushed to the copy's database.
+//! Maintains an in-memory index for an on-disk copy. The index holds the copy's keys with their stamps, and the values that are
+//! not yet flushed to the copy's database.
 //!
 //! Each change to the copy is first written to a write-ahead journal, and then applied to this index. This module does no I/O.
 //!
 //! After a restart, the database may already contain the effects of some journal records. Replaying the whole journal over that
-//! database still yields the same content, for two reasons. The last record for a key decides the key's value. And a record's
-//! effect depends only on earlier records, and on database values that are older than the record.
+//! database still yields the same content, for two reasons. First, the last record for a key decides the key's value. Second, a
+//! record's effect depends only on earlier records, and on database values that are older than the record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -1,5 +1,5 @@
-//! Opens a data node's data directory, locks it against other processes, and stores which node and cluster the directory belongs
-//! to.
+//! Opens a data node's data directory. This module locks the directory against other processes, and records which node and
+//! cluster the directory belongs to.
 //!
 //! The random `store_id` is generated when the directory is created. So a node that restarts with a new disk has a new
 //! `store_id`.
@@ -110,7 +110,7 @@ pub enum DataDirError {
     },
     /// Its databases have another layout.
     #[error(
-        "{path} holds {held}, not {asked}: start the node with its original options, or give it another data directory"
+        "{path} holds {held}, but the node is configured for {asked}: start the node with its original options, or give it another data directory"
     )]
     OtherLayout {
         /// The directory.

@@ -1,11 +1,11 @@
-//! The *gateway*, which routes the client requests that a data node receives, using the cached map. If this node is the shard's
-//! primary, the gateway executes the request locally. Otherwise it forwards the request to the primary. While a shard has no
-//! responsive primary, the request waits for a bounded time.
+//! Routes client requests to the primaries of their shards. This part of a data node is the *gateway*. The gateway looks up each
+//! primary in the cached map. If this node is the shard's primary, the gateway executes the request locally. Otherwise the
+//! gateway forwards the request to the primary. While a shard has no responsive primary, the request waits for a bounded time.
 //!
 //! The gateway retries a write only if a refusal or a failed connection proves that the write had no effect. If the outcome of a
 //! write is unknown, the client gets an error that says so, and may repeat the write. The gateway always retries reads. So a
-//! handover or failover that completes before a request's deadline doesn't fail the request. The exception is a write that was in
-//! flight when its primary died.
+//! request survives a handover or failover, provided that the new primary serves before the request's deadline. The exception is
+//! a write that was in flight when its primary died.
 
 mod search;
 mod write;

@@ -1,5 +1,5 @@
-//! Idle timeouts for calls between data nodes. A call times out only if no bytes are transferred for a while, so calls over slow
-//! links succeed.
+//! Applies idle timeouts to calls between data nodes. A call times out only if no bytes are transferred for a while, so calls
+//! over slow links succeed.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -1,23 +1,25 @@
-//! Stores one copy on disk: a write-ahead journal in front of the database that the data node's author supplies.
+//! Stores one copy on disk. This module puts a write-ahead journal in front of a database. The data node's author supplies the
+//! database.
 //!
-//! Every change that replication requests (an *action*) becomes a journal record. Queued actions are written together as one
-//! *frame*, and are durable once that frame is fsynced. The actions are then applied to an index in memory, where readers see the
-//! changes. The changes are flushed to the database later, in batches, concurrently with further actions. When the journal gets
-//! long, it is replaced by a new journal that starts with the values that are not yet flushed.
+//! The copy's replication state machine issues storage operations (*actions*). Every action that changes the copy becomes a
+//! journal record. Queued actions are written together as one *frame*, and are durable once that frame is fsynced. The actions
+//! are then applied to an index in memory, where readers see the changes. The changes are flushed to the database later, in
+//! batches, concurrently with further actions. When the journal gets long, it is replaced by a new journal, which starts with the
+//! unflushed values.
 //!
-//! A copy's directory contains the file `journal` and the database. The database has a random name, which the journal's first
-//! record holds. When a copy is created, the journal is written last. When a copy is deleted, its directory is renamed first. So
-//! after a crash, a copy exists completely or not at all.
+//! A copy's directory contains the file `journal` and the database. The database has a random name, which is stored in the
+//! journal's first record. When a copy is created, the journal is written last. When a copy is deleted, its directory is renamed
+//! first. So after a crash, a copy exists completely or not at all.
 //!
 //! Invariants:
 //! - Everything that a reader sees is durable.
 //! - The database may hold an outdated value for a key. So a value from the database is used only if the index in memory marks
 //!   that value as current.
 //!
-//! System errors (no space, no file descriptors, an I/O error) lose no data, since memory holds every change that is in the
-//! journal but not yet in the database. After a failed fsync, the journal's state on disk is unknown, so a new journal is written
-//! before the next action. A database that failed is reopened. The copy reports its fault ([`BlockingStore::failing`]) until the
-//! journal and the database work again. A system error never makes the node report the copy as lost; only corruption does.
+//! System errors (no space, no file descriptors, an I/O error) lose no data, since every journaled change also stays in memory
+//! until it is in the database. After a failed fsync, the journal's state on disk is unknown, so a new journal is written before
+//! the next action. A database that failed is reopened. The copy reports its fault ([`BlockingStore::failing`]) until the journal
+//! and the database work again. A system error never makes the node report the copy as lost; only corruption does.
 
 mod copy;
 mod journal;

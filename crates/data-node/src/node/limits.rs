@@ -1,16 +1,16 @@
-//! A data node's concurrency limits, independent of the HTTP server.
+//! Limits how many requests a data node handles at once. The limits are independent of the HTTP server.
 //!
-//! The number and total size of client requests are bounded. Client requests that other nodes forward to this node have separate
-//! limits of the same two kinds. A request over a limit is rejected before it has any effect. Replication messages are limited
-//! only by their total size. They don't share that limit with client requests, so replication never waits for clients. Client
-//! reads and searches run on dedicated threads ([`threads`]).
+//! The number and total size of client requests are bounded. Other nodes also forward client requests to this node. The number
+//! and total size of forwarded requests have separate limits. A request over a limit is rejected before it has any effect.
+//! Replication messages are limited only by their total size. Those messages don't share that limit with client requests, so
+//! replication never waits for clients. Client reads and searches run on dedicated threads ([`threads`]).
 //!
 //! Each kind of request has its own limit, and a running request holds one *permit* from that limit.
 //!
-//! Invariant: a request that holds a permit never waits for a permit of the same kind at another node, so nodes can't deadlock.
-//! For example, a search holds a search permit only on the node that received it from the client. The search then waits only for
-//! the dedicated threads, on that node and on other nodes. A request that runs on such a thread waits only for the copy's
-//! storage.
+//! Invariant: while a request holds a permit, it never waits for a permit of the same kind at another node, so nodes can't
+//! deadlock. For example, a search holds a search permit only on the node that received it from the client. The search then waits
+//! only for the dedicated threads, on that node and on other nodes. A request that runs on such a thread waits only for the
+//! copy's storage.
 
 mod bodies;
 mod open_files;

@@ -1,4 +1,5 @@
-//! A data node's metrics, readiness check, and report for `ruvector-cluster debug bundle`.
+//! Provides a data node's metrics and readiness check. This module also builds the node's report for the command
+//! `ruvector-cluster debug bundle`.
 
 use std::collections::BTreeMap;
 

@@ -105,7 +105,7 @@ pub async fn keep_generation(dir: &Arc<DataDir>, generation: u64) -> Result<(), 
         let Err(error) = saved else { return Ok(()) };
         if !std::mem::replace(&mut is_logged, true) {
             let beside = dir.shard(0);
-            tracing::error!(beside = %beside.display(), %error, "cannot persist the cluster's generation, retrying; the node serves nothing in the new generation until then: check the disk");
+            tracing::error!(beside = %beside.display(), %error, "cannot persist the cluster's generation, retrying; the node serves nothing in the new generation until that generation is persisted: check the disk");
         }
         tokio::time::sleep(Duration::from_millis(waits.next_ms())).await;
     }

@@ -1,4 +1,4 @@
-//! Opens a data node's directory, security state and copies, and wires the parts together.
+//! Assembles a data node at startup. This module opens the node's directory, security state and copies, and connects these parts.
 
 use std::sync::{Arc, Mutex};
 

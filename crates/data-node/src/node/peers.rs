@@ -1,12 +1,12 @@
-//! The calls between data nodes, and the HTTP client for them.
+//! Defines the calls between data nodes, and sends them over HTTP.
 //!
 //! There are two kinds of call: replication messages between the copies of a shard (docs/reference/protocol.md), and client
 //! requests that a node forwards to the primary. A request is forwarded at most one hop. Every call has a timeout, and its caller
 //! decides what a failure means.
 //!
-//! Each call names its target cluster and node, since addresses outlive nodes ([`Addressing`]). If a different node has the
-//! address and rejects the call, the caller treats the target as unreachable. A replication message times out when no bytes are
-//! transferred for a while, so a slow link alone doesn't cause a timeout.
+//! A node's address may later pass to another node. So each call carries the target's cluster id and node name ([`Addressing`]).
+//! If a different node has the address and rejects the call, the caller treats the target as unreachable. A replication message
+//! times out when no bytes are transferred for a while, so a slow link alone doesn't cause a timeout.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Checks whether other data nodes can be reached at the addresses that they registered.
 //!
 //! Even if a node's heartbeats reach the leader, other data nodes may be unable to reach that node, because of a firewall, a
-//! mistyped address or a reassigned address. So the data nodes check each other. They form a ring, ordered by name, and every
-//! second each node checks the [`CHECKED`] nodes that follow it in the ring. Every node is thus checked by that many others, even
-//! a node without copies. A node lists the unreachable nodes in its heartbeats, and the leader decides what to do.
+//! mistyped address or a reassigned address. So the data nodes check each other. They form a ring, ordered by name, and once per
+//! second each node checks the next [`CHECKED`] nodes in the ring. So every node, even one without copies, is checked by
+//! `CHECKED` other nodes. A node lists the unreachable nodes in its heartbeats, and the leader decides what to do.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,5 @@
-//! `Row`, the unit that a copy's database stores: a key, its value, and the position of the write that set the value.
+//! Defines `Row`, the unit that a copy's database stores. A row holds a key, its value, and the position of the write that set
+//! the value.
 
 use ruvector_cluster_protocol::ids::Position;
 

@@ -1,4 +1,4 @@
-//! Handles requests from other data nodes: paths under `/peer/v1/`, with JSON bodies.
+//! Handles requests from other data nodes. These requests have paths under `/peer/v1/`, and JSON bodies.
 
 use bytes::Bytes;
 use http::{Response, StatusCode, header};

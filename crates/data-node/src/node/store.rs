@@ -1,9 +1,9 @@
-//! The database of one shard, as a trait that the author of a data node implements.
+//! Defines the trait for one shard's database. The author of a data node implements this trait.
 //!
 //! A database stores values by key, each with its stamp, and searches the values. The database needs no knowledge of epochs, logs
 //! or other nodes, and no atomicity across keys. This crate puts a write-ahead journal ([`Kept`](super::Kept)) in front of the
-//! database. The journal persists every write before the write is acknowledged, and replays the writes that the database lost in
-//! a crash.
+//! database. The journal persists every write before the write is acknowledged, and so can replay any writes that the database
+//! loses in a crash.
 
 use std::collections::BTreeSet;
 use std::path::Path;

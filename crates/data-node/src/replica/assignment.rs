@@ -1,5 +1,5 @@
-//! This data node's latest assignment for one shard, converted from the API's form to the form that the copy's replication state
-//! machine keeps.
+//! Holds this data node's latest assignment for one shard. The assignment is converted from the API's type for use by the copy's
+//! replication state machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 

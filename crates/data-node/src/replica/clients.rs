@@ -1,5 +1,5 @@
 //! Handles clients' reads and writes in a copy's replication state machine. Each request waits in a queue until the copy is ready
-//! to serve as primary, the copy refuses the request, or the request times out.
+//! to serve as primary. The wait ends early if the copy refuses the request, or if the request times out.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::wire::{Phase, Role};

@@ -1,5 +1,5 @@
-//! Compares key ranges between a copy that is being filled and its source, so that the source sends only the entries that the
-//! copy lacks. An *entry* is a key with its stamp and value.
+//! Compares the key ranges of two copies. One is being filled (*the copy*), and the other supplies the data (*the source*). The
+//! comparison lets the source send only the entries that the copy lacks. An *entry* is a key with its stamp and value.
 //!
 //! Each range is compared in these steps:
 //! 1. The copy reads its own entries in the range ([`Own`]), and sends one hash (*digest*) of all of them.
@@ -12,11 +12,11 @@
 //! in the ranges that differ.
 //!
 //! The copy's storage knows nothing of the comparison. It can only replace a whole key range with new content (a *chunk*). To
-//! keep the matching entries, this module splits the source's response at those entries, and stores each part as a separate chunk
-//! ([`Own::parts`]).
+//! keep the matching entries, this module splits the source's response into the parts between those entries, and stores each part
+//! as a separate chunk ([`Own::parts`]).
 //!
-//! The primary forwards new writes during the comparison. The module `fill` explains why the copy may still keep an entry that
-//! matched.
+//! The primary forwards new writes during the comparison. So an entry may change after it has matched. The module `fill` explains
+//! why keeping the matched entries is still safe.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! What a copy's replication state machine knows about the copy's storage, such as its adopted epoch and last position. These
-//! values can be ahead of the disk: they describe the storage as it will be once all requested operations have completed.
+//! Tracks the state of a copy's storage for the copy's replication state machine. The tracked values include the copy's adopted
+//! epoch and last position. These values can be ahead of the disk: they describe the storage as it will be once all requested
+//! operations have completed.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 

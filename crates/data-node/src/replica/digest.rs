@@ -1,5 +1,5 @@
-//! Hashes (*digests*) of replication messages and of a copy's entries. An *entry* is a key with its stamp and value. Copies use
-//! digests to avoid sending data that the receiver already has, and to reject corrupted data.
+//! Computes hashes (*digests*) of replication messages and of a copy's entries. An *entry* is a key with its stamp and value.
+//! Copies use digests to avoid sending data that the receiver already has, and to reject corrupted data.
 //!
 //! A digest is XXH64 with seed 0 over fields in a fixed order. Numbers are 8 bytes, little endian. Keys and values are prefixed
 //! with their length; an absent key or value has the length 2^64 - 1. docs/reference/protocol.md (section 6) specifies the
@@ -9,7 +9,7 @@
 //! The value is included to detect disk corruption. A key range's digest covers the digests of its entries.
 //!
 //! Caveats:
-//! - In a range of 4,096 entries, the probability that two different entries are mistaken as equal is at most 2^-52.
+//! - In a range of 4,096 entries, the probability that two different entries are mistaken for equal entries is at most 2^-52.
 //! - A 64-bit hash detects accidents, not attacks. But a client that wants to craft a collision has to guess the positions of
 //!   writes. And a collision can only harm keys that the client is allowed to write anyway.
 

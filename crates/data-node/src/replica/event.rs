@@ -1,5 +1,5 @@
-//! The inputs (*events*) and outputs (*effects*) of `Replica`, the replication state machine of one copy. Its caller delivers the
-//! events and executes the effects.
+//! Defines the inputs (*events*) and outputs (*effects*) of `Replica`, the replication state machine of one copy. The caller of
+//! the state machine delivers the events and executes the effects.
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position};
 use ruvector_cluster_protocol::wire::{Assignment, NodeAddr, Report};

@@ -3,17 +3,17 @@
 //! That sequence of writes is the *stream*.
 //!
 //! A fill starts over after a gap in the stream, after a restart, and in a new epoch. The entries that the copy already has are
-//! then compared with the source's entries (see the module `compare`). So the fill skips existing data, although it never
-//! persists its progress.
+//! then compared with the source's entries (see the module `compare`). So the fill skips existing data, and does not need to
+//! persist its progress.
 //!
 //! The copy ends up equal to the source even though the copy keeps the matching entries instead of pulling them again. The proof
 //! uses these names:
 //! - `V(k, x)`: the value of key `k` according to the primary's log up to position `x`.
 //! - `base`: the position after which the stream starts. The copy applies forwarded writes in order, and a pulled range doesn't
 //!   overwrite them.
-//! - `at`: the source's position when it read the range with `k`. So the source has `V(k, at)`, and `at >= base`.
+//! - `at`: the source's position when it read the range that contains `k`. So the source has `V(k, at)`, and `at >= base`.
 //! - `last`: the copy's position when the fill ends. The fill ends only when `last >= at`.
-//! - `L(k)`: the copy's own entry of `k`, or its absence, as read for the comparison.
+//! - `L(k)`: the copy's own entry for `k`, as read for the comparison. The entry may be absent.
 //! - `p`: the copy's position when `L(k)` was read.
 //!
 //! Assume that `L(k)` equals the source's entry, so that the copy keeps `L(k)`. In each of the three possible cases, the copy
@@ -23,10 +23,10 @@
 //! - Otherwise, if a write of `k` is forwarded after `p`, the last such write sets the entry to `V(k, last)`.
 //! - Otherwise `k` was not written between `base` and `last`, so `L(k) = V(k, at) = V(k, base) = V(k, last)`.
 //!
-//! The last case relies on `last >= at`. So the fill waits for the position `at` even if the source sent no entries, and only
-//! responded that the range is identical (`same`). The proof holds however long ago `L(k)` was read, and however late the
-//! source's response arrives, provided that the read happened during the current stream. Entries that were read during an earlier
-//! stream are not used.
+//! The last case relies on `last >= at`. So the fill always waits until the copy reaches the position `at`. That applies even if
+//! the source sent no entries because the range is identical (the response `same`). The proof holds however long ago `L(k)` was
+//! read, and however late the source's response arrives, provided that the read happened during the current stream. Entries that
+//! were read during an earlier stream are not used.
 //!
 //! A forwarded delete leaves a tombstone, so that a pulled range doesn't bring the key back. Tombstones are not compared. A
 //! pulled range does overwrite a tombstone from an earlier stream, since only keys with a stamp from the current stream are
@@ -37,7 +37,7 @@
 //! - `Limits::chunk_bytes` limits how much each side reads at a time. If the source has more data in the range, its response
 //!   covers only the start of the range.
 //! - The amount of data in a response adapts to the speed of the network link (see the module `pace`).
-//! - A range that is only compared may be as large as `chunk_bytes` even on a slow link, since only its hash is sent.
+//! - Comparing a range sends only a hash. So a compared range may be as large as `chunk_bytes`, even on a slow link.
 
 use std::collections::VecDeque;
 

@@ -6,7 +6,7 @@
 //! - start being filled;
 //! - store forwarded writes.
 //!
-//! If another copy is being filled from this copy, the other copy asks for ranges of keys.
+//! This copy may also be the source for filling another copy. That other copy then asks for ranges of keys.
 
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, Position};

@@ -1,11 +1,11 @@
-//! Tracks a shard's in-sync set on its primary. The primary proposes changes of the set to the coordinator, and doesn't always
-//! learn the outcome. So the primary tracks the committed set, the proposed sets that may have been committed, and the next
-//! proposal.
+//! Tracks a shard's in-sync set for the shard's primary. The primary sends the coordinator proposals to change the set, and
+//! doesn't always learn the outcome. So the primary tracks the committed set, the proposed sets that may have been committed, and
+//! the next proposal.
 //!
 //! Invariant: [`InSync::required`] contains the members of every set that the coordinator may have committed. So a write that is
-//! on all those copies is on every in-sync copy. Each proposal names the version of the set that it would replace. If a
-//! proposal's outcome is unknown, the proposed members stay required until the committed set has a higher version than the named
-//! one.
+//! on all those copies is on every in-sync copy. Each proposal carries the version of the committed set that the proposal would
+//! replace. If a proposal's outcome is unknown, the proposed members stay required until the committed set has a higher version.
+//! From then on, the proposal can no longer be committed.
 
 use std::collections::BTreeSet;
 

@@ -1,15 +1,15 @@
-//! The state and decisions of a shard's primary during one epoch. The primary first makes the in-sync copies equal to its own
-//! copy. The primary then assigns positions to writes, and forwards the writes to the other copies.
+//! Implements the role of a shard's primary for one epoch. The primary first makes the in-sync copies equal to its own copy. The
+//! primary then assigns positions to writes, and forwards the writes to the other copies.
 //!
 //! A copy is *required* if writes must wait for it. That is the case if the copy is in the in-sync set, or in a proposed set that
 //! may yet be committed.
 //!
 //! Invariants:
-//! - The primary serves nothing until every required copy equals the primary's copy (the field `opened`).
+//! - The primary serves nothing until every required copy equals the primary's copy (the field `opened` records this).
 //! - The primary stores a write locally only after the write is durable on every other required copy.
-//! - Each position is assigned once. Before a restart, the node may already have assigned positions in the epoch that is on its
-//!   disk. So a process acts as primary only in an epoch that the same process has adopted. The primary also assigns no position
-//!   before its adoption of the epoch is on disk (the field `adopted`).
+//! - No position is assigned twice. A restarted node finds an adopted epoch on its disk, and the previous process may have
+//!   assigned positions in that epoch. So a process acts as primary only in an epoch that this process itself has adopted. The
+//!   primary also assigns no position before its adoption of the epoch is on disk (the field `adopted` records this).
 //! - Until that adoption is on disk, the primary neither changes another copy's content nor starts to fill another copy. The
 //!   primary only asks the other copies to adopt the epoch, and to compare their logs with the primary's durable log. So if the
 //!   primary fails to persist the epoch and tries again, the other copies receive the same request as before.

@@ -1,5 +1,7 @@
-//! The data that copies send to each other and pass to their storage: single writes, the changes that make a copy equal to the
-//! primary (an *alignment*), and the content of a key range (a *chunk*).
+//! Defines the data that copies send to each other and pass to their storage. There are three kinds:
+//! - a single write;
+//! - an *alignment*, the changes that make a copy equal to the primary's copy;
+//! - a *chunk*, the content of a key range.
 
 use ruvector_cluster_protocol::ids::Position;
 use serde::{Deserialize, Serialize};

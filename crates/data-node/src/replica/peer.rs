@@ -1,5 +1,5 @@
-//! What a shard's primary tracks about one other copy (a *peer*): how up to date the peer is, and whether it responds. The
-//! primary has at most one request in flight to each peer.
+//! Tracks one other copy (a *peer*) for a shard's primary. The primary records how up to date the peer is, and whether it
+//! responds. The primary has at most one request in flight to each peer.
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Position};
 use ruvector_cluster_protocol::wire::NodeAddr;

@@ -1,6 +1,6 @@
-//! Decides which reports a copy sends to the coordinator, such as that a migration phase is complete, or that the in-sync set
-//! should change. After each event, the copy's state machine recomputes the reports from its state. A report is repeated for as
-//! long as the state calls for it.
+//! Decides what a copy reports to the coordinator. For example, a report may say that a migration phase is complete, or that the
+//! in-sync set should change. After each event, the copy's state machine recomputes the reports from its state. A report is
+//! repeated for as long as the state requires that report.
 
 use std::collections::BTreeMap;
 

@@ -1,19 +1,21 @@
-//! Handles a copy whose disk was rolled back to an earlier state, such as a machine snapshot or a copied directory.
+//! Handles a copy whose disk was rolled back to an earlier state. For example, the disk was restored from a machine snapshot or
+//! from a copied directory.
 //!
-//! Such a copy looks intact, and the in-sync set may still name it. If the copy became primary, it would make the other copies
+//! Such a copy looks intact, and the in-sync set may still include it. If the copy became primary, it would make the other copies
 //! equal to its own, and so discard acknowledged writes. Two rules prevent that:
 //!
-//! 1. A copy counts as *rolled back* if its last position is below its shard's checkpoint, which the node receives at
-//!    registration. The copy reports itself as lost. Until an assignment shows that the copy has left the in-sync set, the copy
-//!    neither acts as primary nor serves requests. The copy's data is not deleted, so that the operator can still use it.
-//! 2. Checkpoints lag behind writes, so rule 1 misses a rollback that loses only writes after the checkpoint. So if a primary has
-//!    accepted no write since its process started, and another copy has a longer log, the primary never truncates that log.
-//!    Instead the primary *yields*: it stops serving, and asks the coordinator to promote the other copy. Yielding is also safe
-//!    if no disk was rolled back. In that case, the longer log only adds writes that were never acknowledged, and such writes may
-//!    or may not take effect.
+//! 1. A copy counts as *rolled back* if its last position is below its shard's checkpoint. A checkpoint is a position that every
+//!    in-sync copy has reached, and the node receives the checkpoint at registration. A rolled-back copy reports itself as lost.
+//!    Until an assignment shows that the copy has left the in-sync set, the copy neither acts as primary nor serves requests. The
+//!    copy's data is not deleted, so that the operator can still use it.
+//! 2. Checkpoints lag behind writes, so rule 1 misses a rollback that loses only writes after the checkpoint. Rule 2 therefore
+//!    covers a primary that has accepted no write since its process started. If another copy has a longer log, such a primary
+//!    never truncates that log. Instead the primary *yields*: it stops serving, and asks the coordinator to promote the other
+//!    copy. Yielding is also safe if no disk was rolled back. In that case, the longer log only adds writes that were never
+//!    acknowledged, and such writes may or may not take effect.
 //!
-//! Caveat: once the primary has accepted a write, it no longer yields. It can't tell whether another copy's additional writes
-//! were ever acknowledged, and removes those writes from that copy.
+//! Caveat: once the primary has accepted a write, it no longer yields. If another copy has additional writes, the primary can't
+//! tell whether they were ever acknowledged. The primary removes those writes from the other copy.
 
 use std::collections::BTreeSet;
 

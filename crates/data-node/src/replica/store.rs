@@ -1,4 +1,5 @@
-//! `ReplicaStore`, the trait for the storage of one copy, and the state that this storage must persist.
+//! Defines `ReplicaStore`, the trait for the storage of one copy. This module also defines the state that the storage must
+//! persist.
 //!
 //! The copy's replication state machine decides what to store, and issues a [`StoreAction`] for each operation. The storage
 //! executes the actions one at a time, in the order in which they were issued. Each action is atomic, and durable before its

@@ -1,9 +1,9 @@
-//! A copy's tail, the recent part of its log: which keys were written at which positions.
+//! Maintains a copy's *tail*, the recent part of the copy's log. The tail records which keys were written at which positions.
 //!
-//! The tail holds no values. To make another copy equal to its own copy, the primary finds the last position that both tails
-//! contain. Every key that either copy has written after that position is then set to the primary's value. Earlier writes need no
-//! repair: as in Raft, two logs that contain the same position are equal up to that position. That holds because a copy accepts a
-//! write only if the copy's log ends with the preceding write.
+//! The tail holds no values. The primary uses tails to make another copy equal to the primary's copy. The primary finds the last
+//! position that the tails of both copies contain. Every key that either copy has written after that position is then set to the
+//! primary's value. Earlier writes need no repair: as in Raft, two logs that contain the same position are equal up to that
+//! position. That holds because a copy accepts a write only if the copy's log ends with the preceding write.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,6 @@
-//! After a cluster is restored from a backup, tells the cluster which tokens and data node keys were revoked between the backup
-//! and the restore. The data node finds those revocations by comparing its cached roster with the restored cluster's roster.
+//! Tells a restored cluster about revocations that its backup lacks. Tokens and data nodes' keys may have been revoked after the
+//! backup was taken, and the restored cluster doesn't know of those revocations. The data node finds the revocations by comparing
+//! its cached roster with the restored cluster's roster.
 
 use ruvector_cluster_protocol::control::{ControlClient, ControlError};
 use ruvector_cluster_protocol::ids::{NodeId, Revision};

@@ -1,5 +1,5 @@
-//! The file `security.json` in a data node's directory. It holds the node's private key, its certificate and the cached roster,
-//! and is replaced as a whole.
+//! Stores a data node's credentials in the file `security.json` in the node's directory. The file holds the node's private key,
+//! the node's certificate and the cached roster. Each update replaces the whole file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

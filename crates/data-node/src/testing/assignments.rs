@@ -1,5 +1,5 @@
-//! Computes each data node's assignments in the mock control plane, and records when they changed, so that a node can fetch only
-//! the changes.
+//! Computes each data node's assignments in the mock control plane. This module also records when the assignments changed, so
+//! that a node can fetch only the changes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The faults that a test can inject into the mock control plane and into the network to it, such as lost or delayed requests.
+//! Lets a test inject faults, such as lost or delayed requests. A fault affects the mock control plane, or the network between
+//! the mock and its callers.
 
 use std::time::Duration;
 

@@ -22,7 +22,9 @@ impl Rows {
         let before = self.nodes.get(node).cloned();
         let replaced = before.as_ref().is_some_and(|row| row.registration.store_id != registration.store_id);
         if replaced && before.as_ref().is_some_and(|row| !row.down && Instant::now() < row.lease_until) {
-            let detail = format!("{node} is registered with another store, whose lease has not expired");
+            let detail = format!(
+                "{node} is registered with a different `store_id`, and that registration still has a lease"
+            );
             return Err(Refusal::new(409, "node_alive", detail));
         }
         let sole =
@@ -106,12 +108,15 @@ impl Rows {
         let missing = || Refusal::new(404, "not_found", format!("there is no node {node}"));
         let row = self.nodes.get_mut(node).ok_or_else(missing)?;
         if row.incarnation != request.incarnation {
-            let detail = format!("{node} runs as incarnation {}", row.incarnation);
+            let detail = format!(
+                "the heartbeat's incarnation is stale: {node} runs as incarnation {}",
+                row.incarnation
+            );
             return Err(Refusal::new(409, "stale_incarnation", detail));
         }
         if request.installed_revision > revision {
             let detail =
-                format!("`installed_revision` is in the future, the cluster is at revision {revision}");
+                format!("`installed_revision` is in the future: the cluster is only at revision {revision}");
             return Err(Refusal::new(422, "invalid", detail));
         }
         if !request.partial {

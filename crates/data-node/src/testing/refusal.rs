@@ -1,4 +1,4 @@
-//! Error responses of the mock coordinator.
+//! Builds the error responses of the mock control plane.
 
 use ruvector_cluster_protocol::wire::Problem;
 

@@ -1,5 +1,5 @@
-//! The state of the mock control plane: one record (*row*) for each data node, shard and migration, and the revisions at which
-//! they changed.
+//! Holds the state of the mock control plane. Each data node, shard and migration has one record (*row*). The mock also tracks
+//! the revisions at which the rows changed.
 
 use std::collections::BTreeMap;
 

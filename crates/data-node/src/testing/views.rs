@@ -1,4 +1,5 @@
-//! Converts the state of the mock control plane to the API's types, and builds the watch events for its changes.
+//! Converts the state of the mock control plane to the API's types. This module also builds the watch events that describe
+//! changes to that state.
 
 use std::collections::BTreeMap;
 

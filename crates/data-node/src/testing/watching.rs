@@ -1,4 +1,4 @@
-//! The mock coordinator's long poll for assignments, and its watch stream.
+//! Serves the watch stream and the long poll for assignments in the mock control plane.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Runs a client's search on all shards. The data node that received the search groups the shards by the node that has their
-//! primary, and makes one call to each of those nodes.
+//! Runs a client's search on all shards. One data node receives the search from the client. That node looks up each shard's
+//! primary, and makes one call to each node that holds any of the primaries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The state of a copy whose files are open: its write-ahead journal, its index in memory, and the database to which the
-//! journaled changes are flushed.
+//! Holds the state of a copy while its files are open. The state consists of a write-ahead journal, an index in memory, and a
+//! database. Journaled changes are flushed to the database.
 
 mod compaction;
 mod flush;
@@ -277,7 +277,7 @@ impl<S: ShardStore> Copy<S> {
         if self.needs_new_journal() {
             // The file may have been unlinked since the caller checked. Anything appended to it would then be lost.
             return Err(io::Error::other(
-                "cannot append to the journal until it is replaced, because an earlier write to it failed",
+                "an earlier write to the journal failed, so the node must replace the journal before appending",
             )
             .into());
         }
@@ -386,7 +386,7 @@ pub(super) enum OpenError {
     Database(#[source] StoreFault),
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("the journal {0} does not start with a base record")]
+    #[error("the journal {0} does not start with a base record, the record that names the copy's database")]
     NoBase(PathBuf),
     #[error("the database {0} is missing")]
     NoDatabase(PathBuf),

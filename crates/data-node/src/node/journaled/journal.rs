@@ -1,4 +1,5 @@
-//! The write-ahead journal of one copy: an append-only file of records. A record is durable before it is acknowledged.
+//! Implements the write-ahead journal of one copy. The journal is an append-only file of records. A record is durable before it
+//! is acknowledged.
 //!
 //! Records are written in *frames*. A frame is `length (u32 LE) | CRC-32 of the payload (u32 LE) | payload`. The payload is a
 //! format byte followed by JSON. Each fsync covers exactly *one* frame, so a crash can only tear the last frame. If a valid frame

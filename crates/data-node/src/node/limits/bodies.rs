@@ -1,5 +1,5 @@
-//! Limits the request bodies that a data node accepts: the size of each, and the total size of those that are in memory at one
-//! time.
+//! Limits the size of request bodies on a data node. There are limits on each body, and on the total size of the bodies in
+//! memory.
 //!
 //! A rejected body is still read and discarded, up to a bound. Otherwise a client that is still sending would see a broken
 //! connection instead of the response.

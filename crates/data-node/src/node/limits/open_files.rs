@@ -1,5 +1,5 @@
-//! Raises a data node's limit on open files, and checks that enough file descriptors would stay free if the node opened another
-//! copy. Each copy needs several descriptors, and each connection needs one.
+//! Raises a data node's limit on open files. This module also checks whether the node has enough free file descriptors for
+//! another copy, with some to spare. Each copy needs several descriptors, and each connection needs one.
 
 use std::fs::File;
 use std::io;

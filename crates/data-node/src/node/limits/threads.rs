@@ -1,8 +1,8 @@
-//! The thread pools for client reads and searches.
+//! Provides the thread pools for clients' reads and searches.
 //!
 //! Searches are CPU-bound. So their pool has one thread per core, and those threads have a lower priority than everything else on
-//! the machine. Heartbeats, replication and health checks go first. Reads are short and have their own pool, so that they neither
-//! wait for searches nor delay replication.
+//! the machine. The operating system therefore prefers heartbeats, replication and health checks to searches. Reads are short and
+//! have their own pool, so that they neither wait for searches nor delay replication.
 
 use std::future::{Future, poll_fn};
 use std::io;

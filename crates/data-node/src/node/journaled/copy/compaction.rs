@@ -1,5 +1,4 @@
-//! Compacts a copy: moves the copy's data into a new database when most rows of the old database are deleted. A *row* is a key
-//! with its value and stamp.
+//! Compacts a copy's database once most of its rows are deleted. A *row* is a key with its value and stamp.
 //!
 //! Databases retain the space of deleted rows, on disk and in memory. Databases also delete slowly, since each deletion may be a
 //! transaction of its own. So compaction replaces the database:

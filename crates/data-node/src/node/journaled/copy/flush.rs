@@ -1,4 +1,4 @@
-//! Flushes the changes in a copy's write-ahead journal to the copy's database. If the database rejects a batch, this module finds
+//! Flushes changes from a copy's write-ahead journal to the copy's database. If the database rejects a batch, this module finds
 //! out which values caused the rejection, and keeps those values in memory and in the journal.
 
 use super::*;

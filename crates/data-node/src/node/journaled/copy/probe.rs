@@ -26,6 +26,7 @@ impl<S: ShardStore> Copy<S> {
         }
         let [first, _, ..] = &errors[..] else { return Ok(()) };
         self.needs_reopen.store(true, Ordering::SeqCst);
-        Err(io::Error::other(format!("the database failed to read every sampled row: {first}")).into())
+        Err(io::Error::other(format!("none of the sampled rows could be read from the database: {first}"))
+            .into())
     }
 }
