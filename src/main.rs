@@ -1,4 +1,4 @@
-//! The binary: command line, logging, signals, exit codes.
+//! The entry point of the `ruvector-cluster` binary. It handles the command line, logging, signals and exit codes.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -247,7 +247,7 @@ fn print_url(url: String, log: Log) -> std::io::Result<()> {
         log.drain();
         let mut stdout = std::io::stdout();
         if let Err(error) = writeln!(stdout, "{url}").and_then(|()| stdout.flush()) {
-            tracing::warn!(%error, "cannot print the URL");
+            tracing::warn!(%error, "cannot print this control node's URL to stdout");
         }
     };
     std::thread::Builder::new().name("url".to_owned()).spawn(print).map(drop)

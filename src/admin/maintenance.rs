@@ -1,7 +1,7 @@
 //! `nodes maintenance`: begins or ends a planned outage of a data node.
 //!
-//! With `--wait`, the command returns once the node is safe to stop. That requires two things. First, the node has no primaries.
-//! Second, each of its shards would lack at most one copy after the stop.
+//! With `--wait`, the command returns once the node is safe to stop. That requires two things. First, the node is not the primary
+//! of any shard. Second, stopping the node would leave each of its shards at most one copy short of the replication factor.
 
 use std::time::Duration;
 

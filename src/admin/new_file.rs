@@ -1,4 +1,4 @@
-//! Writes a file atomically, with access for its owner only.
+//! Writes a file atomically. Only the file's owner can access the file.
 
 use std::fs::File;
 use std::io::{self, Write};

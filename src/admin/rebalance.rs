@@ -1,4 +1,5 @@
-//! The admin commands `rebalance`, which plans and controls automatic migrations, and `hotspots`, which shows uneven load.
+//! Implements the admin commands `rebalance` and `hotspots`. `rebalance` plans and controls automatic migrations. `hotspots`
+//! shows uneven load.
 
 mod setting;
 

@@ -1,5 +1,5 @@
-//! What the HTTP handlers share: the Raft node, the latest applied copy of the replicated state, the coordinator and the
-//! concurrency limits.
+//! Holds the resources that the HTTP handlers share. These are the Raft node, the latest applied copy of the replicated state,
+//! the coordinator and the concurrency limits.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Deprecated wrappers that keep renamed functions of the API reachable under the names of earlier releases.
+//! Keeps the old names of public functions that were renamed after a release. Each old name is a deprecated wrapper.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Wakes all watches and long polls when the replicated state may have changed, but at a limited rate.
 //!
 //! The task that applies log entries publishes a new copy of the state after each batch. If that task woke thousands of waiters
-//! each time, the wakeups would dominate CPU time and slow down applying. So a separate task observes each new copy, wakes the
-//! waiters, and then pauses for a time proportional to the number of waiters.
+//! each time, the wakeups would dominate CPU time, and log entries would be applied more slowly. So a separate task observes each
+//! new copy, wakes the waiters, and then pauses for a time proportional to the number of waiters.
 
 use std::sync::Arc;
 use std::time::Duration;

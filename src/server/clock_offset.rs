@@ -1,8 +1,8 @@
 //! The task that updates the replicated offset between log time and wall-clock time (`metadata/wall_clock.rs`).
 //!
-//! *Log time* is the time in the timestamps of Raft log entries. Log time advances steadily, even if a wall clock is stepped.
-//! Each control node tracks log time, and the leader commits a new offset when the stored offset no longer matches the leader's
-//! wall clock.
+//! *Log time* is the clock that timestamps Raft log entries. Log time advances steadily, even if a wall clock is stepped. Each
+//! control node tracks log time. The stored offset converts log time to wall-clock time. When the converted time no longer
+//! matches the leader's wall clock, the leader commits a new offset.
 
 use std::sync::Arc;
 use std::time::Duration;

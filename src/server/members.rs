@@ -1,5 +1,5 @@
-//! The leader's task that records Raft elections and membership changes in the replicated state, so that these changes appear in
-//! the cluster's event log (`metadata/members.rs`).
+//! Records Raft elections and membership changes in the replicated state, so that they appear in the cluster's event log
+//! (`metadata/members.rs`). This task runs on the leader.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,7 @@
-//! Completes a rolling upgrade: raises the cluster's *command version* to the latest version that this build knows, once all
-//! control nodes support that version. The command version determines which commands exist, and by which rules they are applied.
+//! Completes a rolling upgrade by raising the cluster's command version.
+//!
+//! The *command version* determines which commands exist, and by which rules they are applied. The leader raises the version to
+//! the latest one that its build knows, but only after all control nodes support the new version.
 //!
 //! The leader queries every member, including learners. Once all members support the new version, the leader commits one command
 //! of that version. From then on the new rules apply to all commands (`metadata/apply.rs`). Until then a cluster with mixed
@@ -62,7 +64,7 @@ enum Blocker {
         "control node {0} does not respond; if it is permanently lost, run `ruvector-cluster members remove {0}`"
     )]
     Unresponsive(String),
-    #[error("some control nodes support only version {0}; upgrade them")]
+    #[error("some control nodes support command versions only up to {0}; upgrade them")]
     Older(u32),
 }
 

@@ -1,8 +1,9 @@
 //! `GET /v1/snapshot`: validates the whole replicated state and streams it as a backup.
 //!
 //! A separate task encodes the backup in chunks, and stays at most [`MAX_BUFFERED`] chunks ahead of the client. The task has a
-//! deadline, which bounds how long a slow client can keep an old copy of the state in memory. The deadline can't be enforced in
-//! the response stream, because the stream is polled only when the socket is writable.
+//! deadline, which bounds how long a slow client can keep an old copy of the state in memory. The response stream could not
+//! enforce that deadline: the stream is polled only when the socket is writable, and the socket fills up when the client stops
+//! reading.
 
 use std::io;
 use std::sync::Arc;

@@ -40,7 +40,8 @@ pub(crate) async fn sign(
         if matches!(write.caller.identity, Some(Identity::Node(_))) {
             return Err(ApiError::new(
                 Code::Conflict,
-                "a node certificate can only renew the recorded key: a different key needs a join token",
+                "a caller that authenticates with a node certificate can get a new certificate only for the node's recorded key: to \
+                 have a different key signed, authenticate with a join token",
             ));
         }
         // No idempotency key: a retry is harmless, and a recorded outcome doesn't show which key is recorded now.

@@ -103,7 +103,7 @@ impl Filter {
             params.text("kind").unwrap_or_default().split(',').map(str::trim).filter(|word| !word.is_empty());
         if words.clone().count() > MAX_WORDS {
             return Err(ApiError::malformed(format!(
-                "query parameter `kind` can have at most {MAX_WORDS} words"
+                "query parameter `kind` can have at most {MAX_WORDS} comma-separated words"
             )));
         }
         let (unwanted, wanted) = words.map(str::to_lowercase).partition(|word| word.starts_with('-'));

@@ -262,7 +262,7 @@ async fn admit(app: &App, caller: &Caller, body: &AddMemberRequest) -> Result<()
     }
     if role == raft::Seat::InsteadOf(hello.member.raft_id) {
         return Err(ApiError::invalid(format!(
-            "`replaces` names {} itself: name the control node to be replaced, or omit the field",
+            "{} cannot replace itself: set `replaces` to the control node that it should replace, or omit the field",
             body.id
         )));
     }
@@ -343,7 +343,7 @@ async fn check_peer_url(app: &App, peer_url: &str, raft_id: u64) -> Result<(), A
     if found.raft_id == raft_id {
         return Ok(());
     }
-    Err(invalid(format!("another control node, {}, listens there", found.name)))
+    Err(invalid(format!("a different control node, {}, listens at that URL", found.name)))
 }
 
 /// How long a membership change waits for its record to commit. This is many times the usual commit latency.

@@ -33,7 +33,7 @@ pub(crate) async fn start(State(app): State<Arc<App>>, write: Write<MigrateReque
         state = app.wait_until(DELETION_WAIT, is_deleted).await;
         if !is_deleted(&state) {
             let detail = format!(
-                "{to} is still deleting an earlier copy of the shard: it has not reported `retired`; nothing was done"
+                "{to} is still deleting an earlier copy of the shard, and has not yet sent the report `retired`; nothing was done"
             );
             return Ok(ExtendedError::not_yet(detail).into_response());
         }

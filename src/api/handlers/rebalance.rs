@@ -1,5 +1,5 @@
-//! Endpoints that plan, start, pause and resume rebalancing. Also the endpoints for the *rebalance policy*, the operator's
-//! settings for placing and moving copies.
+//! Endpoints that plan, start, pause and resume rebalancing. This module also has the endpoints for the *rebalance policy*, which
+//! holds the operator's settings for placing and moving copies.
 
 use std::sync::Arc;
 

@@ -170,8 +170,8 @@ fn rejection(state: &Metadata, plan: &ResumePlan, options: &ResumeOptions) -> Op
     let (code, detail) = if !plan.missing.is_empty() && !options.accept_data_loss {
         let names: Vec<&str> = plan.missing.iter().take(MAX_LISTED).map(NodeId::as_str).collect();
         let detail = format!(
-            "waiting for data nodes that have not reported their copies ({} in total): {}. Wait for them, list those that \
-             will not come back in `without`, or set accept_data_loss",
+            "waiting for data nodes that have not reported their copies ({} in total): {}. Wait for them. If some of them \
+             will not come back, list those nodes in the field `without`, or set `accept_data_loss`",
             plan.missing.len(),
             names.join(", ")
         );
@@ -179,12 +179,13 @@ fn rejection(state: &Metadata, plan: &ResumePlan, options: &ResumeOptions) -> Op
     } else if !plan.unheld.is_empty() && !options.accept_data_loss {
         let shards = some(&plan.unheld);
         let detail = format!(
-            "no data node has a complete, up-to-date copy of these shards: {shards}. Bring their nodes back, or set accept_data_loss"
+            "no data node has a complete, up-to-date copy of these shards: {shards}. Bring back the nodes that held these \
+             shards, or set `accept_data_loss`"
         );
         (RejectionCode::LastCopy, detail)
     } else if state.has_unconfirmed_tokens() && !options.keep_tokens {
-        let detail = "tokens or keys changed after the backup, and the data nodes run a version that can't report the changes: \
-                      repeat the revocations, then set keep_tokens";
+        let detail = "tokens or keys changed after the backup, and the data nodes run a version that can't report the changes. \
+                      Repeat each token revocation and each rekey that was done after the backup, then set `keep_tokens`";
         (RejectionCode::Conflict, detail.to_owned())
     } else {
         return None;

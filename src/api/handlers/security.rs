@@ -1,5 +1,5 @@
-//! Endpoints that show the security status of all nodes, and turn on the enforcement of access control. Also finds the security
-//! problems that `GET /v1/health` lists, such as a certificate that expires soon.
+//! Endpoints that show the security status of all nodes, and turn on the enforcement of access control. This module also detects
+//! security problems for `GET /v1/health`, such as a certificate that expires soon.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -154,7 +154,8 @@ pub(crate) fn own_findings(app: &App) -> Vec<Finding> {
     let (start_ms, now_ms) = (security.dir().authority.validity().from_ms, security.now_ms());
     if now_ms < start_ms {
         let detail = format!(
-            "the CA of control node {} is not valid before {}, which is in the future by that node's clock; Python and curl will reject it",
+            "the CA of control node {} is not valid before {}, which is in the future by that node's clock; Python and curl \
+             will reject the CA",
             app.node.name(),
             time_text(start_ms)
         );

@@ -1,5 +1,7 @@
-//! Two endpoints that show status. One serves the cluster overview to the command line and the dashboard. The other serves
-//! details about this process to the admin command `debug bundle`.
+//! Serves the status of the cluster and of this process.
+//!
+//! `GET /v1/status` returns the cluster overview for the command line and the dashboard. `GET /v1/debug` returns details about
+//! this process for the admin command `debug bundle`.
 
 use std::sync::Arc;
 

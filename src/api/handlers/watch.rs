@@ -1,5 +1,5 @@
-//! `GET /v1/watch`: streams every change of a shard, node or migration in order, without gaps or duplicates. Clients that can't
-//! receive a stream use a long poll.
+//! `GET /v1/watch`: streams every change to a shard, data node or migration. The changes arrive in order, without gaps or
+//! duplicates. A client that can't receive a stream can use a long poll instead.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -4,7 +4,8 @@
 //! which enter Raft through the same queue. So the limit uses additive increase and multiplicative decrease, as in RFC 5681:
 //!
 //! - A proposal that takes `SLOW` (500 ms) or longer sets `limit = limit * 2 / 3`. The limit is lowered at most once per 500 ms.
-//! - Once `limit` proposals have each taken less than `SLOW`, the limit rises by one.
+//! - A proposal that takes less than `SLOW` counts as fast. When the number of fast proposals since the last adjustment reaches
+//!   the limit, the limit rises by one.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

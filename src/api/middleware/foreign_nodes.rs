@@ -132,8 +132,8 @@ impl ForeignNodes {
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         let detail = format!(
             "data nodes hold copies of another cluster ({cluster}) and are rejected: {}{more}. If that cluster lost its \
-             control nodes, restore them from its backup (`ruvector-cluster snapshot restore`) in place of this cluster. To \
-             discard its copies instead, start these nodes with empty data directories",
+             control nodes, replace this cluster with a restore of that cluster's backup (`ruvector-cluster snapshot restore`). \
+             To discard the copies instead, start these data nodes with empty data directories",
             names.join(", ")
         );
         let finding = Finding::new(HealthStatus::Healthy, "foreign_data_nodes", detail);

@@ -3,8 +3,8 @@
 //! A follower forwards such a request to the leader once, with the original headers and body. The leader runs the request through
 //! its own router. If there is no leader, the request waits briefly for an election.
 //!
-//! A read of a single node, shard or migration is not forwarded. The follower fetches the soft fields for many such reads in one
-//! message, and builds the responses itself ([`batched_reads`]).
+//! A read of a single data node, shard or migration is not forwarded. Instead, the follower fetches the soft fields for many such
+//! reads in one message, and builds the responses itself ([`batched_reads`]).
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -87,7 +87,10 @@ async fn forward_or_retry(
                 continue;
             }
             Leader::Other(leader) if !may_forward => {
-                let detail = format!("control node {} is the leader; nothing was done", leader.name);
+                let detail = format!(
+                    "this control node is not the leader: the leader is {}; nothing was done",
+                    leader.name
+                );
                 let error = ApiError::new(Code::NotLeader, detail);
                 return Ok(ApiError { leader_url: Some(leader.client_url), ..error }.into_response());
             }

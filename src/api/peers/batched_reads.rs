@@ -1,4 +1,5 @@
-//! Lets a follower serve linearizable reads of a single node, shard or migration, with one message to the leader for many reads.
+//! Lets a follower serve many linearizable reads with one message to the leader. This applies only to reads of a single data
+//! node, shard or migration.
 //!
 //! Such a read needs two things from the leader: the revision that the follower must reach, as in Raft's read index, and the
 //! object's soft fields. One message fetches these two things for all the reads that arrived while the previous message was in

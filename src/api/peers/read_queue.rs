@@ -1,5 +1,5 @@
-//! Queues the reads on a follower until the follower sends its next batched message to the leader (`batched_reads.rs`). Each read
-//! requests one *row*: the record of a single node, shard or migration.
+//! Queues reads on a follower. The reads wait until the follower sends its next batched message to the leader
+//! (`batched_reads.rs`). Each read requests one *row*: the record of a single data node, shard or migration.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

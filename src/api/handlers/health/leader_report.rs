@@ -1,5 +1,7 @@
+//! Provides the leader's report. The leader builds the report, and a follower fetches it from the leader.
+//!
 //! The *leader's report* is the part of the cluster's health and status that only the leader knows, such as a full disk on a live
-//! data node. This module builds the report on the leader, and fetches it on a follower.
+//! data node.
 
 use std::sync::Arc;
 

@@ -37,8 +37,8 @@ impl NodesAhead {
         let nodes = self.recent();
         nodes.first_key_value()?;
         let detail = format!(
-            "data nodes report revisions that the cluster has not reached: {}; if the control nodes' disks were rolled back, shards may \
-             serve without acknowledged writes",
+            "data nodes report revisions that the cluster has not reached: {}; if the control nodes' disks were rolled back, \
+             shards may be served from copies that lack acknowledged writes",
             some(nodes.iter().map(|(node, (_, revision))| format!("{node} ({revision})")))
         );
         let advice = "If the disks were rolled back, save a backup now and restore it: \

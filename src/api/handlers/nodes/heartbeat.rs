@@ -114,7 +114,8 @@ async fn check_revision(app: &App, node: &NodeId, request: &mut FullHeartbeat) -
     app.nodes_ahead.observe(node, installed);
     Err(ApiError::invalid(format!(
         "field `installed_revision`: {installed} is in the future, the cluster is at revision {current}; no lease was extended. \
-         Send the `revision` of the assignments that you have installed, or 0 until you have read them after registering"
+         Send the `revision` of the assignments that you have installed. After you register, send 0 until you have read your \
+         assignments"
     )))
 }
 

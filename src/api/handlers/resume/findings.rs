@@ -1,5 +1,5 @@
-//! Builds the problems that `GET /v1/health` lists after a restore from a backup. They say which data nodes have not returned,
-//! which data nodes the cluster rejects, and what the operator should do next.
+//! Describes the problems that `GET /v1/health` lists after a restore from a backup. The descriptions say which data nodes have
+//! not returned, which data nodes the cluster rejects, and what the operator should do next.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::Unavailable;
@@ -51,7 +51,10 @@ pub(crate) fn progress(state: &Metadata, missing: &[NodeId]) -> Finding {
 /// Reports data nodes that have a certificate of the cluster's CA, but whose keys are not in the backup.
 pub(crate) fn refused(state: &Metadata, nodes: &[NodeId]) -> Option<Finding> {
     nodes.first()?;
-    let detail = format!("data nodes whose keys were signed after the backup are rejected: {}", some(nodes));
+    let detail = format!(
+        "the keys of these data nodes were signed after the backup, so the nodes are rejected: {}",
+        some(nodes)
+    );
     let finding = Finding::new(Unavailable, REFUSALS[0], detail).about(nodes);
     Some(match nodes.iter().find(|node| state.security().key_of(node).is_some()) {
         Some(node) => finding.remedy(
@@ -69,7 +72,8 @@ pub(crate) fn refused(state: &Metadata, nodes: &[NodeId]) -> Option<Finding> {
 /// Reports data nodes that belong to another, apparently later, restore of this cluster.
 pub(crate) fn other_restore(cluster_id: &str, nodes: &[NodeId]) -> Finding {
     let detail = format!(
-        "data nodes belong to another restore of this cluster ({cluster_id}), whose timestamp is later: {}",
+        "data nodes belong to another restore of this cluster: {}. That restore has the cluster id {cluster_id}, and a later \
+         timestamp than this restore",
         some(nodes)
     );
     let advice = "If that restore is in use, stop this one. If its control nodes are permanently lost, adopt its data nodes";

@@ -1,5 +1,5 @@
-//! The endpoints through which a restored cluster learns what happened after its backup was taken. Also determines which data
-//! nodes have returned since the restore.
+//! Lets a restored cluster learn what happened after its backup was taken. This module also determines which data nodes have
+//! returned since the restore. There are two endpoints:
 //!
 //! - With `POST /v1/nodes/{id}/history`, a data node reports what it remembers, such as the highest generation that it has seen,
 //!   and the data nodes with which it has shared a shard.
