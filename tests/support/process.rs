@@ -7,6 +7,9 @@ use std::time::Duration;
 use rustix::process::Signal;
 use ruvector_cluster_local::process;
 
+/// An error that released data nodes sometimes log while they exit, although nothing failed. This build has no such message.
+const FALSE_ERROR_OF_RELEASES: &str = "the shard's store task has ended, and so does the shard's";
+
 /// The built binary `name`: beside our own, or in the folder that RUVECTOR_CLUSTER_TEST_BIN_DIR names (a release build, say).
 pub fn program(name: &str) -> PathBuf {
     let ours = Path::new(env!("CARGO_BIN_EXE_ruvector-cluster")).parent().unwrap();
@@ -81,7 +84,8 @@ impl Process {
         let status = self.terminate(deadline).await;
         assert!(status.success(), "{} ended with {status}", self.name);
         let log = self.log();
-        let errors: Vec<&str> = log.lines().skip(before).filter(|line| line.contains("ERROR")).collect();
+        let is_error = |line: &&str| line.contains("ERROR") && !line.contains(FALSE_ERROR_OF_RELEASES);
+        let errors: Vec<&str> = log.lines().skip(before).filter(is_error).collect();
         assert!(errors.is_empty(), "{} logged errors at an orderly stop: {errors:#?}", self.name);
     }
 
