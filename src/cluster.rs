@@ -13,12 +13,14 @@
 //! In the diagram, the *agent* is the task that acts as the data node. It passes the node's assignments to your `ShardHandler`,
 //! the trait through which your code stores shards. Raft listens on the port of `listen_addr` plus 1000.
 //!
-//! [`Cluster::new`] validates the configuration and binds the address. Nothing runs before [`Cluster::start`]. All requests go
-//! in-process to the local control node's API, which forwards them to the leader if necessary. Requests take this path even if
-//! the local control node is a Raft learner, since a learner also has a copy of the replicated state. One process may hold
-//! several Clusters.
+//! [`Cluster::new`] validates the configuration and binds the address. Nothing runs before [`Cluster::start`]. The Cluster sends
+//! its requests in-process to the local control node's API, which forwards them to the leader if necessary. Requests take this
+//! path even if the local control node is a Raft learner, since a learner also has a copy of the replicated state. One process
+//! may hold several Clusters.
 //!
-//! Invariants: calling [`Cluster::stop`] or dropping the Cluster ends everything that [`Cluster::start`] started. A fatal error
+//! Because the Cluster calls the HTTP API in memory, none of the API's logic is duplicated.
+//!
+//! Invariants: everything that [`Cluster::start`] started ends when you call [`Cluster::stop`] or drop the Cluster. A fatal error
 //! in the control node ends that Cluster, never the process. The Cluster's methods then return [`ClusterError::Failed`].
 //!
 //! Caveats: the Cluster's tasks run on the async runtime that called `start`. If that runtime shuts down before the Cluster is

@@ -2,14 +2,17 @@
 //!
 //! Most phases end when a data node reports that it has done its work for that phase. The leader decides the remaining steps:
 //!
-//! - It starts a queued migration when a *slot* is free, that is, when the limits on concurrent migrations allow another one.
-//! - It completes a handover once the old primary's lease for the shard has expired.
-//! - It rolls back a handover whose target is down or out of sync.
-//! - It finishes the move of a primary copy once the new primary has reported taking over.
-//! - It aborts a migration that makes no progress.
+//! - The leader starts a queued migration when a *slot* is free, that is, when the limits on concurrent migrations allow another
+//!   one.
+//! - The leader completes a handover once the old primary's lease for the shard has expired.
+//! - The leader rolls back a handover whose target is down or out of sync.
+//! - If the moved copy was the primary, the leader finishes the migration once the new primary reports that it has taken over.
+//! - The leader aborts a migration that makes no progress.
 //!
 //! The number of used slots is never stored. It is counted from the migrations in the replicated state, so a new leader gets the
 //! same number.
+//!
+//! Because no counter is stored, no slot can leak, even across elections.
 //!
 //! Invariant: each decision of the coordinator advances a migration by at most one step.
 

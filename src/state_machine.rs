@@ -1,11 +1,13 @@
-//! The Raft state machine, which the crate in raft/ drives. The state machine decodes committed entries and applies them to
-//! [`Metadata`], the replicated state. After each batch it *publishes* an immutable copy of that state.
+//! Implements the Raft state machine. The crate in raft/ drives it. The state machine decodes committed entries and applies them
+//! to [`Metadata`], the replicated state. After each batch it *publishes* an immutable copy of that state.
 //!
-//! One task applies entries, and readers use the published copy without locks. The changes that watches deliver are captured
-//! after each entry, not after each batch. So a lagging watcher still sees each intermediate state.
+//! One task applies entries, and readers use the published copy without locks. For watches, the state machine captures the
+//! changes after each entry, not after each batch. So a lagging watcher still sees each intermediate state.
 //!
 //! If this build can't decode an entry, the process stops. Skipping the entry would make this node's state diverge from the state
 //! of the other control nodes.
+//!
+//! The state is copy-on-write, so publishing copies only what changed.
 
 mod changes;
 mod codec;

@@ -2,6 +2,16 @@
 //!
 //! The application proposes commands through a `Node`, and gets their outcomes back. The [`StateMachine`] interprets the
 //! commands. This crate knows nothing about shards or the client API, and accesses files only through `ruvector-cluster-storage`.
+//!
+//! Invariants:
+//!
+//! - At most one competing bootstrap succeeds.
+//! - A leader transfers leadership before it stops being a voter.
+//! - A starting node accepts clients once it hears from a leader.
+//! - A stopping node finishes the requests forwarded to it.
+//! - Appends are pipelined, but a follower's response to one append never counts as acknowledging a later one.
+//! - If a snapshot covers only entries that a follower already has, the follower applies them from its log instead of installing
+//!   the snapshot.
 
 pub mod bootstrap;
 mod calls;

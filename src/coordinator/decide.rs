@@ -1,5 +1,8 @@
 //! Decides which commands the leader should propose now, such as failovers and migration steps. The decision is a pure function
 //! of the replicated state, the leader view and the time.
+//!
+//! One plan places all initial copies. The leader makes that plan when no data node has joined for two heartbeat intervals, or at
+//! the latest 10 s after the first node joined.
 
 use std::collections::BTreeSet;
 

@@ -1,20 +1,19 @@
-//! Balances the request load across data nodes, and then the stored bytes, without unbalancing the numbers of copies and
-//! primaries.
+//! Balances the request load across data nodes, and then the stored bytes. The numbers of copies and primaries stay balanced.
 //!
 //! A node's *share* of the load is proportional to the node's `weight`, which is its configured capacity. A node is overloaded if
 //! `load > share * stop_imbalance`, where `stop_imbalance` is a threshold in the rebalance policy. The planner takes load off the
 //! most loaded node for as long as that node is overloaded:
 //!
 //! - It tries to hand over primary roles before it tries to move copies, because a handover transfers no data.
-//! - It moves a shard with unusually high load (a *hot* shard) last, because moving the node's other shards is less disruptive.
-//!   The hot shard goes first only if moving another shard would reduce the imbalance too little.
-//! - If giving away a copy would unbalance the numbers of copies per node, the overloaded node gets a less loaded copy from the
-//!   target in exchange. Primary roles are exchanged in the same way.
+//! - A shard with unusually high load is *hot*. The planner prefers to move the node's other shards, because that is less
+//!   disruptive. The hot shard moves first only if that reduces the imbalance several times as much as moving another shard.
+//! - Moving a copy may unbalance the numbers of copies per node. In that case the two nodes swap copies: the overloaded node gets
+//!   a less loaded copy from the target. Primary roles are swapped in the same way.
 //!
 //! The imbalance is `sum over nodes of load^2 / weight`, which is minimal when load is proportional to weight. The planner makes
 //! a change only if it reduces that sum by more than a fixed cost ([`HAND_OVER_COST`], [`COPY_COST`]). So balancing terminates,
 //! no change undoes an earlier one, and noise in the measured load moves nothing. In addition, a plan has at most [`MAX_STEPS`]
-//! steps for load and bytes. These steps change each shard at most once, and skip any shard that the plan already changes for
+//! steps for load and bytes. These steps change each shard at most once. They skip a shard if the plan already changes it for
 //! another reason, such as a repair.
 //!
 //! Bytes are balanced by the same code. A shard's size is treated like a write rate, because both burden every copy of the shard.
@@ -25,8 +24,12 @@
 //! `sum over nodes of max(0, load - share * stop_imbalance)^2`. Each change that balances load lowers this sum, and no change
 //! that balances bytes raises it.
 //!
-//! Caveats: the algorithm is greedy, and may miss the optimum. It considers only the least loaded nodes as targets for copies. If
-//! a single shard's load exceeds the share of the node that holds it, that node stays overloaded.
+//! If two equal nodes have loads of 100 and 20, moving 80 would merely swap the loads. A step therefore moves at most 7/8 of the
+//! difference, here 70, so 10% noise cannot reverse the step. Likewise, an exchange moves back at most 4/5 of the load that it
+//! moves out.
+//!
+//! Caveats: the algorithm is greedy, and may miss the optimum. It considers only the least loaded nodes as targets for copies. A
+//! node stays overloaded if one of its shards alone has more load than the node's share.
 
 use super::balance::Targets;
 use super::bound::Marks;

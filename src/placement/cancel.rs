@@ -1,8 +1,8 @@
 //! Removes unnecessary transfers from a plan, after the numbers of copies have been balanced.
 //!
 //! Balancing picks one move or chain of moves at a time, each the cheapest at that point. A move's cost is the number of
-//! transfers that it adds. Sending a moved copy back to its original node saves a transfer, but balancing gives such a move the
-//! cost 0 rather than -1. So the plan may contain more transfers than needed.
+//! transfers that it adds. Sending a moved copy back to its original node saves a transfer, so the true cost of that move is -1.
+//! But balancing counts that cost as 0. So the plan may contain more transfers than needed.
 //!
 //! This pass tentatively sends a moved copy back to its original node. The pass then tries to restore the balance, using only
 //! moves that add no transfer. If that fails, the pass undoes the tentative change.
@@ -10,6 +10,8 @@
 //! In terms of min-cost flow, the pass cancels negative-cost cycles one by one (Klein 1967; Ahuja, Magnanti, Orlin: Network
 //! Flows, section 9.6). Each cancelled cycle saves one transfer, so the pass terminates. Caveat: the pass searches only for
 //! cycles that add no new transfer.
+//!
+//! The search is bounded, so it may leave a few extra transfers if racks and capacities are uneven.
 
 use super::balance::{Balancer, Targets};
 use super::chain;

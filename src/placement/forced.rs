@@ -1,12 +1,17 @@
-//! Plans the repair of shards that violate the placement rules (`placement.rs`) or have the wrong number of copies. These changes
-//! are *forced*: the planner makes them whether or not the cluster is balanced.
+//! Plans the repair of shards. A shard needs repair if it violates a placement rule (`placement.rs`) or has the wrong number of
+//! copies. Repairs are *forced*: the planner makes them whether or not the cluster is balanced. The planner:
 //!
-//! - It removes copies beyond the replication factor.
-//! - It replaces the copies on draining nodes, and on nodes that have been down for too long.
-//! - It adds missing copies.
-//! - It spreads copies that needlessly share a rack.
+//! - removes copies beyond the replication factor;
+//! - replaces the copies on draining nodes, and on nodes that have been down for too long;
+//! - adds missing copies;
+//! - spreads copies that needlessly share a rack.
 //!
 //! The cost is proportional to the number of repairs. A healthy shard is checked once.
+//!
+//! Each new copy goes to the eligible node with the fewest copies for its capacity. Because racks nest inside zones, this greedy
+//! choice never blocks the shard's remaining copies.
+//!
+//! Caveat: a surplus copy that is out of sync is removed, even if its node should get the shard's next copy.
 
 use super::candidates::{Candidates, load, primary_load};
 use super::layout::{Counting, Crowd, Layout};

@@ -6,8 +6,8 @@
 //!
 //! `ketama` is libketama's ring, with the nodes' capacities as weights.
 //!
-//! `jump` draws one bucket per copy by jump consistent hash (Lamping and Veach, 2014). The buckets are all registered nodes,
-//! oldest first.
+//! `jump` uses jump consistent hash (Lamping and Veach, 2014) to draw one bucket per copy. Each registered node is a bucket, and
+//! the buckets are numbered from the oldest node to the newest.
 //!
 //! - A new node becomes the last bucket, and the hash moves copies only to that node.
 //! - A node that is draining, or has been down for too long, keeps its bucket and is skipped. So only that node's copies move.
@@ -15,8 +15,15 @@
 //! - When a node's bucket is drawn, the node is used only with probability `capacity / largest capacity`. So smaller nodes get
 //!   fewer copies.
 //!
-//! A shard's preference order is computed lazily. Usually the planner needs only one node per copy from that order, plus a few
-//! more.
+//! A shard's preference order is computed lazily. Usually the planner reads only the start of that order: one node per copy, plus
+//! a few more.
+//!
+//! In `ketama`, a node of average capacity gets 40 MD5 digests (of `ID-0` to `ID-39`, where `ID` is the node's id). The number of
+//! digests scales with capacity, rounded down. Each digest yields four little-endian points on the ring.
+//!
+//! To pick a node for a shard, `jump` hashes `shard/0`, `shard/1` and so on with XXH64.
+//!
+//! Caveat: if a rack can take no copies, `ketama` walks the whole ring for each shard, at 160 points per node.
 
 use std::iter;
 

@@ -4,6 +4,9 @@
 //! 2. Balance the number of copies per node.
 //! 3. Balance the number of primaries per node.
 //! 4. If requested, balance the request load, and then the stored bytes.
+//!
+//! With `c` copies, `n` nodes, `r` racks and `m` moves, reading the state costs O(c), and each move costs O(r + log n). A search
+//! for a chain of moves costs O(c r), and ordering the steps costs O(m log m).
 
 use super::balance::{Balancer, Targets};
 use super::balance_load::{LoadBalancing, balance_load, is_uneven};

@@ -9,6 +9,11 @@
 //! This crate deals in indices, keys, bytes and files. It knows nothing about Raft or shards. No other crate uses sled, the
 //! embedded database that holds the rows. All file access except sled's goes through [`disk::Disk`], which a simulation replaces.
 //!
+//! Log entries that arrive during a sync share the next `pwrite` and `fdatasync`. A snapshot is synced, read back, and then
+//! durably renamed into place.
+//!
+//! After a reboot (detected from the file `rows.boot`), the node distrusts the rows and rebuilds them.
+//!
 //! Invariants:
 //! - Nothing is reported as durable before it is on disk.
 //! - The error for a corrupt file gives the file's name, the offset and a remedy ([`error::Damage`]).

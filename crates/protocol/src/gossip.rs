@@ -6,6 +6,8 @@
 //! protocol: scuttlebutt reconciliation and phi accrual failure detection. [`Gossip`] runs chitchat, and publishes a
 //! [`Sighting`]: the list of nodes that appear to be alive. docs/internals/gossip.md describes the uses and the trust model.
 //!
+//! If a host name has several addresses, a node picks one that its socket can send to.
+//!
 //! Invariants:
 //! - A sighting is only a hint, and never decides which node owns a shard.
 //! - The sighting is empty while gossip is not running.

@@ -7,6 +7,42 @@
 //! A hash determines only the shard, not the nodes that store the shard. Clients look up those nodes in the shard map. The
 //! consistent hash [`Ring`] plays no part in routing. The control nodes can optionally use the ring to place copies, and
 //! measurements use it as a baseline.
+//!
+//! For ports to other languages, this is XXH64 as pseudocode. Arithmetic wraps around at 2^64, `>>` shifts zeros in, `^` is
+//! exclusive or, and `rotl` rotates left. "Left" in a condition means not yet consumed.
+//!
+//! ```text
+//! P1 = 0x9E3779B185EBCA87    P2 = 0xC2B2AE3D27D4EB4F    P3 = 0x165667B19E3779F9
+//! P4 = 0x85EBCA77C2B2AE63    P5 = 0x27D4EB2F165667C5
+//!
+//! round(acc, word) = rotl(acc + word * P2, 31) * P1
+//!
+//! xxh64(bytes):                                    seed = 0; words are little-endian on every machine
+//!     if length(bytes) >= 32:
+//!         a = seed + P1 + P2;  b = seed + P2;  c = seed;  d = seed - P1
+//!         while 32 bytes are left:                 take four words w1, w2, w3, w4 of 8 bytes
+//!             a = round(a, w1);  b = round(b, w2);  c = round(c, w3);  d = round(d, w4)
+//!         acc = rotl(a, 1) + rotl(b, 7) + rotl(c, 12) + rotl(d, 18)
+//!         for each lane of a, b, c, d, in this order:
+//!             acc = (acc ^ round(0, lane)) * P1 + P4
+//!     else:
+//!         acc = seed + P5
+//!     acc = acc + length(bytes)                    the whole length
+//!     while 8 bytes are left:                      take a word of 8 bytes
+//!         acc = rotl(acc ^ round(0, word), 27) * P1 + P4
+//!     if 4 bytes are left:                         take a word of 4 bytes
+//!         acc = rotl(acc ^ (word * P1), 23) * P2 + P3
+//!     while a byte is left:                        take it
+//!         acc = rotl(acc ^ (byte * P5), 11) * P1
+//!     acc = (acc ^ (acc >> 33)) * P2
+//!     acc = (acc ^ (acc >> 29)) * P3
+//!     return acc ^ (acc >> 32)
+//! ```
+//!
+//! For example, the key `vector-123` has the bytes `76 65 63 74 6f 72 2d 31 32 33`. `acc` starts as P5 + 10 =
+//! `0x27d4eb2f165667cf`. The first 8 bytes form the word `0x312d726f74636576`, and `round(0, word)` is `0xd237af63ec2339e9`.
+//! `acc` becomes `0x065827f6ef1de4a5` after that word, `0x06051810fce6b370` after the byte `0x32`, and `0xd0c6e86b7d634e8d` after
+//! `0x33`. The hash is `0xcd304dedcf105e7f`.
 
 mod ring;
 

@@ -5,6 +5,9 @@
 //! On the leader, a round confirms leadership with a quorum. On other nodes, a round asks the leader for a read index, and the
 //! leader confirms its leadership. In both cases, the node then waits until the entries up to the read index are applied and
 //! visible to readers. A few rounds may run concurrently, so a new reader need not wait for the previous round to finish.
+//!
+//! A follower fetches one read index for all its waiting reads, together with the API's soft fields, which only the leader has in
+//! memory.
 
 use std::sync::Arc;
 use std::time::Duration;

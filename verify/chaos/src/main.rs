@@ -3,6 +3,14 @@
 //! It records what clients, watchers and a monitor observe, and checks that history with `verify/check/`, as the simulation
 //! does. It runs only on Linux, since it finds the owner of a connection in /proc. scripts/chaos.sh builds the binaries that it
 //! needs. docs/internals/reliability.md describes what it does and doesn't show.
+//!
+//! After the faults are healed, every control node must respond within a minute, and be a voter or learner as expected.
+//!
+//! `--reopen N --nodes 1` kills a lone control node N times, and requires every acknowledged write to survive.
+//!
+//! On a violation, scripts/chaos.sh exits with 1 and keeps the data, logs and history.
+//!
+//! Without the script's `--release`, a long run may fail because hashing a control node's state exceeds a 3 s timeout.
 
 mod api;
 mod checkers;

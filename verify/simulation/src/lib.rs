@@ -5,6 +5,23 @@
 //! recorded history to the checkers of [`ruvector_cluster_check`]. All randomness derives from the seed, and one thread runs
 //! everything on tokio's paused clock, so a seed always produces the same run. [`trace`] verifies that.
 //!
+//! The production code can run here because its clock, random numbers, tasks, disk and transport are injected.
+//!
+//! The faults include:
+//!
+//! - Processes are killed or paused, machines lose power, and clocks jump.
+//! - Disks stall, fail or fill up.
+//! - The network is partitioned. Messages are dropped, delayed, duplicated and reordered.
+//! - Control nodes are replaced. Data nodes are wiped, corrupted or rolled back, or swap addresses.
+//! - Operators drain nodes, rebalance, and start and cancel migrations.
+//!
+//! Every run checks the state's invariants. A run also fails if two nodes serve a shard at once, if the rows on disk are ahead of
+//! the log, or if a task panics.
+//!
+//! scripts/simulate.sh exits with 3 if its runs had too few faults, elections, snapshots or restores.
+//!
+//! Once all faults are healed, the cluster must become healthy, accept writes on every control node, and return every key.
+//!
 //! Invariants: the simulation neither makes decisions for the cluster nor duplicates its logic. `select!` is biased, and no map
 //! with an unspecified order is iterated.
 //!

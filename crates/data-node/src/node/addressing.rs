@@ -12,6 +12,12 @@
 //!
 //! To tell the two apart, the caller asks the control plane whether the target has registered again.
 //!
+//! Suppose that a caller gets the 404 from the node d2:
+//!
+//! - If d2 has never accepted a named call, the caller falls back to `/peer/v1/shards/{shard}/messages` for 60 s.
+//! - Otherwise the caller falls back only if `GET /v1/nodes/d2` shows that d2 is not down, still has that address, and has raised
+//!   its `revision` since d2 last accepted a request. If not, the 404 counts as no response.
+//!
 //! Caveat: if two nodes both run an older build, and one takes over the other's address, the caller doesn't notice.
 
 use std::collections::BTreeMap;

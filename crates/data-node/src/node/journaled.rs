@@ -11,6 +11,8 @@
 //! journal's first record. When a copy is created, the journal is written last. When a copy is deleted, its directory is renamed
 //! first. So after a crash, a copy exists completely or not at all.
 //!
+//! The rename that deletes a copy is synced. The node removes the copy's files later, when it is idle.
+//!
 //! Invariants:
 //! - Everything that a reader sees is durable.
 //! - The database may hold an outdated value for a key. So a value from the database is used only if the index in memory marks

@@ -32,6 +32,11 @@
 //! pulled range does overwrite a tombstone from an earlier stream, since only keys with a stamp from the current stream are
 //! protected. All tombstones are dropped when the fill ends.
 //!
+//! The chunk size limit, `max_bytes`, starts at 64 KiB, and adapts between 16 KiB and 1 MiB so that a chunk takes about a second.
+//!
+//! Comparing an equal range costs one read on each side, and about 150 bytes of traffic. A differing range adds a request, a
+//! second read at the source, and 11 bytes per entry.
+//!
 //! Bounds:
 //! - At most one request to the source, one local read and two local writes of pulled ranges are in flight.
 //! - `Limits::chunk_bytes` limits how much each side reads at a time. If the source has more data in the range, its response

@@ -1,6 +1,8 @@
 //! Caches the body of `GET /v1/map`, as JSON and as gzipped JSON, per revision. Concurrent requests share the work of encoding
 //! the map.
 //!
+//! The gzip implementation is zlib-rs, which compresses the map faster than miniz_oxide, and without C.
+//!
 //! Invariants:
 //! - At most one map is encoded or gzipped at a time, however many clients connect or disconnect.
 //! - A request that has read the state at revision `r` gets a map of revision `r` or later.
