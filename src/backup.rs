@@ -3,8 +3,8 @@
 //!
 //! The file has the format of a Raft snapshot file: a sequence of chunks, followed by totals. Each chunk has a length and a
 //! checksum, so that an error can say where the file is corrupt. The chunks hold the state as *rows*. A row is a key and a value,
-//! each prefixed by its length (u32, little-endian). To this format, a backup adds a header that identifies the cluster, and a
-//! trailer with the row count and a hash over all rows in order.
+//! each prefixed by its length (u32, little-endian). A backup also has a header and a trailer. The header identifies the cluster.
+//! The trailer holds the row count, and a hash over all rows in order.
 //!
 //! A backup that was read successfully is complete, has a supported format, and satisfies every invariant of the state.
 

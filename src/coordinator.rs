@@ -1,4 +1,4 @@
-//! The coordinator: decides on failovers and migrations while this control node is the leader, and proposes them as commands.
+//! The coordinator decides on failovers and migrations. It runs only on the leader, and proposes its decisions as commands.
 //!
 //! `decide` is a pure function. It takes the replicated state, the [`LeaderView`] and the time, and returns a list of commands. A
 //! single task, the *driver*, calls `decide` and proposes the commands. Each proposal is fenced: the command is appended to the

@@ -1,12 +1,11 @@
-//! Runs the gossip protocol on a control node, and passes the protocol's information about other nodes to Raft and the
-//! coordinator (docs/internals/gossip.md).
+//! Runs the gossip protocol on a control node (docs/internals/gossip.md). Passes what gossip learns about other nodes to Raft and
+//! to the coordinator.
 //!
 //! Gossip uses the same port number as the connections between Raft peers. Gossip serves two purposes:
 //!
 //! - Until this node has joined a cluster, it tries to join through the control nodes discovered by gossip, in addition to the
 //!   configured seed addresses.
-//! - A data node that is declared down may still be alive according to gossip. The coordinator then delays rebuilding that node's
-//!   copies.
+//! - The coordinator delays rebuilding a down data node's copies if gossip says that the node is still alive.
 //!
 //! Neither the Raft code nor the coordinator depends on the gossip implementation. Only this module connects them to gossip.
 //!

@@ -55,8 +55,8 @@
 //!   write, and only they are ever promoted. A *learner copy* is a new copy that is still receiving the shard's existing data.
 //! - **Epoch.** A shard's epoch rises whenever its primary changes or restarts. Data nodes reject requests that name an older
 //!   epoch, so a caller with a stale map gets an error and does no harm.
-//! - **Revision.** The map's revision is the Raft log index of its last change. Responses carry the revision, and a watch can
-//!   resume from a given revision ([`Cluster::watch`]).
+//! - **Revision.** The map's revision is the Raft log index of the map's last change. Responses carry the revision, and a watch
+//!   can resume from a given revision ([`Cluster::watch`]).
 //! - **Lease.** A primary serves only while its node's lease is valid. Each heartbeat renews the lease for 0.8 times
 //!   [`failure_timeout`](ClusterConfig::failure_timeout). The leader runs a slightly longer timer for each lease, and declares a
 //!   silent node `down` once that timer expires. Only then may replicas replace the primaries on that node. Control nodes without
@@ -82,8 +82,8 @@
 //! # Units and errors
 //!
 //! The suffix `_ms` means milliseconds, `_bytes` bytes, and `_per_s` per second. Times are UTC. An error names the offending
-//! field and the remedy ([`ClusterError`]). A request that timed out may have taken effect, so its retries use the same
-//! idempotency key.
+//! field and the remedy ([`ClusterError`]). A request that timed out may have taken effect. Its retries therefore carry the same
+//! idempotency key, so that the request takes effect only once.
 //!
 //! # What is not guaranteed
 //!

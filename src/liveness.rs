@@ -1,5 +1,5 @@
-//! Tracks the data nodes' leases on the leader, and which nodes are `suspect` (docs/internals/design.md, "Leases"). The module is
-//! pure: the caller passes the time.
+//! Tracks the data nodes' leases on the leader (docs/internals/design.md, "Leases"). Also tracks which nodes are `suspect`. The
+//! module is pure: the caller passes the time.
 //!
 //! The leader responds to a heartbeat with a *grant*, which renews the node's lease. A node is declared down only after its lease
 //! has expired. On the node, the lease ends `lease_ms` after the heartbeat was sent. On the leader, the lease ends
@@ -10,12 +10,11 @@
 //! 1. The leader marks a node's lease as expiring before it proposes to declare the node down. From then on the node gets no
 //!    grant until the node's new status is committed.
 //! 2. [`Liveness::expired`] returns a node only if `1.05 * lease_ms` has passed since the node's last grant, or if the node has
-//!    released its lease (invariant 4). A new leader assumes that every node got a grant at the moment when this leader took
-//!    over.
-//! 3. A grant carries the node's `assigned_revision`. Despite its name, this is the last revision in which the node lost a
-//!    primary role. Suppose that revision `r` takes a shard's primary role from the node. An earlier grant, which carries a
-//!    revision below `r`, still lets the node serve that shard until the grant expires. [`Liveness::is_lease_over_below`] says
-//!    whether all such grants have expired.
+//!    released its lease (invariant 4). A new leader assumes that every node got a grant at the moment of the leadership change.
+//! 3. A grant carries the node's `assigned_revision`. Despite its name, that field holds the last revision in which the node lost
+//!    a primary role. Suppose that revision `r` takes a shard's primary role from the node. The node may still hold an earlier
+//!    grant, which carries a revision below `r`. Until that grant expires, the node may keep serving the shard.
+//!    [`Liveness::is_lease_over_below`] says whether all such grants have expired.
 //! 4. An incarnation releases its lease when it announces that it has stopped serving. That incarnation never gets another grant,
 //!    even if more of its messages arrive later.
 //!
@@ -26,8 +25,8 @@
 //!   timers are never combined with an outdated record.
 //! - All times are milliseconds of the leader's boot clock, and mean nothing to another process.
 //!
-//! A node may be unable to serve although its heartbeats arrive. The submodules `trouble.rs` and `reach.rs` store reports of such
-//! faults, but no lease depends on those reports.
+//! A node may be unable to serve although its heartbeats arrive. The submodules `trouble.rs` and `reach.rs` store the reports of
+//! such faults, but no lease depends on those reports.
 
 mod reach;
 mod trouble;

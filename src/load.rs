@@ -1,19 +1,19 @@
-//! Tracks the request load of each shard, and for how long the total load has been spread unevenly over the data nodes. Only the
-//! leader tracks load.
+//! Tracks the request load of each shard. Also tracks how long the total load has been spread unevenly over the data nodes. Only
+//! the leader tracks load.
 //!
 //! Heartbeats report the reads and writes per second at each shard's primary. Each rate has two exponential moving averages, one
 //! over a short window and one over a long window. The planner uses `min(short, long)` ([`Rate::sure`]). After the rate rises,
 //! the minimum is the long average, so the planner sees the rise slowly. After the rate falls, the minimum is the short average,
 //! so the planner sees the fall quickly.
 //!
-//! A large burst can still raise both averages, and the averages need time to decay after the burst. So no shard is moved because
-//! of load until the load has been uneven without a break for [`SUSTAINED_MS`] ([`LoadWatch`]).
+//! A large burst can still raise both averages, and the averages need time to decay after the burst. So load balancing starts
+//! only after the load has been continuously uneven for [`SUSTAINED_MS`] ([`LoadWatch`]).
 //!
 //! When a shard's primary changes, the new primary inherits the shard's averages. Otherwise a shard that was handed over because
 //! of its load would look idle for a minute, and the planner would hand over another shard too.
 //!
 //! Invariants:
-//! 1. A shard for which no request was ever reported has no entry, so this module uses no memory in an idle cluster.
+//! 1. A shard gets an entry only once its primary reports a request, so this module uses no memory in an idle cluster.
 //! 2. No average exceeds the highest reported rate.
 //!
 //! Caveats: rates are stored in 32 bits, so they saturate at four million requests per second for one shard. Averages round down,

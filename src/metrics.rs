@@ -1,10 +1,10 @@
-//! The metrics that a control node accumulates while it runs. `api/handlers/scrape.rs` adds the metrics for health and for each
+//! Defines the metrics that a running control node accumulates. `api/handlers/scrape.rs` adds the metrics for health and for each
 //! data node. All metrics are exposed as OpenMetrics text. The encoder appends the unit to a metric's name, and `_total` to a
 //! counter's name.
 //!
-//! Names are `ruvector_cluster_<what>_<unit>`. The label values in this module come from closed sets (routes, methods, statuses)
-//! and never from node or shard ids, so the number of series is bounded. Gauges are read from the replicated state at scrape
-//! time.
+//! Metric names have the form `ruvector_cluster_<what>_<unit>`. The label values in this module come from closed sets (routes,
+//! methods, statuses) and never from node or shard ids, so the number of series is bounded. Gauges are read from the replicated
+//! state at scrape time.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! The placement planner: computes which data nodes should hold each shard's copies, and the moves that bring the copies to those
-//! nodes.
+//! The placement planner decides which data nodes should hold each shard's copies. It also computes the moves that bring the
+//! copies to those nodes.
 //!
 //! The planner is pure, deterministic and uses only integers. The same state gives the same plan, regardless of the order of the
 //! input. After a plan has been carried out, planning again gives an empty plan.
@@ -21,7 +21,7 @@
 //! 3. an even spread of the request load;
 //! 4. an even spread of the stored bytes.
 //!
-//! Invariant: planning never fails. A copy that can't be placed is left as it is, and the plan lists that copy with the reason.
+//! Invariant: planning never fails. A copy that can't be placed is left as it is, and the plan says which copy that is, and why.
 
 mod balance;
 mod balance_load;

@@ -1,9 +1,9 @@
 //! Proposes commands to Raft and returns their outcomes.
 //!
 //! All commands enter the Raft log through this module, so the module also checks each command's *version*. A control node stops
-//! if it has to apply a command whose version its build doesn't support. To prevent that, the cluster has a version *in force*,
-//! which all control nodes support. This module rejects any command with a higher version. Only [`propose_upgrade`] and the
-//! bootstrap of a secure cluster raise the version in force.
+//! if it has to apply a command whose version its build doesn't support. To prevent that, the cluster records one version that
+//! all control nodes support: the version *in force*. This module rejects any command whose version is above the version in
+//! force. Only [`propose_upgrade`] and the bootstrap of a secure cluster raise the version in force.
 
 use bytes::Bytes;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};

@@ -1,13 +1,13 @@
-//! Holds what a control node of a secure cluster needs for TLS and authorization (docs/operating/security.md): the node's
-//! certificate, the replicated roster, and the content of the node's *security directory*. That directory has the CA files that
-//! `security init` creates.
+//! Holds a control node's state for TLS and authorization in a secure cluster (docs/operating/security.md). That state consists
+//! of the node's certificate, the replicated roster, and the content of the node's *security directory*. That directory has the
+//! CA files that `security init` creates.
 //!
 //! Invariants:
 //! - The node never writes to the security directory.
 //! - The node's private key exists only in memory.
 //! - The node reloads the directory periodically. The node rejects the reloaded files if they are invalid, belong to another
-//!   cluster, or are from an earlier stage of a CA rotation than the files in use. It then reports the problem, and keeps using
-//!   the last valid files.
+//!   cluster, or are from an earlier stage of a CA rotation than the files in use. After rejecting the files, the node reports
+//!   the problem, and keeps using the last valid files.
 
 pub(crate) mod enforcement;
 pub(crate) mod handshakes;

@@ -1,4 +1,5 @@
-//! Starts the control node and the data node of an embedded `Cluster`, and runs the task that later shuts them down in order.
+//! Starts the control node and the data node of an embedded `Cluster`. Also runs the task that later shuts down both nodes in
+//! order.
 
 use std::fs::{File, TryLockError};
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Carries an embedded `Cluster`'s requests to the control nodes: by a direct call to the control node in this process, and by
-//! HTTP to the others.
+//! Carries an embedded `Cluster`'s requests to the control nodes. A request for the control node in this process is a direct
+//! call. A request for any other control node uses HTTP.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -1,5 +1,5 @@
-//! Asks the *seeds* of an embedded `Cluster` which cluster they belong to. The seeds are the control nodes whose addresses are
-//! listed in the configuration. This check runs before the `Cluster` starts anything.
+//! Checks that the *seeds* of an embedded `Cluster` don't belong to different clusters. The seeds are the control nodes whose
+//! addresses are listed in the configuration. The `Cluster` asks each seed for its cluster id before starting anything.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

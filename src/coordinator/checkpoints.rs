@@ -1,12 +1,12 @@
-//! Derives each shard's next checkpoint from the positions that data nodes report in heartbeats. Holds that checkpoint in memory
+//! Derives each shard's next checkpoint from the positions that data nodes report in heartbeats. A new checkpoint stays in memory
 //! until it is committed. `src/metadata/checkpoints.rs` stores the committed checkpoints.
 //!
 //! A position may become a checkpoint only if no in-sync copy can ever be at a lower position. There are two cases:
-//! - The primary's position has the shard's current epoch. That position qualifies at once, because a primary stores a write only
-//!   after all other in-sync copies have it.
-//! - The primary's position has an earlier epoch. The write at that position may be unacknowledged, and the next primary may
-//!   truncate it. So a position qualifies only after every in-sync copy has reported reaching it. A copy's report counts only if
-//!   its node had already applied its current assignment for the shard.
+//! - The primary's last write is from the shard's current epoch. That write's position qualifies at once, because a primary
+//!   stores a write only after all other in-sync copies have it.
+//! - The primary's last write is from an earlier epoch. That write may be unacknowledged, and the next primary may truncate it.
+//!   So a position qualifies only after every in-sync copy has reported reaching it. A reported position counts only if the
+//!   reporting node had already applied its current assignment for the shard.
 //!
 //! Neither case depends on which control node leads, so uncommitted checkpoints stay valid after a leadership change.
 

@@ -1,10 +1,10 @@
-//! The coordinator's task, which runs [`decide`] on the leader and proposes the resulting commands. This module also has the
-//! methods through which the API passes data nodes' heartbeats, registrations and reports to the coordinator.
+//! Runs [`decide`] in a task on the leader, and proposes the resulting commands. This module also has the methods that the API
+//! calls when a data node registers, or sends a heartbeat or a report.
 //!
 //! The task starts and stops with this control node's leadership. The task works in *rounds*. Each round recomputes its commands
 //! from the latest applied state and the [`LeaderView`]. A round never retries a failed proposal, because the next round decides
-//! again. The task proposes one command at a time, so within a term, changes of a data node's status enter the log in the order
-//! in which they were decided. Slow decisions, such as planning, run concurrently with the rounds (`rounds.rs`).
+//! again. The task proposes one command at a time. So within a term, a data node's status changes in the order in which the task
+//! decided on those changes. Slow decisions, such as planning, run concurrently with the rounds (`rounds.rs`).
 //!
 //! Invariants:
 //! 1. The leader's lease timers belong to one term. The leader grants a lease only after a quorum has confirmed its leadership in
@@ -13,8 +13,8 @@
 //!    outdated record of that node.
 //! 3. Every proposal is fenced: the command is appended to the Raft log only if this node still leads in the term in which the
 //!    command was decided.
-//! 4. A data node is not declared down for failing to renew its lease while the leader had no quorum, since no node could renew a
-//!    lease during that time.
+//! 4. While the leader has no quorum, no data node can renew its lease. So a renewal missed during that time never causes a node
+//!    to be declared down.
 
 mod blocking;
 mod checkpoints;

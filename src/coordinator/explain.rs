@@ -1,5 +1,5 @@
-//! Explains why a shard's copies are on their current nodes, and what keeps the shard's planned move from starting. The module is
-//! pure.
+//! Explains why a shard's copies are on their current nodes. Also explains why a planned move of the shard has not started. The
+//! module is pure.
 //!
 //! [`decide`](super::decide) itself determines whether a move starts. This module only names the obstacles, such as an operator's
 //! pause of rebalancing, or the limit on concurrent migrations.
@@ -143,7 +143,7 @@ impl Case<'_> {
             let error = self.metadata.migrations().filter(failed).max_by_key(|row| row.updated_ms);
             let error = reword_stored(error.and_then(|row| row.error.as_deref()).unwrap_or_default());
             let detail = format!(
-                "its last migration failed, and is not retried before {}: {error}",
+                "the shard's last migration failed, and is not retried before {}: {error}",
                 at(self.metadata, until_ms)
             );
             waits.push(reason("failed_lately", detail));
@@ -154,7 +154,8 @@ impl Case<'_> {
         let cooling = migration::cooling(self.metadata).until_ms(self.row.id, first.kind, self.now_ms);
         if let Some(until_ms) = cooling.filter(|_| !is_forced) {
             let until = at(self.metadata, until_ms);
-            let detail = format!("it moved recently, so balancing does not move it again until {until}");
+            let detail =
+                format!("the shard moved recently, so balancing does not move it again until {until}");
             waits.push(reason("cool_down", detail));
         }
         let parties =
@@ -162,7 +163,7 @@ impl Case<'_> {
         let room = Room::of(self.metadata, self.view, self.metadata.policy());
         if let Some(to) = first.to.as_ref().filter(|to| !room.has(to, first.bytes)) {
             let detail = format!(
-                "{to} has no space for its {} until other copies have moved away",
+                "{to} has no space for this shard's {} until other copies have moved away",
                 bytes_needed(first.bytes)
             );
             waits.push(reason("room_first", detail));
@@ -175,7 +176,7 @@ impl Case<'_> {
         }
         if let Some(other) = self.exchanged_for(others) {
             let detail = format!(
-                "it is swapped with shard {other}; both moves start together, and the other one is waiting"
+                "this shard swaps places with shard {other}; both moves must start together, and the other move is waiting"
             );
             waits.push(reason("exchange", detail));
             return;

@@ -1,8 +1,8 @@
-//! Chooses each shard's primary when an operator resumes a cluster that was restored from a backup. The choice is made among the
-//! copies that the data nodes report in their heartbeats.
+//! Chooses each shard's primary after a restore from a backup. The leader chooses when an operator resumes the restored cluster.
+//! The candidates are the copies that the data nodes report in their heartbeats.
 //!
-//! The copy whose last write has the highest position `(epoch, n)` is chosen. That copy has every write that any reporting node
-//! acknowledged, because:
+//! The leader chooses the copy whose last write has the highest position `(epoch, n)`. That copy has every write that any
+//! reporting node acknowledged, because:
 //! - A primary has stored every write that it acknowledged. A primary acknowledges no further writes once its node has registered
 //!   with the restored cluster.
 //! - If that primary was later replaced, its successor was in sync when promoted, so the successor has those writes too. The

@@ -1,15 +1,16 @@
-//! Hands the primary role over to another in-sync copy when the primary can't serve although its node is alive.
+//! Hands the role of an *unfit* primary over to another in-sync copy.
 //!
-//! Such a primary is *unfit*: its storage fails, or other nodes can't reach its node ([`crate::leader_view`], "fitness"). The
-//! handover is a repair, so it starts at once and needs no plan. It also ignores three things that delay other migrations: an
-//! operator's pause, the waiting time after the shard's last move, and the limits on concurrent migrations.
+//! An unfit primary is on a live node, but can't serve: the primary's storage fails, or other nodes can't reach that node
+//! ([`crate::leader_view`], "fitness"). The handover is a repair, so it starts at once and needs no plan. The handover also
+//! ignores three things that delay other migrations: an operator's pause, the waiting time after the shard's last move, and the
+//! limits on concurrent migrations.
 //!
 //! The leader asks the old primary to hand over. If the old primary doesn't respond, the handover completes once the old
 //! primary's lease for the shard expires (`src/migration.rs`). If no other in-sync copy can serve, the unfit primary keeps its
 //! role.
 //!
-//! Caveat: if the shard already has a move in the phase `handing_over`, that move must end first, even if its target turns out to
-//! be unfit.
+//! Caveat: the shard may already have a move in the phase `handing_over`. That move must end before this module starts a
+//! handover, even if the move's target turns out to be unfit.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! Decides which data nodes to declare down or alive. Such a declaration is a *verdict*. Also decides which replicas replace the
 //! primaries on down nodes.
 //!
-//! The only thing that delays these decisions is the wait for a silent node's lease to expire.
+//! If a node stops sending heartbeats, the leader waits for the node's lease to expire. Nothing else delays these decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Compares the nodes of a secure cluster to find three kinds of health problem: the nodes' clocks disagree, their CAs differ, or
-//! they reject each other's certificates.
+//! Finds health problems that affect TLS in a secure cluster. There are three kinds: the nodes' clocks disagree, the nodes' CAs
+//! differ, or the nodes reject each other's certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -114,7 +114,7 @@ pub(crate) fn data_node_clock(
         return Some(clock_differs(node, skew));
     }
     let detail = format!(
-        "{skew}; it rejects the leader's certificate, and will stop serving when it needs a new connection"
+        "{skew}; the data node rejects the leader's certificate, and will stop serving when it needs a new connection"
     );
     let finding = Finding::new(Degraded, "certificate_refused", detail).about([node]);
     Some(finding.remedy("Correct the wrong clock. Then", "health --wait healthy"))
@@ -128,7 +128,8 @@ fn different_cas(reports: &BTreeMap<&NodeId, &TlsReport>) -> Option<Finding> {
     let nodes = newest.map(|(id, _)| *id);
     (keys.len() > 1).then(|| {
         let detail = format!(
-            "control nodes {} have {} different CAs of generation {generation}: more than one copy of the directory was rotated",
+            "control nodes {} have {} different CAs of generation {generation}: `security rotate` was run in more \
+             than one copy of the security directory",
             some(nodes.clone()),
             keys.len()
         );

@@ -1,4 +1,4 @@
-//! Builds the health problems that concern control nodes, such as a missing leader, an unreachable member or too few voters.
+//! Describes the health problems that concern control nodes, such as a missing leader, an unreachable member or too few voters.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
@@ -48,7 +48,7 @@ pub(crate) fn redundancy(members: &[Member], failures_tolerated: u64, most_voter
     }
     if voters > 0 && voters.is_multiple_of(2) {
         let detail = format!(
-            "{voters} voters tolerate no more failures than {}, and need a larger majority",
+            "{voters} voters tolerate only as many failures as {} would, but need a larger majority",
             voters - 1
         );
         let advice = format!(

@@ -135,8 +135,8 @@ fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     let (nodes, texts): (Vec<&NodeId>, Vec<String>) = nodes.unzip();
     nodes.first()?;
     let detail = format!(
-        "data nodes that others can't reach, though their heartbeats arrive: {}; check the address that each advertises, and \
-         any firewalls in between",
+        "data nodes that others can't reach, though their heartbeats arrive: {}; check the address that each node advertises, \
+         and any firewalls between the nodes",
         some(texts)
     );
     Some(Finding::new(Degraded, "nodes_unreachable", detail).about(nodes))

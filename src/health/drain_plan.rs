@@ -1,8 +1,8 @@
-//! Checks whether a data node can be drained, by making a plan as if the node were already draining. That plan must move all of
-//! the node's copies.
+//! Checks whether a data node can be drained. The check makes a plan as if the node were already draining, and passes if that
+//! plan moves all of the node's copies.
 //!
 //! If some copy can't move, the check returns a rejection. For each of the other data nodes, the rejection explains why that node
-//! can't take the copy. It also says how many bytes of free space are missing, and what would fix the problem.
+//! can't take the copy. The rejection also says how many bytes of free space are missing, and what would fix the problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;

@@ -1,5 +1,4 @@
-//! Finds the shards that are unavailable because a data node returned with a rolled-back disk, and reports those shards as a
-//! health problem.
+//! Finds the shards that are unavailable because a data node's disk was rolled back. Reports those shards as a health problem.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,12 @@
 //! Decides whether a data node can be stopped without an outage or a dangerous loss of redundancy.
 //!
-//! - A node in maintenance is safe to stop if two conditions hold. First, the node has no primaries. Second, each of its shards
-//!   would lack at most one copy after the stop.
+//! - A node in maintenance is safe to stop if two conditions hold. First, the node holds no primaries. Second, each of the node's
+//!   shards would be at most one in-sync copy short of the replication factor. This count leaves out the copies on all nodes that
+//!   are in maintenance, suspect or down.
 //! - A draining node is safe to stop once the drain has finished.
 //!
-//! The inputs are the objects that the API returns, so the command line can make this decision itself, even for a cluster that
-//! runs an older build.
+//! The decision needs only the nodes and shards that the API returns. So the command-line tool can decide by itself, even for a
+//! cluster that runs an older build.
 
 use std::collections::BTreeSet;
 

@@ -71,7 +71,8 @@ fn not_serving(state: &Metadata) -> Option<Finding> {
         ));
     }
     let detail = format!(
-        "restored from a backup of revision {}: nothing is served until the data nodes have returned ({} known) and you resume the cluster",
+        "the cluster was restored from a backup of revision {}: nothing is served until all known data nodes ({}) have returned \
+         and you resume the cluster",
         state.restored().filter(|restored| restored.suspended)?.backup_revision,
         state.num_nodes()
     );

@@ -1,4 +1,5 @@
-//! Determines whether a copy on a live data node can serve requests (its *fitness*), and if not, why.
+//! Determines whether a copy on a live data node can serve requests (the copy's *fitness*). If the copy can't serve, this module
+//! gives the reason.
 //!
 //! A copy can't serve if its storage fails, or if other nodes can't reach its node. All code that chooses a primary consults this
 //! module. A copy is:

@@ -1,4 +1,4 @@
-//! Finds the data nodes that still send heartbeats to the leader, but that other data nodes can't reach.
+//! Finds the data nodes that other data nodes can't reach. Such a node may still send heartbeats to the leader.
 //!
 //! Each data node reports the nodes that it can't reach. A report is ambiguous: either the reported node is unreachable, or the
 //! reporter can't reach anybody. A fault in one node would explain all reports about that node, and all reports from it. So the
@@ -6,25 +6,25 @@
 //!
 //! 1. A report counts only if both nodes are alive, the reporter's heartbeats are on time, the report is from the reporter's
 //!    current incarnation, and the reporter tried the other node's registered address.
-//! 2. Each node gets the score `2 * (reports about it) + (reports from it)`. The reports from a node weigh less, since a reporter
-//!    whose heartbeats arrive can evidently reach others. The node with the highest score is taken as faulty. The reports about
-//!    that node and from it are removed, and this step repeats on the remaining reports.
-//! 3. A faulty node counts as unreachable if its score is higher than the score of at least one node that reports it. Otherwise
-//!    it is unclear which end of the link is faulty. In that case the reports have no effect, and are only shown to operators
+//! 2. Each node gets the score `2 * (reports about it) + (reports from it)`. A node's own reports weigh less, because its
+//!    heartbeats show that the node can reach at least the control plane. The node with the highest score is taken as faulty. The
+//!    leader removes all reports that involve that node, and repeats this step on the remaining reports.
+//! 3. A faulty node counts as unreachable if at least one of its reporters has a lower score than the faulty node. Otherwise it
+//!    is unclear which end of the link is faulty. In that case the reports have no effect, and are only shown to operators
 //!    ([`Reach::disputed`]).
 //!
-//! So the leader doesn't believe a partitioned node that reports everybody. If only node A reports node B, and other nodes report
-//! A, the leader doesn't believe A either. In a cluster of two data nodes, the leader believes a report unless the two nodes
-//! report each other.
+//! So if a partitioned node claims that it can reach nobody, the leader doesn't blame the other nodes. Nor does the leader blame
+//! node B if only node A reports B, while other nodes report A. In a cluster of two data nodes, the leader believes a report
+//! unless the two nodes report each other.
 //!
 //! Two delays, counted in heartbeat intervals, keep the result from flapping:
 //!
-//! - The leader waits for [`CONFIRMED_INTERVALS`] after the first report about a node. It then confirms the node as unreachable
-//!   only if heartbeats still arrive from both that node and a reporter. A crashed node sends no heartbeats, so it is never
-//!   confirmed. Instead it is declared down when its lease expires.
-//! - A reported node is *doubtful* from the first report until [`FORGOTTEN_INTERVALS`] after the last report. During that time it
-//!   gets no new copies or primaries. If the node was already confirmed once during that time, a new report makes it unreachable
-//!   again without the first delay.
+//! - The leader waits for [`CONFIRMED_INTERVALS`] after the first report about a node. After that wait, the leader confirms the
+//!   node as unreachable, but only if heartbeats still arrive from both that node and a reporter. A crashed node sends no
+//!   heartbeats, so it is never confirmed. Instead it is declared down when its lease expires.
+//! - A reported node is *doubtful* from the first report until [`FORGOTTEN_INTERVALS`] after the last report. A doubtful node
+//!   gets no new copies or primaries. While a node is doubtful, the leader remembers whether the node was confirmed as
+//!   unreachable. If it was, a new report takes effect at once.
 //!
 //! Nothing is stored while there are no reports.
 

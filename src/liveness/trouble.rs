@@ -1,5 +1,5 @@
-//! Stores the faults that a data node reports in its heartbeats: copies whose storage fails, and other data nodes that the
-//! reporter can't reach ([`super::reach`]).
+//! Stores the faults that a data node reports in its heartbeats. There are two kinds: the storage of a copy fails, or the node
+//! can't reach another data node ([`super::reach`]).
 //!
 //! A copy counts as failing from the first heartbeat that lists it as failing until the first heartbeat that doesn't. The copy
 //! then stays *doubtful* for [`FORGOTTEN_INTERVALS`] heartbeat intervals, during which it can't become primary by a handover. So

@@ -3,8 +3,8 @@
 //!
 //! Terms used below:
 //!
-//! - A shard is *initializing* (`founding`) from its first assignment until the state machine accepts the first in-sync set that
-//!   the shard's primary proposes.
+//! - A shard is *initializing* (`founding`) from the moment when it is first assigned to nodes. The shard's primary then proposes
+//!   an in-sync set. Initialization ends when the state machine first accepts such a set.
 //! - A shard is *lost* if its last in-sync copy is gone.
 //! - A *retiring* copy is one that its node has been told to delete.
 //! - *Log time* is the time in the timestamps of log entries.
@@ -17,17 +17,17 @@
 //! 1. No node appears twice among a shard's copies. From its first assignment on, a shard has a primary and a nonzero epoch.
 //! 2. The in-sync set is sorted, includes the primary, and contains only copies of the shard.
 //! 3. A learner copy is in sync only if it is the target of a move, and that move is in `handing_over`.
-//! 4. An initializing shard has no migration and is not lost. A lost shard has no migration, and its in-sync set names only its
-//!    primary.
+//! 4. An initializing shard has no migration and is not lost. A lost shard has no migration, and its in-sync set contains only
+//!    the primary.
 //! 5. A shard and its active migration refer to each other, and have the same epoch.
 //! 6. The source and the target of a migration fit its phase:
 //!    - The source has a copy of the shard.
 //!    - From `preparing` on, the target has a learner copy.
 //!    - `copying` begins only after both the target and the primary have reported that they are ready.
 //!    - In `handing_over`, the target is in sync.
-//!    - In `handing_over`, the target is also alive and the source is the primary, unless the handover must wait for a report
-//!      from the primary.
-//! 7. If the record of a shard, a retiring copy or an active migration names a node, that node is registered.
+//!    - In `handing_over`, the target is also alive, and the source is the primary. A handover that must wait for a report from
+//!      the primary is exempt from these two conditions.
+//! 7. Shards, retiring copies and active migrations refer only to registered nodes.
 //! 8. A retiring copy is not among its shard's copies, and the retiring copy's epoch is not above the shard's epoch.
 //! 9. The derived shard statuses, counts and lookup indexes agree with the records.
 //! 10. No record has a later revision or log time than the state as a whole, and all retention limits hold.
@@ -42,9 +42,11 @@
 //!     - The shard is initializing.
 //!     - The old primary restarted, and gave up its role because this copy has later writes.
 //!     - This copy was chosen when the cluster resumed after a restore.
-//! 14. At least one member of the in-sync set stays in the set, unless the shard is initializing, an operator forced a copy to
-//!     become primary, or an operator accepted the loss of the shard's data. From command version 2 on, declaring a node down
-//!     removes no member from the set.
+//! 14. At least one member of the in-sync set stays in the set. From command version 2 on, declaring a node down removes no
+//!     member at all. The whole set may be replaced in only three cases:
+//!     - The shard is initializing.
+//!     - An operator forced a copy to become primary.
+//!     - An operator accepted the loss of the shard's data.
 //! 15. Revision, log time, command version and a node's incarnation never decrease. The revision rises only if something changed.
 
 mod derived;

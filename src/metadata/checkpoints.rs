@@ -1,12 +1,12 @@
-//! Stores checkpoints in the replicated state. Checkpoints record what the data nodes must have on disk, so that a node can
-//! detect that its disk was rolled back.
+//! Stores checkpoints in the replicated state. A checkpoint says which writes a data node must have on disk. A node that lacks
+//! those writes knows that its disk was rolled back.
 //!
 //! A shard's checkpoint is a position that every current and future in-sync copy has on disk. The checkpoint never decreases.
 //! When an operator accepts that some writes are lost, the checkpoint becomes `(new epoch, 0)`. That position is above all
 //! positions of older epochs. But no write has `n = 0`, so this checkpoint doesn't require a copy to have any write.
 //!
-//! Every write of a vector can advance a checkpoint, so checkpoints change very often. Raising a checkpoint therefore changes no
-//! revision, and wakes neither watches nor the planner.
+//! Every write of a vector can advance a checkpoint, so checkpoints change very often. To keep these changes cheap, raising a
+//! checkpoint changes no revision, and wakes neither watches nor the planner.
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! The commands of the replicated state machine.
 //!
-//! Only [`super::apply`] validates and executes a command, identically on each control node. So the code that proposes a command
-//! must decide everything that depends on a clock, the leader view or randomness, and put the result into the command. Outcomes
-//! are deterministic: a [`Rejection`] is a regular response of the state machine, not a failure.
+//! Only [`super::apply`] validates and executes a command, identically on each control node. `apply` therefore can't use a clock,
+//! the leader view or randomness. The proposer must make every decision that needs such an input, and put the result into the
+//! command. Outcomes are deterministic: a [`Rejection`] is a regular response of the state machine, not a failure.
 
 use std::collections::BTreeMap;
 

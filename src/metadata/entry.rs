@@ -1,9 +1,11 @@
 //! The content of a Raft log entry: either a [`Command`], or a newer kind of command, called an [`Extension`].
 //!
 //! An [`Envelope`] wraps a `Command` together with the request's sender and idempotency key. `Envelope` and `Command` are
-//! exhaustive types of a released public API, so adding a field or variant to them would break other programs. Each command
-//! belongs to a *command version* (`since.rs`). [`Command`] has the commands of versions 1 to 4. The commands of version 5 and
-//! later are in [`Extension`], which has one variant for each group of related commands.
+//! exhaustive types of a released public API, so adding a field or variant to them would break other programs. New commands
+//! therefore need a separate type.
+//!
+//! Each command belongs to a *command version* (`since.rs`). [`Command`] has the commands of versions 1 to 4. The commands of
+//! version 5 and later are in [`Extension`], which has one variant for each group of related commands.
 //!
 //! An entry with a `Command` is encoded exactly as its `Envelope`. An entry with an `Extension` has the field `extension` in
 //! place of `command`.

@@ -1,7 +1,7 @@
 //! The event log, which shows operators the history of changes such as failovers and migrations. The event log is part of the
 //! replicated state.
 //!
-//! The event log retains the last [`MAX_HISTORY`] events. Among the events before those, it also retains the last
+//! The event log retains the last [`MAX_HISTORY`] events. Of the older events, the log also retains the last
 //! [`MAX_EVENTS_PER_KIND`] of each kind. So a wave of migrations or a crash-looping node can't evict the last events of other
 //! kinds.
 

@@ -1,9 +1,9 @@
 //! Tracks data nodes that changed their zone or rack, and the copies that must move as a result.
 //!
-//! The planner spreads a shard's copies over as many zones as possible, and then over as many racks as possible. If a node
-//! registers again with a different rack, perhaps because of a typo, copies may therefore have to move. An event records the old
-//! and new location. `GET /v1/health` lists the change until the copies have moved and an operator has confirmed the new
-//! location.
+//! The planner spreads a shard's copies over as many zones as possible, and then over as many racks as possible. So copies may
+//! have to move if a node registers again with a different rack, perhaps because of a typo. An event records the old and new
+//! location. `GET /v1/health` shows the change for up to a day. The change disappears earlier once the copies have moved and an
+//! operator has confirmed the new location.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,10 +4,10 @@
 //! command that names the current members and the current leader. Each difference from the previous record becomes exactly one
 //! event, even across leader changes.
 //!
-//! When an operator requests a change, the request is recorded before Raft executes it. The event for that change can then name
-//! the operator as the cause, even if Raft executes the change much later and under another leader.
+//! When an operator requests a change, the request is recorded before Raft executes it. So the event for that change can identify
+//! the operator, even if Raft executes the change much later and under another leader.
 //!
-//! Caveat: a change that is reverted before the leader records it produces no event.
+//! Caveat: if a change is reverted before the leader records it, no event appears.
 
 use ruvector_cluster_protocol::ids::NodeId;
 use serde::{Deserialize, Serialize};

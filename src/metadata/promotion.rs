@@ -1,7 +1,7 @@
 //! The rule for which copies may be promoted to primary. All code that chooses or validates a primary uses this rule.
 //!
-//! A copy may become primary if it is in sync, its node is alive, and it is not already primary. The state machine enforces this
-//! rule for each command. The leader chooses by the same rule, and prefers copies that have no reported fault
+//! A copy may become primary if the copy is in sync, is on a live node, and is not already primary. The state machine enforces
+//! this rule for each command. The leader chooses by the same rule, and prefers copies that have no reported fault
 //! ([`LeaderView::fit_heirs`](crate::leader_view::LeaderView::fit_heirs)).
 //!
 //! The rule has three exceptions:

@@ -1,5 +1,5 @@
-//! Read-only queries of the replicated state. A query scans all shards only if its name implies a scan, as with the query
-//! `shards`.
+//! Read-only queries of the replicated state. A query scans all shards only if its name says so. For example, the method `shards`
+//! scans them.
 
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Phase, RebalancePolicy, Role, ShardCounts, ShardStatus};

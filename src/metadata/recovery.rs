@@ -1,9 +1,12 @@
-//! The commands and state through which a restored cluster learns what happened after its backup was taken.
+//! Lets a restored cluster record what happened after its backup was taken. This module defines the necessary commands and state.
 //!
 //! The backup has no record of data nodes that joined later, of credentials that were revoked later, or of other restores that
-//! happened in the meantime. The data nodes remember these things, and report them. Such a report can have only three effects:
-//! raising a counter such as the generation, making the cluster wait for an additional data node before serving again, and
-//! revoking a credential. So a false report grants no access.
+//! happened in the meantime. The data nodes remember these things, and report them. A false report grants no access, because a
+//! report can have only three effects:
+//!
+//! - It can raise a counter, such as the generation.
+//! - It can make the cluster wait for an additional data node before serving again.
+//! - It can revoke a credential.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,11 +1,12 @@
 //! Derives the state of a restored cluster from the state in a backup.
 //!
-//! The restored cluster must not reuse numbers that were issued after the backup, either by the original cluster or by an earlier
-//! restore. The backup has no record of those numbers. Revisions, epochs, incarnations and migration ids therefore start at the
-//! time of the restore, in microseconds since 1970. If the clocks are correct, that value is above every number issued so far,
-//! because a cluster increments each of these numbers at most once per microsecond. The generation starts at the backup's
-//! generation plus one. Reports from data nodes can raise the generation further. If a wrong clock made the epochs start too low,
-//! those reports raise the epochs too (`recovery.rs`).
+//! After the backup was taken, the original cluster or an earlier restore may have issued further revisions, epochs, incarnations
+//! and migration ids. The restored cluster must not reuse those numbers, but the backup has no record of them. So each of these
+//! counters restarts from a timestamp: the time of the restore, in microseconds since 1970. If the clocks are correct, that value
+//! is above every number issued so far, because a cluster increments each counter at most once per microsecond.
+//!
+//! The generation starts at the backup's generation plus one. Reports from data nodes can raise the generation further. If a
+//! wrong clock made the epochs start too low, those reports raise the epochs too (`recovery.rs`).
 //!
 //! The rest of the backup may be outdated too, so the restore makes these changes:
 //!

@@ -3,7 +3,8 @@
 //! A row's key is a prefix and an id. The row's value is a format tag of one byte, followed by JSON.
 //!
 //! In the table, "version" means the command version. That version selects the rules for applying commands, and rises after all
-//! control nodes are upgraded. "Log time" is the time in the timestamps of log entries.
+//! control nodes are upgraded. "Log time" is the time in the timestamps of log entries. From version 5 on, the row `n/` also
+//! records the last incarnation that the data node is known to have persisted in its store.
 //!
 //! | key | value |
 //! |---|---|
@@ -13,7 +14,7 @@
 //! | `day` | from version 3 on: the offsets between log time and wall-clock time |
 //! | `security` | from version 3 on: the id of the cluster's CA files (trust id), and whether access control is enforced |
 //! | `t/` name, `p/` id | from version 3 on: a token (`t/`), or the hash of a data node's public key (`p/`) |
-//! | `n/` id | a data node; from version 5 on, `[node, [store id, incarnation]]` if that store persisted that incarnation |
+//! | `n/` id | a data node; from version 5 on, `[node, [store id, incarnation]]` once a persisted incarnation is recorded |
 //! | `s/` number (4 bytes) | a shard, or `[shard, checkpoint]`; a shard that was never assigned has no row |
 //! | `r/` shard number, node id | a copy to be deleted |
 //! | `m/` number (8 bytes) | a migration |
@@ -26,8 +27,8 @@
 //!
 //! As the last four lines of the table show, events and cached outcomes have two formats. Snapshots and backups are read by
 //! control nodes of other builds, so the format in those files is fixed. In that format, each value stays below 64 KiB. Local
-//! storage is written constantly, and each command adds events, so the local format groups several events in one row. Loading
-//! accepts both formats.
+//! storage is written constantly, and each command adds events. To reduce the number of rows, the local format groups several
+//! events in one row. Loading accepts both formats.
 
 mod key;
 mod load;

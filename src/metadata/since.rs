@@ -1,5 +1,5 @@
-//! Lists which *command version* introduced each command and each field. A command version identifies a set of commands and the
-//! rules for applying them. The versions exist so that control nodes of different builds can share one Raft log.
+//! Maps each command and each field to the *command version* that introduced it. A command version identifies a set of commands
+//! and the rules for applying them. The versions exist so that control nodes of different builds can share one Raft log.
 //!
 //! The leader proposes a command of version N only when all control nodes support N (`proposer.rs`, `server/upgrade.rs`). The log
 //! entry carries N, so a control node that doesn't support N stops instead of applying the entry.

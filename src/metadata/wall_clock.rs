@@ -1,9 +1,9 @@
-//! Converts *log time*, the time in the timestamps of Raft log entries, to wall-clock time.
+//! Converts *log time* to wall-clock time. Log time is the time in the timestamps of Raft log entries.
 //!
 //! Timeouts are measured in log time, so log time must advance steadily and never go back. Log time can't simply follow the
-//! leader's wall clock, which may be stepped or turn out to have been wrong. The replicated state therefore stores the offset
-//! between the two clocks, and the log time from which that offset applies. The offset corrects every timestamp that is
-//! displayed, including timestamps that were written before the offset was known.
+//! leader's wall clock, because that clock may jump, or may turn out to have been wrong. The replicated state therefore stores
+//! the offset between the two clocks, and the log time from which that offset applies. The offset corrects every timestamp that
+//! is displayed, including timestamps that were written before the offset was known.
 
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 //!
 //! Each node has a *share*: the fractional number of copies that it should hold (`shares.rs`). The node counts as balanced if its
 //! number of copies is between its *low mark* and its *high mark*, inclusive. A node above its high mark has a *surplus*, and a
-//! node below its low mark has a *deficit*. The nodes in between have *slack*: they may take copies up to `ceil(share)`, and give
-//! copies down to `floor(share)`.
+//! node below its low mark has a *deficit*. A balanced node may have *slack*: it may take copies until it holds `ceil(share)`, or
+//! give copies away until it holds `floor(share)`.
 //!
 //! Balancing is a min-cost flow problem. For each copy, an edge leads from the node that holds the copy to every node that may
 //! take the copy. A plan is a flow from surplus to deficit, possibly through nodes with slack. The cost of a plan is the number
@@ -17,8 +17,9 @@
 //! 3. The cheapest chain of moves through other nodes ([`super::chain`]), if the rules for zones, racks or free space forbid a
 //!    direct move.
 //!
-//! If the search for a chain from a node fails, repeating that search later would fail too. The reason is that later chains can
-//! neither enter nor leave the set of nodes that the failed search reached, so nothing changes within that set.
+//! A failed search for a chain need not be repeated. No chain leads from any node that the search reached to a node that can take
+//! another copy. So no later chain passes through the reached nodes, their copies stay the same, and a second search would fail
+//! too.
 //!
 //! Each move or chain reduces a surplus or a deficit by one, and unbalances no other node, so balancing terminates.
 

@@ -6,7 +6,7 @@
 //!
 //! - It tries to hand over primary roles before it tries to move copies, because a handover transfers no data.
 //! - A shard with unusually high load is *hot*. The planner prefers to move the node's other shards, because that is less
-//!   disruptive. The hot shard moves first only if that reduces the imbalance several times as much as moving another shard.
+//!   disruptive. The hot shard moves first only if moving it reduces the imbalance several times as much as moving another shard.
 //! - Moving a copy may unbalance the numbers of copies per node. In that case the two nodes swap copies: the overloaded node gets
 //!   a less loaded copy from the target. Primary roles are swapped in the same way.
 //!

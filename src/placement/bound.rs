@@ -2,20 +2,20 @@
 //! is.
 //!
 //! Consider only the shards that a plan may change. Let `F` be the total number of copies that these shards have after the plan.
-//! Let `K` be the number of those copies that stay on the node where they were before. The plan then makes `F - K` transfers.
+//! Let `K` of these `F` copies be on the same node as before the plan. The plan then makes `F - K` transfers.
 //!
 //! Let `has` be the number of copies on a node before the plan. Balancing aims to leave the node with at least `low` and at most
 //! `high` copies. These two limits are the node's *marks*. Three constraints bound `K`:
 //!
-//! 1. A node ends with at most `high` copies, and at most `has` of them were there before:
+//! 1. A node ends with at most `high` copies, and at most `has` of these copies were there before:
 //!    `K <= sum over nodes of min(has, high)`.
 //! 2. A node ends with at least `low` copies, and must receive those that it lacks:
 //!    `F - K >= sum over nodes of max(0, low - has)`.
 //! 3. A copy can't stay on a draining node or on a node that has been down for too long. Only a limited number of a shard's
 //!    copies can stay in one zone or rack: `K <= sum over shards of the copies that can stay`.
 //!
-//! Handovers, removals and the first copies of a new shard transfer nothing, and don't count. If the plan doesn't balance the
-//! numbers of copies, or can't bring all nodes within their marks, only the third constraint applies.
+//! Handovers, removals and the first copies of a new shard transfer nothing, and don't count. The first two constraints apply
+//! only if the plan balances the numbers of copies, and can bring all nodes within their marks.
 
 use smallvec::SmallVec;
 

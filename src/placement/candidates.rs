@@ -1,8 +1,8 @@
-//! Chooses the target node for a copy that the plan must place regardless of balance, such as the replacement of a lost copy. The
-//! preferred node is the one that, with this copy, would have the fewest copies relative to its capacity.
+//! Chooses the target node for a required copy, such as the replacement of a lost copy. The plan must place such a copy
+//! regardless of balance. The planner prefers the node with the lowest `(copies + 1) / capacity`.
 //!
-//! Ties are broken by a deterministic hash of the node and its current number of copies. So the shards of any one node have their
-//! other copies scattered over all racks and nodes. This has two benefits:
+//! Ties are broken by a deterministic hash of the node and its current number of copies. This tie-breaking scatters copies: if
+//! several shards share one node, their other copies end up spread over all racks and nodes. The scattering has two benefits:
 //!
 //! - If a node is lost, all other nodes share the work of rebuilding its copies.
 //! - If a node joins, it can take copies directly from every existing node. Without the scattering, all shards of an existing

@@ -1,6 +1,6 @@
-//! Balances the number of copies per node when no direct move can improve the balance. The planner then uses a *chain* of moves.
-//! In a chain, node A gives a copy to node B, B gives another copy to node C, and so on. A shortest-path search over the nodes
-//! finds the cheapest chain.
+//! Balances the number of copies per node with *chains* of moves. The planner uses a chain when no direct move can improve the
+//! balance. In a chain, node A gives a copy to node B, B gives another copy to node C, and so on. A shortest-path search over the
+//! nodes finds the cheapest chain.
 //!
 //! For each copy, an edge leads from the node that holds the copy to every node that may take the copy. An edge costs 1 if the
 //! move adds a transfer to the plan, and 0 otherwise. A move adds no transfer in two cases:
@@ -13,12 +13,12 @@
 //! Some balanced nodes can take or give one copy and stay balanced. A virtual node, the *hub*, connects these nodes. A chain
 //! through the hub gives an extra copy to one of these nodes, and continues by taking a copy from a different one.
 //!
-//! A search examines each combination of a copy and a target rack at most once. The search stops at the first node that can keep
-//! the last copy of the chain.
+//! A search examines each combination of a copy and a target rack at most once. The search stops at the first node that can
+//! receive a copy without passing another copy on.
 //!
-//! Caveat: the search checks each move in isolation, so two moves of the same shard in one chain may conflict. The search is then
-//! repeated without one of the two moves. There are at most [`MAX_RETRIES`] such repetitions, so the planner may miss an existing
-//! chain.
+//! Caveat: the search checks each move in isolation, so two moves of the same shard in one chain may conflict. After such a
+//! conflict, the search is repeated without one of the two moves. There are at most [`MAX_RETRIES`] such repetitions, so the
+//! planner may miss an existing chain.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -1,7 +1,8 @@
-//! Formats the planner's results as text: node names, zones and racks, times, and why a copy can't be placed.
+//! Formats the planner's results as text. The text covers the names of nodes, zones and racks, times, and the reasons why a copy
+//! can't be placed.
 //!
 //! If a copy can't be placed, the cause is reported as a message and a machine-readable code. The codes must stay stable. The
-//! messages are for an operator on call, so they name nodes and figures. Long lists are truncated.
+//! messages are for an operator on call, so they include node names and numbers. Long lists are truncated.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

@@ -1,12 +1,12 @@
 //! Explains why a shard's copies are where they are, and why each node may or may not take a copy of the shard.
 //!
-//! This module makes a plan in the same way as the coordinator. The module derives the explanation from that plan, from the
-//! plan's input, from the planner's own rules ([`super::eligibility`]), and from the number of copies that each node should hold.
-//! So the explanation can't contradict what the coordinator does. `coordinator/explain.rs` adds the reasons that keep a planned
-//! move from starting.
+//! This module makes a plan in the same way as the coordinator. The explanation has four sources: that plan, the plan's input,
+//! the planner's own rules ([`super::eligibility`]), and the number of copies that each node should hold. So the explanation
+//! can't contradict what the coordinator does. `coordinator/explain.rs` adds the reasons that keep a planned move from starting.
 //!
-//! An explanation costs one run of the planner and a scan of the nodes. A second run is needed if a copy's node is down or
-//! unreachable, and the cluster is still waiting for that node to return (`explain/rebuild.rs`).
+//! An explanation costs one run of the planner and a scan of the nodes. The cluster may still be waiting for a down or
+//! unreachable node to return. If that node holds a copy of the shard, a second run predicts whether the copy can be rebuilt
+//! (`explain/rebuild.rs`).
 
 mod copies;
 mod on_load;
@@ -159,8 +159,7 @@ impl<'a> Case<'a> {
                 (code, self.describer.crowd(&self.layout, self.shard, node, (crowd, None)))
             }
             Eligibility::NoSource => {
-                let detail =
-                    "no copy is missing, and none can move now: their nodes are down or in maintenance";
+                let detail = "no copy is missing, and none can move now: the shard's copies are on nodes that are down or in maintenance";
                 ("no_giver", detail.to_owned())
             }
         };

@@ -1,4 +1,5 @@
-//! Tracks how many more bytes each data node can take before its disk usage reaches the configured limit (the *disk watermark*).
+//! Tracks each data node's free space. A node can take bytes until its disk usage reaches the configured limit (the *disk
+//! watermark*).
 //!
 //! When a plan moves a copy off a node, the planner at once counts that copy's space as free. So the plan may assign space that
 //! is still occupied. The coordinator therefore starts a transfer only when the space is really free. [`Room::has`] checks for

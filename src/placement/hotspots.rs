@@ -1,5 +1,5 @@
-//! Finds the shards and nodes that carry more than their share of the request load, and says what the coordinator will do about
-//! them.
+//! Finds the shards and nodes that carry more than their share of the request load. Also predicts what the coordinator will do
+//! about them.
 //!
 //! The prediction comes from the plan that load balancing would make now, so it can't contradict the real moves.
 

@@ -1,4 +1,4 @@
-//! The planner's working state, `Layout`: which node would hold which copy after the changes that the planner has chosen so far.
+//! Defines `Layout`, the planner's working state. A layout says which node would hold which copy after the changes chosen so far.
 //!
 //! Every change goes through [`Layout::put`], [`Layout::take`], [`Layout::relocate`] or [`Layout::promote`], which maintain each
 //! node's numbers of copies and primaries. The layout doesn't record these changes as steps of the plan. The steps are derived at

@@ -12,8 +12,9 @@
 //!
 //! Balancing of stored bytes uses the same model: a shard's size takes the place of its writes, and there are no reads.
 //!
-//! For calculations, a load or a capacity is expressed as a fraction of the cluster's total (a *share*). Shares are fixed-point
-//! numbers with 32 fractional bits. So the product of two loads and a capacity stays far below 2^127, the limit of `i128`.
+//! For calculations, a load or a capacity is expressed as a fraction of the cluster's total. This module calls such a fraction a
+//! *share*. Shares are fixed-point numbers with 32 fractional bits. So the product of three shares (two loads and a capacity)
+//! stays far below 2^127, the limit of `i128`.
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::Phase;

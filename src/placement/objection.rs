@@ -1,8 +1,8 @@
-//! Checks whether a move requested by an operator would break a placement rule. This module covers the rules that the state
-//! machine doesn't check: the target's free space, and the spread of copies over racks and zones.
+//! Checks an operator's requested move against the placement rules. This module covers the rules that the state machine doesn't
+//! check: the target's free space, and the spread of copies over racks and zones.
 //!
 //! The state machine can't check free space, because the replicated state has no sizes. The state machine doesn't check racks
-//! either, because a move may be decided before a node's rack is known. A check at apply time could then reject a move that was
+//! either, because a move may be decided before a node's rack is known. So a check at apply time could reject a move that was
 //! valid when it was decided.
 
 use ruvector_cluster_protocol::ids::NodeId;

@@ -6,8 +6,8 @@
 //! A search for a chain starts at a node with too many primaries, and looks for a node that can take one more. A search can also
 //! start at a node with too few primaries, and look for a node that can spare one.
 //!
-//! If a search finds no chain, a later search from any node that it visited would fail too. So the visited nodes are marked as
-//! *closed*, and the rest of this balancing pass skips them.
+//! A search may find no chain. A later search from any of the visited nodes would then fail too. So the visited nodes are marked
+//! as *closed*, and the rest of this balancing pass skips them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};

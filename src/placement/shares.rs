@@ -4,9 +4,10 @@
 //! A share is fractional. A node is balanced if it holds `floor(share)` or `ceil(share)` copies. If a node can't take copies, its
 //! share is at most the number of copies that it holds now. If a node can't give copies away, its share is at least that number.
 //!
-//! The algorithm is water-filling. Within those bounds, `share = level * weight`, and one common level rises until the shares add
-//! up to the total number of copies. The level stops rising in a rack or zone that is full, so the remaining copies go to the
-//! other racks and zones. Shares are fixed-point integers with 20 fractional bits.
+//! The algorithm is water-filling. All nodes have one common *level*, and a node's share is `level * weight`, clamped to the
+//! node's lower and upper bounds. The level rises until the shares add up to the total number of copies. The level stops rising
+//! in a rack or zone that is full, so the remaining copies go to the other racks and zones. Shares are fixed-point integers with
+//! 20 fractional bits.
 
 use super::caps::Caps;
 use super::problem::Problem;

@@ -2,9 +2,9 @@
 //! (`placement.rs`) hold after every step.
 //!
 //! For each shard, a node that loses a copy (a source) is paired with a node that gains one (a target). Pairs are formed within a
-//! rack first, then within a zone, then across zones. So in any order of the moves, a rack never holds more copies of the shard
-//! than the larger of its initial and final numbers. Each new copy arrives before the copy that it replaces is removed, so no
-//! step reduces the number of in-sync copies.
+//! rack first, then within a zone, then across zones. So the moves may run in any order: the number of the shard's copies in a
+//! rack never exceeds `max(initial number, final number)`. Each new copy arrives before the copy that it replaces is removed, so
+//! no step reduces the number of in-sync copies.
 //!
 //! The steps are ordered as follows:
 //!

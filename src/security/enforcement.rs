@@ -1,9 +1,9 @@
 //! Decides whether a control node enforces access control. The decision is safe even while the node's copy of the replicated
 //! state is stale.
 //!
-//! The replicated state says whether access control is enforced. But a starting node has an old state or none, and replays log
-//! entries from before enforcement was turned on. To avoid being unprotected during that time, the node keeps a marker file in
-//! its data directory. While the marker exists, the node enforces access control, and refuses to start without `--security-dir`.
+//! The replicated state says whether access control is enforced. But a node starts with an old state or with none, and may replay
+//! log entries that predate enforcement. To avoid being unprotected during that time, the node keeps a marker file in its data
+//! directory. While the marker exists, the node enforces access control, and refuses to start without `--security-dir`.
 //!
 //! - The node creates the marker when it first starts with `--security-dir` and an empty data directory.
 //! - The node also creates the marker when the replicated state says that enforcement is on.
@@ -88,7 +88,8 @@ pub(crate) fn check(security: Option<&Security>, state: &Metadata) -> Result<(),
     let authority = &security.dir().authority;
     if authority.stage().generation < committed.oldest_ca() && committed.trust() == Some(authority.trust()) {
         return Err(SecurityError::new(format!(
-            "its --security-dir has CA {}, which a rotation has replaced with CA {}: give it the current directory",
+            "this node's --security-dir has CA {}, which a rotation has replaced with CA {}: give the node the up-to-date \
+             security directory",
             authority.stage(),
             committed.oldest_ca()
         )));

@@ -1,13 +1,13 @@
 //! Retains recent changes of the replicated state, so that a watch can resume from an earlier revision.
 //!
 //! At most `N = max(100,000, 4 * num_shards)` changes are retained. Together they use at most `N` times [`BYTES_EACH`] bytes. If
-//! a watcher needs a change that is no longer retained, the watcher must read the whole map again. At that point the map is
-//! smaller than the missed changes.
+//! a watcher needs a change that is no longer retained, the watcher must read the whole map again. Such a watcher has missed so
+//! many changes that the map is the smaller download.
 //!
-//! The estimated memory use of a change includes the change's JSON and the full size of the changed records. The records count in
-//! full although the replicated state shares them at first, because the change keeps them in memory after the state has replaced
-//! them. The exception is a node's list of copies. That list is a copy-on-write tree that later changes keep sharing, so the
-//! estimate includes only the tree path to the changed entry.
+//! The estimated memory use of a change includes the change's JSON and the full size of the changed records. At first the change
+//! shares these records with the replicated state. But the change keeps the records in memory after the state has replaced them,
+//! so they count in full. The exception is a node's list of copies. That list is a copy-on-write tree that later changes keep
+//! sharing, so the estimate includes only the tree path to the changed entry.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};

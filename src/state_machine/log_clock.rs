@@ -1,16 +1,17 @@
-//! The clock for *log time*: the time that the leader writes into the timestamps of log entries, and uses to measure timeouts.
+//! Provides the clock for *log time*. The leader writes log time into the timestamps of log entries, and measures timeouts in log
+//! time.
 //!
-//! Log time measures retry backoffs, maintenance windows, the lifetime of idempotency keys, and the wait before a down node's
-//! copies are rebuilt. So log time must not follow the jumps of a wall clock. Instead, log time advances from the last applied
-//! timestamp at the rate of the machine's monotonic clock. The replicated state stores the offset between log time and wall-clock
-//! time (`metadata/wall_clock.rs`), and [`LogClock::judge`] decides when to correct that offset.
+//! These timeouts include retry backoffs, maintenance windows, the lifetime of idempotency keys, and the wait before a down
+//! node's copies are rebuilt. So log time must not follow the jumps of a wall clock. Instead, log time advances from the last
+//! applied timestamp at the rate of the machine's monotonic clock. The replicated state stores the offset between log time and
+//! wall-clock time (`metadata/wall_clock.rs`), and [`LogClock::judge`] decides when to correct that offset.
 //!
 //! Log time stands still only while all control nodes are down. Afterwards, only the wall clock shows how long the outage was. A
 //! wall clock may be wrong just after a machine boots, so it is trusted only after it has run without a jump for [`STEADY_MS`].
 //!
 //! The offset was introduced with version 3 of the command set (`server/upgrade.rs`). A cluster that has not been upgraded to
-//! that version stores no offset. Such a cluster displays log time as wall-clock time, without correction. Its log time jumps
-//! forward to match the wall clock once the wall clock is trusted.
+//! that version stores no offset. Such a cluster displays log time as wall-clock time, without correction. In such a cluster, log
+//! time jumps forward to match the wall clock once the wall clock is trusted.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -548,7 +548,7 @@ fn a_copy_waits_for_the_room_that_others_leave() {
     assert_eq!(told.next[0].to, Some(id("a")));
     assert_says(
         wait(&told, "room_first"),
-        &["a has no space for its 350 B until other copies have moved away"],
+        &["a has no space for this shard's 350 B until other copies have moved away"],
     );
     assert!((0..8).any(|shard| !world.later(shard).next.is_empty() && world.later(shard).waits.is_empty()));
 }

@@ -128,9 +128,9 @@ impl Runner {
 fn told(planned: &Planned) -> String {
     let Plan { moves, lower_bound_moves, infeasible, .. } = &planned.plan;
     let copying = |kind: MigrationKind| matches!(kind, MigrationKind::Move | MigrationKind::Add);
-    let copyings = moves.iter().filter(|step| copying(step.kind)).count();
+    let transfers = moves.iter().filter(|step| copying(step.kind)).count();
     let mut text = String::new();
-    writeln!(text, "copies {copyings} times (at least {lower_bound_moves}), {} moves", moves.len()).unwrap();
+    writeln!(text, "copies {transfers} times (at least {lower_bound_moves}), {} moves", moves.len()).unwrap();
     for (shard, copies) in &planned.assigned {
         writeln!(text, "  shard {shard} begins on {}", names(copies)).unwrap();
     }

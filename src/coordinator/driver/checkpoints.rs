@@ -1,7 +1,8 @@
 //! The coordinator's methods for checkpoints that are not committed yet.
 //!
-//! The positions in heartbeats raise these checkpoints, and the task in `server/checkpoints.rs` commits them. When a data node
-//! registers, the response includes the checkpoints of the node's shards, so that the node can detect a rolled-back disk.
+//! The coordinator raises these checkpoints as data nodes report higher positions in their heartbeats. The task in
+//! `server/checkpoints.rs` commits the checkpoints. When a data node registers, the response includes the checkpoints of the
+//! node's shards, so that the node can detect a rolled-back disk.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

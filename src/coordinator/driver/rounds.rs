@@ -14,10 +14,11 @@
 //! - One background decision runs at a time. Its commands are proposed or dropped before the input of the next background
 //!   decision is taken.
 //! - A background decision never declares a node down or alive, since a heartbeat that arrives while the decision runs could make
-//!   that status wrong.
-//! - A change from a background decision can become stale, for example because another command changed the same shard after the
-//!   input was taken. The loop drops stale changes before it proposes them ([`drop_stale_changes`]). A change that becomes stale
-//!   after that check names an old epoch, so the state machine rejects it.
+//!   the declared status wrong.
+//! - A background decision's command holds a batch of *changes*. A change can become stale, for example because another command
+//!   modified the same shard after the decision's input was taken. The loop drops stale changes before it proposes them
+//!   ([`drop_stale_changes`]). A change that becomes stale after that check carries an old epoch, so the state machine rejects
+//!   it.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -85,7 +86,7 @@ struct Planning {
 
 /// The updates that a background decision makes to the leader view.
 struct ViewUpdate {
-    levelling: Option<bool>,
+    balancing: Option<bool>,
     load_watch: Option<LoadWatch>,
 }
 
@@ -140,7 +141,7 @@ impl Background {
                 self.not_before = began + BACKGROUND_AFTER.max(pause);
                 self.by = began + BACKGROUND_EVERY.max(pause);
                 (self.base, self.waiting) = (base, decision.commands.into());
-                ViewUpdate { levelling: decision.levelling, load_watch: decision.load_watch }
+                ViewUpdate { balancing: decision.levelling, load_watch: decision.load_watch }
             }
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
@@ -309,7 +310,7 @@ impl Driver {
     fn update_view(&self, leadership: Leadership, update: ViewUpdate) {
         let mut leading = self.shared.leading();
         if let Some(leading) = leading.as_mut().filter(|leading| leading.leadership == leadership) {
-            leading.leader_view.observe_decision(update.levelling, update.load_watch);
+            leading.leader_view.observe_decision(update.balancing, update.load_watch);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Applies the changes that protect a shard's writes when a data node's disk was rolled back.
 //!
-//! - A shard's checkpoint is raised as its copies store more writes, and is reset when an operator accepts that some writes are
-//!   lost.
+//! - A shard's checkpoint rises as the shard's copies store more writes. The checkpoint is reset when an operator accepts that
+//!   some writes are lost.
 //! - A restarted primary may find that a replica has later writes than the primary itself. The primary then *yields*: it gives up
 //!   the primary role to that replica, instead of truncating those writes.
 

@@ -1,7 +1,7 @@
 //! The last step of applying a command. It sets the revision of each changed record (*row*), updates the state's lookup indexes,
-//! and lists the changes for storage and for watches.
+//! and builds the list of changes that storage and watches consume.
 //!
-//! This step also determines which data nodes have changed assignments. A node's assignment for a shard is derived from these
+//! This step also finds the data nodes whose assignments have changed. A node's assignment for a shard is derived from these
 //! inputs, and changes whenever an input changes:
 //!
 //! - the shard's row;

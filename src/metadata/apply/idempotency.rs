@@ -5,7 +5,7 @@
 //! may succeed:
 //!
 //! - the rejection of any command before the cluster is bootstrapped;
-//! - the rejection of a request to resume a cluster after a restore.
+//! - the rejection of the command that resumes a restored cluster.
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! The shard operations that several commands share: promoting a copy, handling the loss of a copy, and restarting or ending a
 //! migration. Each operation updates the shard's copies and its migration together.
 //!
-//! Each function modifies a shard record that the caller passes in, and the caller must write that record back to the state. The
-//! function itself writes all other records that it changes: the records of migrations, of nodes, and of copies that are to be
-//! deleted.
+//! Each function modifies a shard record that the caller passes in, and the caller must write that record back to the state. A
+//! function may also change the records of migrations, of nodes, and of copies that are to be deleted. The function writes those
+//! records to the state itself.
 //!
 //! After each operation, the primary is in sync, no node appears twice among the shard's copies, and an active migration has the
 //! shard's epoch.

@@ -1,6 +1,8 @@
-//! Applies the commands that change access tokens, the public keys of data nodes, and whether access control is enforced.
+//! Applies the commands for access control. These commands change access tokens, change the public keys of data nodes, and turn
+//! enforcement on or off.
 //!
-//! The state holds hashes of the tokens and keys. The events of these commands name the token or node, and never include a hash.
+//! The state holds hashes of the tokens and keys. Each event that these commands record contains the name of the token or node,
+//! and never a hash.
 
 use std::sync::Arc;
 

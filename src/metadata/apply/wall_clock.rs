@@ -1,5 +1,5 @@
-//! Applies the command that records the offset between the timestamps of log entries (*log time*) and the leader's wall clock.
-//! `metadata/wall_clock.rs` explains why the two differ.
+//! Applies the command that records the offset between *log time* and the leader's wall clock. Log time is the time in the
+//! timestamps of log entries. `metadata/wall_clock.rs` explains why the two clocks differ.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Checks invariants 1 to 8 of `metadata/check.rs`, which concern a shard, the shard's migration, and those of its copies that
-//! are to be deleted.
+//! Checks invariants 1 to 8 of `metadata/check.rs`. They concern a shard, the shard's migration, and the shard's copies that
+//! await deletion.
 
 use ruvector_cluster_protocol::wire::{MigrationKind, Phase};
 

@@ -1,7 +1,7 @@
 //! Lists the reports that data nodes have yet to send for a shard. Examples are the report that ends a migration phase, and the
 //! report that confirms the deletion of a copy.
 //!
-//! Each listed report must really let the shard or its migration advance. So this module must agree with `apply/reports.rs`,
+//! When a listed report arrives, the shard or its migration must advance. So this module must agree with `apply/reports.rs`,
 //! which applies the reports.
 
 use ruvector_cluster_protocol::ids::NodeId;

@@ -1,5 +1,4 @@
-//! Captures the value of a node, shard or migration just after a command changed it, so that watches can deliver the change
-//! later.
+//! Captures the value of a node, shard or migration just after a command changed it. Watches deliver the captured value later.
 //!
 //! The captured value shares its memory with the replicated state, and is converted to an API type only when a watcher needs it.
 

@@ -254,7 +254,8 @@ impl Case<'_> {
     fn balanced(&self, node: NodeIndex, role: Role) -> Finding {
         let name = self.describer.name(node);
         let Some(shares) = &self.shares else {
-            let detail = format!("the hashed strategy places it on {name}, or on a node that can't take it");
+            let detail =
+                format!("the hash-based strategy prefers either {name} or a node that can't take this copy");
             return ("ordered", detail);
         };
         let share = format!("{name}: {}", self.share(node));

@@ -81,7 +81,7 @@ impl Case<'_> {
             ))
         } else {
             let detail = "so many nodes became unreachable at once that it looks like a partition: rebuilding waits for \
-                          mass_failure_hold_ms";
+                          the policy's mass_failure_hold_ms";
             is_mass_cut_off(metadata, leader_view, policy).then(|| detail.to_owned())
         };
         let hold = hold.map(|detail| Reason { code: "mass_failure".to_owned(), detail });

@@ -182,13 +182,13 @@ fn mixed_weights_and_racks_stay_within_5_percent_of_optimum() {
         least += bound;
         if transfers * 100 > bound * 102 {
             let exact = best(&before, &marks(&before)).unwrap().transfers as u64;
-            println!("{transfers} copyings, by the bound {bound}, and {exact} is the fewest there is");
+            println!("{transfers} transfers; the lower bound is {bound}, and the optimum is {exact}");
             assert!(exact >= bound && transfers * 100 <= exact * 105);
             worst = worst.max(transfers * 1_000 / exact);
         }
     }
     let report = format!(
-        "{copied} copyings, by the bounds {least}; the worst of those plans {worst} thousandths of the fewest"
+        "{copied} transfers; the lower bounds add up to {least}; the worst checked plan needs {worst} thousandths of the optimum"
     );
     println!("{report}");
     assert!(copied * 100 <= least * 105, "{report}");

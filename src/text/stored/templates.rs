@@ -1,4 +1,4 @@
-//! The table that maps each message stored in the replicated state to a clearer wording for display.
+//! Maps each message in the replicated state to a clearer wording for display.
 //!
 //! These messages are rejection details, event details and migration errors. Every build must store the same bytes, so the stored
 //! wording itself can't change. The parent module, `text/stored.rs`, describes the placeholders.
