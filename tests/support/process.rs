@@ -7,8 +7,8 @@ use std::time::Duration;
 use rustix::process::Signal;
 use ruvector_cluster_local::process;
 
-/// An error that released data nodes sometimes log while they exit, although nothing failed. This build has no such message.
-const FALSE_ERROR_OF_RELEASES: &str = "the shard's store task has ended, and so does the shard's";
+/// An error that a data node of 1089ecb sometimes logs while it exits, although nothing failed. This build has no such message.
+const FALSE_ERROR_OF_FIRST_RELEASE: &str = "the shard's store task has ended, and so does the shard's";
 
 /// The built binary `name`: beside our own, or in the folder that RUVECTOR_CLUSTER_TEST_BIN_DIR names (a release build, say).
 pub fn program(name: &str) -> PathBuf {
@@ -84,7 +84,7 @@ impl Process {
         let status = self.terminate(deadline).await;
         assert!(status.success(), "{} ended with {status}", self.name);
         let log = self.log();
-        let is_error = |line: &&str| line.contains("ERROR") && !line.contains(FALSE_ERROR_OF_RELEASES);
+        let is_error = |line: &&str| line.contains("ERROR") && !line.contains(FALSE_ERROR_OF_FIRST_RELEASE);
         let errors: Vec<&str> = log.lines().skip(before).filter(is_error).collect();
         assert!(errors.is_empty(), "{} logged errors at an orderly stop: {errors:#?}", self.name);
     }
