@@ -55,6 +55,11 @@ impl Machine {
     }
 }
 
+/// The limits within which a command is quick to apply. The cost of a command grows with its size, and with the number of
+/// copies on the data nodes that it changes, which is at most the number of shards for each node.
+const QUICK_COMMAND_BYTES: usize = 1 << 10;
+const QUICK_SHARDS: u32 = 1_024;
+
 /// The prefix of a version 1 command. Nearly all commands have it, and skip the separate decoding of their version.
 const FIRST: &[u8] = b"\x01{\"version\":1,";
 const _: () = assert!(FIRST_VERSION == 1, "FIRST must match FIRST_VERSION");
@@ -118,6 +123,11 @@ impl StateMachine for Machine {
         let outcome = asked.then(|| Box::new(applied.outcome) as ruvector_cluster_raft::Outcome);
         let rows = std::mem::take(&mut self.outdated).into_iter();
         Applied { outcome, rows: rows.chain(applied.rows.iter().map(RowKey::bytes)).collect() }
+    }
+
+    fn is_quick(&self, command: &[u8]) -> bool {
+        // Before the bootstrap there are no shards, and one short command creates them all.
+        command.len() <= QUICK_COMMAND_BYTES && (1..=QUICK_SHARDS).contains(&self.state.num_shards())
     }
 
     fn publish(&mut self, _applied: u64, _time_ms: u64) {

@@ -52,6 +52,14 @@ pub trait StateMachine: Send + Sync + 'static {
     /// less than that of an earlier command.
     fn apply(&mut self, index: u64, time_ms: u64, command: &[u8], is_awaited: bool) -> Applied;
 
+    /// Returns whether applying `command` to the current state is certain to take no more than a few milliseconds.
+    ///
+    /// Any other command is applied after the runtime has moved its tasks to another thread, so that heartbeats continue. That
+    /// move costs a thread wakeup.
+    fn is_quick(&self, _command: &[u8]) -> bool {
+        false
+    }
+
     /// Makes the state visible to readers, as of the last applied index and log time. Entries without a command (a new leader's
     /// no-op, membership changes) advance `applied` without a call to `apply`.
     fn publish(&mut self, applied: u64, time_ms: u64);

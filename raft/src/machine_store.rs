@@ -8,6 +8,7 @@
 //!   response.
 //! - The timestamps passed to the state machine (*log time*) never decrease.
 //! - Applying never waits for the disk.
+//! - A slow command or the installation of a snapshot doesn't block Raft's heartbeats.
 //! - A snapshot is built from a clone of the rows, so building it doesn't block applying.
 //! - A new snapshot is built only after the log has grown by at least the previous snapshot's size in bytes. Otherwise a large
 //!   state would be rewritten repeatedly, each time to purge only a few entries.
@@ -30,7 +31,7 @@ use crate::codec;
 use crate::machine::StateMachine;
 use crate::position::Position;
 use crate::rows_writer::{RowsWriter, StoreError};
-use crate::runtime::blocking;
+use crate::runtime::{block_in_place, blocking};
 use crate::types::{
     CommittedLeaderId, Entry, LogId, Outcome, Payload, Peer, SnapshotMeta, StoredMembership, TypeConfig,
 };
@@ -100,7 +101,10 @@ impl MachineStore {
             Payload::Normal(command) => {
                 let time_ms = self.position.time_ms.max(command.stamp_ms);
                 self.position.time_ms = time_ms;
-                let applied = self.machine.apply(entry.log_id.index(), time_ms, &command.body, is_awaited);
+                let is_quick = self.machine.is_quick(&command.body);
+                let mut apply =
+                    || self.machine.apply(entry.log_id.index(), time_ms, &command.body, is_awaited);
+                let applied = if is_quick { apply() } else { block_in_place(apply) };
                 rows.extend(applied.rows);
                 Outcome { time_ms, body: applied.outcome }
             }
@@ -203,7 +207,8 @@ impl RaftStateMachine<TypeConfig> for MachineStore {
         let machine = &mut self.machine;
         self.rows_writer
             .replace(&position, || {
-                machine.restore(position.index(), position.time_ms, rows).map_err(io::Error::other)?;
+                block_in_place(|| machine.restore(position.index(), position.time_ms, rows))
+                    .map_err(io::Error::other)?;
                 Ok::<RowsIter, InstallError>(machine.stored().rows())
             })
             .await?;

@@ -20,6 +20,7 @@ use openraft::AsyncRuntime;
 use openraft_rt_tokio::TokioRuntime;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{AbortHandle, JoinHandle};
 
 tokio::task_local! {
@@ -232,6 +233,17 @@ where
             return Ok(f());
         }
         tokio::task::spawn_blocking(f).await.map_err(std::io::Error::other)
+    }
+}
+
+/// Runs long CPU-bound work on the calling thread, while the runtime's other tasks continue on another thread.
+///
+/// A second worker thread is not enough. It may be asleep, and then no thread polls tokio's timers and sockets. On a
+/// single-threaded runtime, as in the simulation, the other tasks wait.
+pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::current().runtime_flavor() {
+        RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
+        _ => work(),
     }
 }
 

@@ -196,3 +196,19 @@ fn rows_of_an_older_form_are_replaced_at_the_next_entry() {
     assert_eq!(stored, other.stored().rows().collect());
     assert!(!stored.keys().any(|key| key.starts_with(b"e/")));
 }
+
+#[test]
+fn only_short_commands_on_a_small_bootstrapped_state_are_quick() {
+    let (small, ..) = founded();
+    assert!(small.is_quick(&register("d1")));
+    let labels = (0..32).map(|n| (format!("key{n}"), "x".repeat(60))).collect();
+    assert!(!small.is_quick(&register_labelled("d1", labels)));
+
+    let (mut large, ..) = Machine::new(None);
+    let settings = Settings { num_shards: QUICK_SHARDS + 1, ..settings() };
+    let found = encoded(Command::Found { cluster_id: "c".into(), settings });
+    assert!(!large.is_quick(&found));
+    large.apply(1, 0, &found, false);
+    assert_eq!(large.state.num_shards(), QUICK_SHARDS + 1);
+    assert!(!large.is_quick(&register("d1")));
+}

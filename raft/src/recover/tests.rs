@@ -350,3 +350,62 @@ async fn purged_log_with_foreign_rows_is_rejected_without_writes() {
     assert_eq!(rows.load().await.unwrap().unwrap().applied, 3);
     assert!(storage.snapshots.latest().is_none());
 }
+
+/// A state machine whose `apply` and `restore` return only once another task of the runtime has run.
+struct WaitsForTask(KvMachine);
+
+fn wait_for_task() {
+    let (ran, has_run) = std::sync::mpsc::channel();
+    tokio::spawn(async move { ran.send(()) });
+    has_run.recv_timeout(std::time::Duration::from_secs(30)).expect("the runtime's other tasks are blocked");
+}
+
+impl StateMachine for WaitsForTask {
+    fn apply(&mut self, index: u64, time_ms: u64, command: &[u8], is_awaited: bool) -> crate::Applied {
+        wait_for_task();
+        self.0.apply(index, time_ms, command, is_awaited)
+    }
+
+    fn publish(&mut self, applied: u64, time_ms: u64) {
+        self.0.publish(applied, time_ms);
+    }
+
+    fn stored(&self) -> Arc<dyn crate::StoredState> {
+        self.0.stored()
+    }
+
+    fn rows(&self) -> Box<dyn Iterator<Item = (Vec<u8>, Bytes)> + Send> {
+        self.0.rows()
+    }
+
+    fn restore(
+        &mut self,
+        applied: u64,
+        time_ms: u64,
+        rows: Vec<(Vec<u8>, Bytes)>,
+    ) -> Result<(), crate::RestoreError> {
+        wait_for_task();
+        self.0.restore(applied, time_ms, rows)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn slow_command_and_snapshot_installation_do_not_block_other_tasks() {
+    let (mut leader, _leader_storage) =
+        open(Arc::new(SimDisk::new()), Arc::new(MemRows::new()), KvView::default()).await;
+    apply(&mut leader.machine, vec![entry(1, 1, "a=1"), entry(1, 2, "b=2")]).await;
+    let snapshot = leader.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+
+    let view = KvView::default();
+    let opened = Storage::open(Arc::new(SimDisk::new()), Arc::new(MemRows::new()), OpenOptions::new("n2"));
+    let mut storage = opened.await.unwrap();
+    let machine = Box::new(WaitsForTask(KvMachine::new(view.clone())));
+    let mut machine = recover(&mut storage, machine).await.unwrap().machine;
+    // Spawned, so that it occupies the only worker thread.
+    let following = tokio::spawn(async move {
+        apply(&mut machine, vec![entry(1, 1, "a=1")]).await;
+        machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
+    });
+    following.await.unwrap();
+    assert_eq!(view.get("b"), Some(Bytes::from_static(b"2")));
+}
