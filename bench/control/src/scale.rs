@@ -7,7 +7,7 @@ mod snapshots;
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use reqwest::Method;
 use ruvector_cluster_local::processes::Processes;
 use tokio::time::Instant;
@@ -26,6 +26,9 @@ use snapshots::SnapshotCost;
 /// The number of shards per data node.
 const SHARDS_PER_NODE: usize = 100;
 const CLIENTS: usize = 64;
+/// The three nodes share one disk, and store the first assignment of a million shards at the same time. That can stall the log
+/// syncs of all nodes for longer than the default election timeout.
+const ELECTION_TIMEOUT: &str = "1s";
 /// How long the assignment of all shards may take.
 const ASSIGN_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -54,7 +57,7 @@ struct Size {
     installed: Installed,
 }
 
-/// Runs the benchmark for each shard count and prints the results.
+/// Runs the benchmark for each shard count and prints the results. After a failure, prints those of the earlier counts.
 ///
 /// # Errors
 /// If a cluster or a request fails, or there is an election.
@@ -63,11 +66,16 @@ pub(crate) async fn run(common: &Common, shards: &[usize], processes: &mut Proce
     let empty = memory_of_empty_cluster(&client, processes).await?;
     let mut sizes = Vec::new();
     for shards in shards {
-        let size = measure(common, &client, *shards, processes)
-            .await
-            .with_context(|| format!("the run with {shards} shards failed"))?;
+        match measure(common, &client, *shards, processes).await {
+            Ok(size) => sizes.push(size),
+            Err(error) => {
+                if !sizes.is_empty() {
+                    report::print(empty, &sizes);
+                }
+                return Err(error.context(format!("the run with {shards} shards failed")));
+            }
+        }
         eprintln!("{} shards done", rounded(*shards as f64));
-        sizes.push(size);
     }
     report::print(empty, &sizes);
     Ok(())
@@ -89,7 +97,9 @@ fn memory(processes: &Processes, control: &Cluster) -> Result<Memory> {
 
 async fn measure(common: &Common, client: &Client, shards: usize, processes: &mut Processes) -> Result<Size> {
     let nodes = shards / SHARDS_PER_NODE;
-    processes.set_control_args(clusters::control_args_for(shards));
+    let mut args = clusters::control_args_for(shards);
+    args.extend(["--election-timeout", ELECTION_TIMEOUT].map(str::to_owned));
+    processes.set_control_args(args);
     let control = clusters::start_control_cluster(client, processes).await?;
     let term = clusters::term(client, &control).await?;
     let began = Instant::now();
@@ -146,20 +156,17 @@ fn step(what: &str) {
 
 /// Waits until the last shard has a primary and two replicas, and returns the revision at that time.
 async fn wait_until_assigned(client: &Client, control: &Cluster, shards: usize) -> Result<u64> {
-    let health = format!("{}/v1/health", control.urls[0]);
+    // No data node reports an in-sync set here, so health keeps counting the shards as unassigned. Check the last shard instead.
+    let last = format!("{}/v1/shards/{}?consistency=stale", control.urls[0], shards - 1);
     let began = Instant::now();
     loop {
-        let view = client.call(Method::GET, &health, None).await?;
-        let counts = &view["shards"];
-        // No data node reports an in-sync set here, so health keeps counting the shards as unassigned. Check the last shard instead.
-        let last = format!("{}/v1/shards/{}?consistency=stale", control.urls[0], shards - 1);
         let shard = client.call(Method::GET, &last, None).await?;
         if shard["primary"].is_string() && shard["replicas"].as_array().is_some_and(|r| r.len() == 2) {
             return clusters::revision(client, control).await;
         }
         ensure!(
             began.elapsed() < ASSIGN_TIMEOUT,
-            "timed out waiting for all shards to be assigned; health reports {counts}"
+            "timed out waiting for the last shard to be assigned: {shard}"
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
