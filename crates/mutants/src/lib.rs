@@ -7,7 +7,7 @@
 //! a release build can't include a mutant.
 //!
 //! Most mutants of the replication protocol need event orders that the simulation rarely produces. Catching
-//! `read-joins-older-round` takes 17 seeds.
+//! `read-joins-older-round` takes 17 seeds. By default, `scripts/simulate.sh --mutants` simulates up to 40 seeds per mutant.
 
 #[cfg(all(feature = "armed", not(debug_assertions)))]
 compile_error!("a release build must not contain mutants: disable the feature `armed`");
