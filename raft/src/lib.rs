@@ -7,7 +7,7 @@
 //!
 //! - At most one competing bootstrap succeeds.
 //! - A leader transfers leadership before it stops being a voter.
-//! - A starting node accepts clients once it hears from a leader.
+//! - A starting member waits briefly for contact with a leader before it accepts clients. The application does this waiting.
 //! - A stopping node finishes the requests forwarded to it.
 //! - Appends are pipelined, but a follower's response to one append never counts as acknowledging a later one.
 //! - If a snapshot covers only entries that a follower already has, the follower applies them from its log instead of installing

@@ -54,8 +54,8 @@ pub trait StateMachine: Send + Sync + 'static {
 
     /// Returns whether applying `command` to the current state is certain to take no more than a few milliseconds.
     ///
-    /// Any other command is applied after the runtime has moved its tasks to another thread, so that heartbeats continue. That
-    /// move costs a thread wakeup.
+    /// Before any other command is applied, a multi-threaded runtime moves its tasks to another thread, so that heartbeats
+    /// continue. That move costs a thread wakeup.
     fn is_quick(&self, _command: &[u8]) -> bool {
         false
     }

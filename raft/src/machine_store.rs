@@ -8,7 +8,7 @@
 //!   response.
 //! - The timestamps passed to the state machine (*log time*) never decrease.
 //! - Applying never waits for the disk.
-//! - A slow command or the installation of a snapshot doesn't block Raft's heartbeats.
+//! - On a multi-threaded runtime, neither a slow command nor restoring the state from a snapshot blocks Raft's heartbeats.
 //! - A snapshot is built from a clone of the rows, so building it doesn't block applying.
 //! - A new snapshot is built only after the log has grown by at least the previous snapshot's size in bytes. Otherwise a large
 //!   state would be rewritten repeatedly, each time to purge only a few entries.

@@ -2,7 +2,7 @@
 //!
 //! Each error names the offending parameter. This module doesn't read the replicated state.
 //!
-//! The crate percent-encoding parses query strings, because axum would alter keys that are invalid UTF-8.
+//! The crate percent-encoding decodes query strings, because axum would alter keys that are invalid UTF-8.
 
 use std::time::Duration;
 

@@ -101,10 +101,7 @@ impl ReplicaStore for TestStore {
         self.memory.delete()
     }
     fn carry_out(&self, action: &StoreAction) -> Result<StoreResult, StoreError> {
-        assert!(
-            !self.trouble.panics.swap(false, Ordering::SeqCst),
-            "injected fault: injected fault: the store panics"
-        );
+        assert!(!self.trouble.panics.swap(false, Ordering::SeqCst), "injected fault: the store panics");
         if self.trouble.is_full.load(Ordering::SeqCst) && *action != StoreAction::Delete {
             self.trouble.refused.fetch_add(1, Ordering::SeqCst);
             return Err(StoreError::Full);

@@ -100,7 +100,7 @@ impl Recorder {
             }
             Does::Panic => {
                 self.running.lock().unwrap().0 -= 1;
-                panic!("injected fault: injected fault: the handler panics")
+                panic!("injected fault: the handler panics")
             }
             Does::Progress(steps, wait_ms) => {
                 for (bytes_done, bytes_total) in steps {
