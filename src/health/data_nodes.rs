@@ -129,7 +129,7 @@ fn unreachable(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     let certain = reach.nodes().filter(|(_, unreached)| unreached.is_certain());
     let nodes = certain.filter_map(|(node, unreached)| {
         let by =
-            unreached.complaints.iter().map(|complaint| format!("{} {}", complaint.by, complaint.detail));
+            unreached.complaints.iter().map(|complaint| format!("{}: {}", complaint.by, complaint.detail));
         Some((node, format!("{node} at {} (tried by {})", state.node(node)?.addr, some(by))))
     });
     let (nodes, texts): (Vec<&NodeId>, Vec<String>) = nodes.unzip();

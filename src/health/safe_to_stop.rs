@@ -1,8 +1,8 @@
 //! Decides whether a data node can be stopped without an outage or a dangerous loss of redundancy.
 //!
 //! - A node in maintenance is safe to stop if two conditions hold. First, the node holds no primaries. Second, each of the node's
-//!   shards would be at most one in-sync copy short of the replication factor. This count leaves out the copies on all nodes that
-//!   are in maintenance, suspect or down.
+//!   shards keeps at least `replication_factor - 1` in-sync copies. Copies don't count if their node is in maintenance, suspect
+//!   or down.
 //! - A draining node is safe to stop once the drain has finished.
 //!
 //! The decision needs only the nodes and shards that the API returns. So the command-line tool can decide by itself, even for a

@@ -107,7 +107,7 @@ fn each_fault_is_reported_with_node_cause_and_remedy() {
         assert!(failing.contains(part), "{part} is missing in {failing}");
     }
     let unreachable = one(&findings, "nodes_unreachable");
-    for part in ["d2 at d2:1", "d3 no answer", "check the address"] {
+    for part in ["d2 at d2:1", "d3: no answer", "check the address"] {
         assert!(unreachable.contains(part), "{part} is missing in {unreachable}");
     }
     assert_eq!(findings.len(), 2);

@@ -2,7 +2,7 @@
 //!
 //! The planner spreads a shard's copies over as many zones as possible, and then over as many racks as possible. So copies may
 //! have to move if a node registers again with a different rack, perhaps because of a typo. An event records the old and new
-//! location. `GET /v1/health` shows the change for up to a day. The change disappears earlier once the copies have moved and an
+//! location. `GET /v1/health` reports the change for up to a day. The report ends earlier if the copies have moved and an
 //! operator has confirmed the new location.
 
 use std::cmp::Reverse;

@@ -1,4 +1,4 @@
-//! Explains why a shard's copies are where they are, and why each node may or may not take a copy of the shard.
+//! Explains why a shard's copies are where they are, and why each node can or can't take a copy of the shard.
 //!
 //! This module makes a plan in the same way as the coordinator. The explanation has four sources: that plan, the plan's input,
 //! the planner's own rules ([`super::eligibility`]), and the number of copies that each node should hold. So the explanation

@@ -142,7 +142,7 @@ async fn a_data_node_for_other_vectors_gets_no_copy_and_harms_none() {
     let refused =
         wait_for("an answer", DEADLINE, async || other.api().post("/v1/vectors", &long).await).await;
     assert!(refused.status >= 500, "{}", refused.body);
-    let parts = ["d4", "holds vectors of 8 dimensions, but other nodes hold vectors of 4 dimensions"];
+    let parts = ["d4", "configured for vectors of 8 dimensions, but other nodes for vectors of 4 dimensions"];
     wait_until_named(&cluster, "nodes_unreachable", &parts).await;
     wait_for("no copy on it", DEADLINE, async || {
         let node: Node = cluster.any().get_as("/v1/nodes/d4").await?;

@@ -61,7 +61,9 @@ impl Access {
         let mut access = Self::read_file(path.as_ref())?;
         if let Some(text) = std::env::var_os(TOKEN_VARIABLE).filter(|text| !text.is_empty()) {
             let no_token = || {
-                SecurityError::new(format!("{TOKEN_VARIABLE} is not a valid token: correct it, or unset it"))
+                SecurityError::new(format!(
+                    "{TOKEN_VARIABLE} is not a valid token (visible ASCII characters without spaces): correct it, or unset it"
+                ))
             };
             access.token = Some(text.to_str().and_then(Token::parse).ok_or_else(no_token)?);
             access.source = access.source.take().map(|source| Source {
@@ -106,7 +108,10 @@ impl Access {
         let trust = Trust::try_from(field("trust")?).map_err(|why| format!("`trust` {why}"))?;
         let token = match file["token"] {
             Value::Null => None,
-            _ => Some(Token::parse(&field("token")?).ok_or("`token` is not a valid token")?),
+            _ => Some(
+                Token::parse(&field("token")?)
+                    .ok_or("`token` is not a valid token (visible ASCII characters without spaces)")?,
+            ),
         };
         let access = Self::new(&urls, field("ca_pem")?, trust, token);
         Certificate::all_of(&access.ca_pem).map_err(|why| format!("`ca_pem` {why}"))?;

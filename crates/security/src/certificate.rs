@@ -158,7 +158,7 @@ pub(crate) fn certified(chain: &[Certificate], key_pem: &str) -> Result<Arc<Cert
     match CertifiedKey::from_der(chain, keys_of(key_pem)?.swap_remove(0), &PROVIDER) {
         Ok(certified) => Ok(Arc::new(certified)),
         Err(rustls::Error::InconsistentKeys(_)) => Err(
-            "does not match the first certificate in the chain (the node's certificate must come before the CA's)",
+            "is not the private key of the first certificate in the chain (the node's certificate must come before the CA's)",
         ),
         Err(rustls::Error::InvalidCertificate(_)) => {
             Err("cannot be used, because the certificate is not in valid X.509 v3 format")

@@ -93,7 +93,8 @@ impl Credentials {
     /// If `issued` is damaged, or for another key.
     pub fn install(&self, key: &NodeKey, issued: &Issued) -> Result<(), SecurityError> {
         let roots = Arc::new(Roots::new(&issued.trust, &issued.ca_pem)?);
-        let chain = Certificate::all_of(&issued.certificate_pem).map_err(SecurityError::new)?;
+        let chain = Certificate::all_of(&issued.certificate_pem)
+            .map_err(|why| SecurityError::new(format!("the issued certificate chain {why}")))?;
         let node = certified(&chain, &key.private_pem)
             .map_err(|why| SecurityError::new(format!("the key {why}")))?;
         self.0.state.send_modify(|state| {

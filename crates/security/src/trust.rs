@@ -56,7 +56,13 @@ impl TryFrom<String> for Trust {
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let text = text.trim().to_ascii_lowercase();
         let is_label = text.len() < 64 && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        if is_label && text.starts_with('t') { Ok(Self(text)) } else { Err("is not a valid trust id") }
+        if is_label && text.starts_with('t') {
+            Ok(Self(text))
+        } else {
+            Err(
+                "is not a valid trust id (the cluster's name in certificates: `t`, then up to 62 letters or digits)",
+            )
+        }
     }
 }
 

@@ -14,7 +14,7 @@
 //! learn of a running cluster from its seeds. Second, the messages that reach the node may come from an unrelated cluster that
 //! used the same address before.
 //!
-//! Caveat: announcements go only to seeds. A node that loses its disk may not be a seed of any member. Such a node receives no
+//! Caveat: announcements go only to seeds. If a node loses its disk and is not a seed of any member, the node receives no
 //! evidence after its old Raft id is removed.
 
 use std::collections::BTreeMap;

@@ -147,7 +147,9 @@ fn changes_after(
 fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
     let Some(id) = headers.get("last-event-id") else { return Ok(None) };
     let id = id.to_str().ok().and_then(|id| id.parse().ok());
-    id.map(Some).ok_or_else(|| ApiError::malformed("header `Last-Event-ID` is not a revision"))
+    id.map(Some).ok_or_else(|| {
+        ApiError::malformed("header `Last-Event-ID` must be a revision (a non-negative integer)")
+    })
 }
 
 /// Rejects a `from` that is far ahead of a restored cluster. A cluster restored under a slow clock has lower revisions than its

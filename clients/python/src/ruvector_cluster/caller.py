@@ -248,7 +248,7 @@ class Caller:
         try:
             success = success_of(origin, answer)
         except ValueError:
-            # The server at this address may not be a control node.
+            # The server at this address might not be a control node.
             return Elsewhere(f"{answer.status} with a body that is not JSON", may_be_done=True)
         foreign = self.identity.judge(answer.headers, success.data)
         if foreign is None:

@@ -88,14 +88,18 @@ def read_credentials(path: Path) -> Credentials:
         raise _file_error(path, f"`urls[{origins.index(None)}]` is not https://HOST:PORT")
     trust = trust.strip().lower() if isinstance(trust, str) else ""
     if not re.fullmatch("t[a-z0-9]{0,62}", trust):
-        raise _file_error(path, "`trust` is not a valid trust id")
+        raise _file_error(
+            path, "`trust` is not a valid trust id (the cluster's name in certificates: `t`, then up to 62 letters or digits)"
+        )
     if not isinstance(ca_pem, str) or not _has_ca_of(ca_pem, trust):
         raise _file_error(path, "`ca_pem` contains no CA for the trust id in `trust`")
     if token is not None and not _is_token(token):
-        raise _file_error(path, "`token` is not a valid token")
+        raise _file_error(path, "`token` is not a valid token (visible ASCII characters without spaces)")
     given = os.environ.get(TOKEN_VARIABLE)
     if given and not _is_token(given):
-        raise ConfigError(f"{TOKEN_VARIABLE} is not a valid token: correct it, or unset it")
+        raise ConfigError(
+            f"{TOKEN_VARIABLE} is not a valid token (visible ASCII characters without spaces): correct it, or unset it"
+        )
     token = given or token
     return Credentials(path, tuple(filter(None, origins)), trust, ca_pem, token.strip() if token else None)
 

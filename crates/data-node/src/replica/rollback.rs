@@ -12,7 +12,7 @@
 //!    covers a primary that has accepted no write since its process started. If another copy has a longer log, such a primary
 //!    never truncates that log. Instead the primary *yields*: it stops serving, and asks the coordinator to promote the other
 //!    copy. Yielding is also safe if no disk was rolled back. In that case, the longer log only adds writes that were never
-//!    acknowledged, and such writes may or may not take effect.
+//!    acknowledged, and such writes might or might not take effect.
 //!
 //! Caveat: once the primary has accepted a write, it no longer yields. If another copy has additional writes, the primary can't
 //! tell whether they were ever acknowledged. The primary removes those writes from the other copy.
