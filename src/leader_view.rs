@@ -160,7 +160,7 @@ impl LastHeartbeat {
 
 impl LeaderView {
     /// Returns whether the shard's primary has reported its copy since it got its current assignment, `idle_ms` ago. A node that
-    /// lists no copies at all gives no evidence. It is trusted once it has had time to report the copy as lost.
+    /// lists no copies at all gives no evidence. It is trusted once it has had `failure_timeout_ms` to report the copy as lost.
     ///
     /// A node that never sends `shards` is trusted immediately if it is the migration's target and has not restarted since it was
     /// filled. Its own reports have then shown the copy, and its `installed_revision` shows that it is the primary.
