@@ -54,6 +54,9 @@ pub struct MigrationRow {
 /// From this command version on, a primary's move in `handing_over` ends only once the current primary has confirmed it, by a
 /// report or a heartbeat. Ending it on a liveness verdict alone could keep the copy on an unresponsive node, and delete the other
 /// complete copy.
+///
+/// Below this version, a shard can be left with one copy if the target stops responding while no other replica is in sync. The
+/// source's copy remains if the target is declared down during the hand-over. Otherwise the target's copy remains.
 pub(super) const AWAITS_PRIMARY_REPORT: u32 = 2;
 
 impl MigrationRow {
