@@ -25,6 +25,8 @@ use tokio::task::{AbortHandle, JoinHandle};
 
 tokio::task_local! {
     static SCOPE: Arc<Scope>;
+    /// Set while a scope's code runs in a task that the scope didn't spawn.
+    static IN_CALLERS_TASK: ();
 }
 
 /// The RNG and the abort handles of one node's tasks.
@@ -64,7 +66,7 @@ impl Scope {
 
     /// Runs `future` in this scope.
     pub(crate) fn enter<F: Future>(self: &Arc<Self>, future: F) -> impl Future<Output = F::Output> + use<F> {
-        SCOPE.scope(self.clone(), future)
+        IN_CALLERS_TASK.scope((), SCOPE.scope(self.clone(), future))
     }
 
     /// Spawns `future` in this scope. After [`Scope::end`] it is aborted before its first poll.
@@ -241,8 +243,10 @@ where
 /// A second worker thread is not enough. It may be asleep, and then no thread polls tokio's timers and sockets. On a
 /// single-threaded runtime, as in the simulation, the other tasks wait.
 pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+    // A starting node replays its log in the caller's task. That task may be in a `LocalSet`, where tokio's function panics.
+    let is_starting = IN_CALLERS_TASK.try_with(|()| ()).is_ok();
     match Handle::current().runtime_flavor() {
-        RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
+        RuntimeFlavor::MultiThread if !is_starting => tokio::task::block_in_place(work),
         _ => work(),
     }
 }
@@ -294,6 +298,12 @@ mod tests {
         };
         assert_eq!(on(Some(1)).await, own);
         assert_ne!(on(None).await, own);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn starting_node_can_block_in_a_local_set() {
+        let starting = Scope::new(None).enter(async { block_in_place(|| 7) });
+        assert_eq!(tokio::task::LocalSet::new().run_until(starting).await, 7);
     }
 
     #[tokio::test]
