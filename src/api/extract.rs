@@ -159,7 +159,9 @@ fn parse_json<T: DeserializeOwned>(bytes: &[u8], ignored: &mut Vec<String>) -> R
     })
 }
 
-/// The largest body that is parsed a second time as a JSON tree, which takes about 30 times its size.
+/// Integer fields also accept whole floats, such as `60000.0`, in bodies up to this size.
+///
+/// Such a body is parsed a second time as a JSON tree, which takes about 30 times its size.
 const MAX_REREAD_BYTES: usize = 64 << 10;
 
 /// Converts whole floats to integers, within the range that an `f64` represents exactly.
