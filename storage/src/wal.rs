@@ -18,6 +18,8 @@
 //! Caveat: after a kill or a power failure, two kinds of damage can go undetected. A corrupt last frame looks like a torn write.
 //! A log that was truncated at a frame boundary looks complete. Opening the log detects such damage only if an affected entry is
 //! known to be committed or applied.
+//!
+//! If both `log-end` files are missing, opening the log silently skips the comparison with the last clean close.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
