@@ -180,7 +180,8 @@ fn start(
     let security = security.transpose().map_err(|error| Failure::Usage(error.to_string()))?.map(Arc::new);
     raise_open_files();
     let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    let control = runtime("control", cores.min(MAX_CONTROL_THREADS))?;
+    // On two cores, a second thread costs more in wakeups than it gains.
+    let control = runtime("control", (cores / 2).clamp(1, MAX_CONTROL_THREADS))?;
     let clients = runtime("clients", cores)?;
     let ran = control.block_on(run(options, security, announce, log.clone(), clients.handle().clone()));
     // The server has already waited for in-flight requests.
