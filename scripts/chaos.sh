@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs real control nodes under faults (SIGKILL, SIGSTOP, lossy, slow and cut links, a full disk, membership changes), and checks the
-# clients' history (docs/internals/reliability.md, "Chaos"). On a violation, it keeps the files and exits with 1. Linux only.
+# clients' history (verify/README.md, "Chaos"). On a violation, it keeps the files and exits with 1. Linux only.
 #   scripts/chaos.sh --minutes M             injects faults for M minutes (or --seconds S), then prints a summary
 #   scripts/chaos.sh --only KIND,..          injects only these kinds of fault; scripts/chaos.sh -- --help lists them
 #   scripts/chaos.sh --reopen N [--nodes 1]  kills one node and reopens its data directory N times under writes

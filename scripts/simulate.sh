@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Runs deterministic, seeded simulations of whole clusters under faults (docs/internals/reliability.md).
+# Runs deterministic, seeded simulations of whole clusters under faults (verify/README.md).
 #   scripts/simulate.sh --seeds N       runs the regression seeds and N new ones
 #   scripts/simulate.sh --minutes M     the same, for M minutes
 #   scripts/simulate.sh --seed S        runs one seed twice, and lists all violations (--print: also each event)
 #   scripts/simulate.sh --table         tests each migration phase with each fault, as a Markdown table (subset: --only TEXT, --every N)
-#   scripts/simulate.sh --model [...]   explores the protocol with the model checker (docs/internals/reliability.md)
+#   scripts/simulate.sh --model [...]   explores the protocol with the model checker (verify/README.md)
 #   scripts/simulate.sh --mutants       runs the simulation and the model checker against each mutant, and prints a table
 #   scripts/simulate.sh --built DIR ..  uses the binaries in DIR instead of building optimized ones
 set -euo pipefail
@@ -59,7 +59,7 @@ lease-not-waited-for verdicts 100000
 checkpoint-ignored set-back 100000
 MUTANTS
 grep -q " survived the simulation$" "$results" || fail "the simulation did not finish all mutants"
-# Only a test in raft/ detects this mutant: docs/internals/reliability.md says why.
+# Only a test in raft/ detects this mutant: verify/README.md says why.
 unfenced="unfenced-proposals"
 survivors="$(awk '$2 == "killed" { killed[$1] } $2 == "SURVIVED" { survived[$1] }
     END { for (mutant in survived) if (!(mutant in killed)) print mutant }' "$results" | sort)"

@@ -2,7 +2,7 @@
 //!
 //! It records what clients, watchers and a monitor observe, and checks that history with `verify/check/`, as the simulation
 //! does. It runs only on Linux, since it finds the owner of a connection in /proc. scripts/chaos.sh builds the binaries that it
-//! needs. docs/internals/reliability.md describes what it does and doesn't show.
+//! needs. verify/README.md describes what it does and doesn't show.
 //!
 //! After the faults are healed, every control node must respond within a minute, and be a voter or learner as expected.
 //!

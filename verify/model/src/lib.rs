@@ -3,7 +3,7 @@
 //! The model has one shard, three data nodes, and the coordinator's leader and its successor. Production code makes every
 //! decision: the state machine's `apply`, the leader's `decide` with its leases, and the data node's `Replica` and `Lease`. The
 //! model supplies only their environment: the network, time, disks, crashes, and the order of events (`world`, `actions`).
-//! docs/internals/reliability.md ("Model checker") says what the model leaves out.
+//! verify/README.md ("Model checker") says what the model leaves out.
 //!
 //! The shard has two or three copies, and two keys. The leader's clock runs 5% fast, the worst case that the leases allow.
 //!
