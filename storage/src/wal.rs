@@ -354,7 +354,7 @@ impl Wal {
     }
 
     /// Records the commit index with `meta`, without waiting for the disk. It is written with a later append, when the log is
-    /// briefly idle, or on [`Wal::close`]. A crash may lose it.
+    /// briefly idle, or on [`Wal::close`]. A crash may lose it, but a restarted node learns it from its peers.
     pub fn save_committed(&self, index: u64, meta: Bytes) {
         let mut state = self.shared().lock();
         state.index.extent.committed = Some((index, meta));
