@@ -85,6 +85,7 @@ pub(crate) async fn list(State(app): State<Arc<App>>, params: Params) -> Handler
 }
 
 /// `POST /v1/leader/transfer`. Records the idempotency key first, since this node can't propose once the transfer has begun.
+/// A retry with the same key returns the current leader.
 pub(crate) async fn transfer(State(app): State<Arc<App>>, write: Write<TransferRequest>) -> HandlerResult {
     if let Some(revision) = recorded_revision(&app, write.key.as_ref()).await? {
         return leader_response(&app, revision);

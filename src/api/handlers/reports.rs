@@ -185,6 +185,8 @@ impl Batch<'_> {
         }
     }
 
+    /// Adds `detail` and `ignored` to a result. `detail` is computed from the current state, so its text may differ on a retry
+    /// with the same `Idempotency-Key`.
     fn explain(&self, report: &Report, result: ReportResult, mut ignored: Vec<String>) -> ExplainedResult {
         let mut remarks = Vec::new();
         if let Some(code) = &result.code {
