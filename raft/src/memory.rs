@@ -101,7 +101,7 @@ impl MemoryTransport {
         let addr = peer_url.trim_start_matches("http://").trim_end_matches('/').to_owned();
         let unreachable = |why: &str| TransportError::Unreachable { peer: addr.clone(), why: why.to_owned() };
         if self.network.is_cut(&self.own, &addr) {
-            return Err(unreachable("the link is cut"));
+            return Err(unreachable("the in-memory network simulates a partition between the two nodes"));
         }
         let listener = self.network.lock().listeners.get(&addr).cloned();
         let listener = listener.filter(|listener| !listener.closed.is_cancelled());

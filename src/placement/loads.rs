@@ -12,9 +12,12 @@
 //!
 //! Balancing of stored bytes uses the same model: a shard's size takes the place of its writes, and there are no reads.
 //!
-//! For calculations, a load or a capacity is expressed as a fraction of the cluster's total. This module calls such a fraction a
-//! *share*. Shares are fixed-point numbers with 32 fractional bits. So the product of three shares (two loads and a capacity)
-//! stays far below 2^127, the limit of `i128`.
+//! For calculations, a load or a capacity is expressed as a fraction of the cluster's total. These fractions are fixed-point
+//! numbers with 32 fractional bits. The code below calls them "shares", but a fraction of the load is what a node actually has,
+//! not what the node should have.
+//!
+//! The largest product is in `NodeLoads::gain`, which rates a move by multiplying three fractions: two loads and a capacity.
+//! That product stays far below 2^127, the limit of `i128`.
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::Phase;

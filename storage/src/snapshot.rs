@@ -46,7 +46,8 @@ pub enum SnapshotError {
     Damaged(#[from] Damage),
     /// Written by a newer version.
     #[error(
-        "{file} has format {found} at byte 7, but this version supports formats up to {supported}; run a newer version"
+        "{file} has format {found} (according to byte 7), but this version supports formats up to {supported}; run a \
+         newer version"
     )]
     Newer {
         /// The file.

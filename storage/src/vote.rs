@@ -44,7 +44,8 @@ pub enum SlotError {
     Damaged(#[from] Damage),
     /// Written by a newer version.
     #[error(
-        "{file} has format {found} at byte 7, but this version supports formats up to {FORMAT}; run a newer version"
+        "{file} has format {found} (according to byte 7), but this version supports formats up to {FORMAT}; run a \
+         newer version"
     )]
     Newer {
         /// The file.

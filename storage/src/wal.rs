@@ -61,8 +61,8 @@ pub enum WalError {
     Damaged(#[from] Damage),
     /// A file was written by a newer version.
     #[error(
-        "{file} has format {found} at byte {offset}, but this version supports formats up to {supported}; run a newer \
-         version"
+        "{file} has format {found} (according to byte {offset}), but this version supports formats up to {supported}; \
+         run a newer version"
     )]
     Newer {
         /// The file.

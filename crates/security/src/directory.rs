@@ -3,13 +3,13 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `ca.pem` | the CA's certificate, or three certificates during a rotation (see below) |
-//! | `ca.key` | the private keys of those CAs; other keys in the file are ignored |
+//! | `ca.pem` | the CA's certificate; during a rotation, the certificates of the old CA and the new CA (see below) |
+//! | `ca.key` | the private key of each CA in `ca.pem`; other keys in the file are ignored |
 //! | `trust` | the random id that all certificates of the cluster contain |
 //! | `tokens.json` | the hashes of the initial join token and admin token |
 //!
-//! During a rotation, `ca.pem` holds the new CA's certificate as signed by the old CA, then the new CA's self-signed certificate,
-//! and then the old CA's certificate.
+//! During a rotation, `ca.pem` holds three certificates: the new CA's certificate as signed by the old CA, then the new CA's
+//! self-signed certificate, and then the old CA's certificate.
 //!
 //! Invariant: `ca.pem` alone determines how far a CA rotation has progressed (its *stage*). So if a directory is only partly
 //! written or partly copied, a reader gets the stage before the update, the stage after the update, or an error.

@@ -77,17 +77,17 @@ pub enum VectorsError {
     },
     /// A row has no stamp, so another program wrote it.
     #[error(
-        "the stored point {0:?} has no write position, so a program other than vector-node wrote the point"
+        "the stored vector {0:?} has no write position, so a program other than vector-node wrote the vector"
     )]
     Unstamped(String),
     /// A row that was just listed can't be found.
-    #[error("the database listed the point {0:?}, but cannot find it")]
+    #[error("the database listed the vector {0:?}, but cannot find it")]
     Missing(String),
 }
 
 /// A row that can't be decoded, in a database that works.
 #[derive(Debug, thiserror::Error)]
-#[error("the stored point {id:?} can't be read ({cause}): write it again, or delete it")]
+#[error("the stored vector {id:?} can't be read ({cause}): write it again, or delete it")]
 pub(crate) struct DamagedRow {
     pub(crate) id: String,
     pub(crate) cause: String,
@@ -111,7 +111,7 @@ impl Vectors {
 
     fn report(&self, error: &DamagedRow) {
         if let Some(times) = self.unreadable.came(SystemClock.boot_ms()) {
-            tracing::error!(%error, times, "a search skipped an unreadable point");
+            tracing::error!(%error, times, "a search skipped an unreadable vector");
         }
     }
 }

@@ -131,9 +131,10 @@ impl ForeignNodes {
         let more = recent.len() - names.len();
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         let detail = format!(
-            "data nodes hold copies of another cluster ({cluster}) and are rejected: {}{more}. If that cluster lost its \
-             control nodes, replace this cluster with a restore of that cluster's backup (`ruvector-cluster snapshot restore`). \
-             To discard the copies instead, start these data nodes with empty data directories",
+            "these data nodes hold shard copies that belong to another cluster ({cluster}), so the nodes are rejected: \
+             {}{more}. If that cluster lost its control nodes, replace this cluster with a restore of that cluster's backup \
+             (`ruvector-cluster snapshot restore`). To discard the copies instead, start these data nodes with \
+             empty data directories",
             names.join(", ")
         );
         let finding = Finding::new(HealthStatus::Healthy, "foreign_data_nodes", detail);

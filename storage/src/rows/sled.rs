@@ -7,21 +7,21 @@
 //! - If the process is killed while opening the database, one of sled's own snapshot files can be left half written, and the next
 //!   open would trust that file. So this module removes such files before opening.
 //!
-//! Opening corrupt files can even abort the process. A power failure may corrupt sled's files (see [`super::folder`]). After a
-//! possible power failure, the state is therefore rebuilt from a snapshot and the log. sled's files are opened only if that
-//! rebuild is impossible.
+//! A power failure may corrupt sled's files, and opening corrupt files can abort the process. Any reboot of the machine may have
+//! been a power failure (see [`super::folder`]). After a reboot, the state is therefore rebuilt from a snapshot and the log.
+//! sled's files are then opened only if that rebuild is impossible.
 //!
-//! The tree has one metadata key, "m", and a key for each piece of a row's value. In this table, sled's keys are on the left, and
-//! their values on the right:
+//! The tree has one metadata key, "m", and a key for each piece of a row's value. In this table, bars separate the fields:
 //!
 //! ```text
-//! "m"                                    format u8 | valid u8 | applied u64 | rows u64 | sum u64 | crc32 u32 | position
-//! "r" key length u16 BE, key, 0 u16      format u8 | pieces u16 | the value's first piece
-//! "r" key length u16 BE, key, n u16 BE   piece n
+//! sled's key                                  sled's value
+//! "m"                                         format u8 | valid u8 | applied u64 | rows u64 | sum u64 | crc32 u32 | position
+//! "r" | length u16 BE | row key | 0 u16       format u8 | pieces u16 | piece 0
+//! "r" | length u16 BE | row key | n u16 BE    piece n
 //! ```
 //!
-//! Integers are little-endian unless marked BE. In a key that starts with "r", `key` is the row's key, and the last number is the
-//! number of the piece, counted from 0. `pieces` is how many pieces the value has. The metadata has these fields:
+//! Integers are little-endian unless marked BE. `length` is the length of the row's key. `n` is the number of the piece, counted
+//! from 0. `pieces` is how many pieces the row's value has. The metadata has these fields:
 //! - `valid`: 1 if the rows may be used. The field is 0 while all rows are being replaced.
 //! - `applied`: the index of the last log entry that was applied to the rows.
 //! - `rows`: the number of rows.

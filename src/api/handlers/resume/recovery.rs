@@ -3,8 +3,9 @@
 //!
 //! - With `POST /v1/nodes/{id}/history`, a data node reports what it remembers, such as the highest generation that it has seen,
 //!   and the data nodes with which it has shared a shard.
-//! - With `POST /v1/cluster/adopt`, an operator makes this cluster accept the data nodes that still belong to an earlier restore
-//!   of the original cluster.
+//! - With `POST /v1/cluster/adopt`, an operator makes this cluster accept the data nodes of another restored cluster. Each
+//!   restore creates a cluster with a new id. So after a second restore, data nodes may still belong to the cluster that the
+//!   first restore created. The operator needs this endpoint only if this cluster does not accept those nodes automatically.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
