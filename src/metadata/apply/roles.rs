@@ -125,6 +125,9 @@ impl Tx<'_> {
 
     /// Continues a hand-over after a promotion. The new primary is the target or, if the target did not respond, another copy
     /// that will hand over in turn. Source and target both keep their copies until the new primary reports.
+    ///
+    /// If source and target share a rack, the extra copy may put that rack over its limit of copies. This excess is harmless,
+    /// because the other racks keep their copies.
     pub(super) fn continue_hand_over(&mut self, shard: &mut ShardRow, mut migration: MigrationRow) {
         if let Some(target) = migration.to.as_ref().filter(|to| shard.replicas.contains(to)) {
             shard.replicas.retain(|copy| copy != target);
