@@ -249,7 +249,8 @@ impl Authority {
     }
 }
 
-/// Generates a P-256 key. rcgen's default is P-384, whose handshakes cost twice as much.
+/// Generates a P-256 key. rcgen's default is P-384, whose handshakes cost twice as much. Version 0.1.0 generated P-384 keys,
+/// which are still accepted.
 fn generate_key() -> Result<KeyPair, SecurityError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(SecurityError::new)
 }
