@@ -155,7 +155,10 @@ impl Node {
             Err(_) => tracing::warn!("timed out waiting for the Raft core to stop"),
         }
         if tokio::time::timeout(FLUSH_TIMEOUT, core.rows_writer.flush()).await.is_err() {
-            tracing::warn!("timed out flushing the stored state; the next start will replay more of the log");
+            tracing::warn!(
+                "timed out updating the stored state, which is only a cache; the next start will replay more \
+                 of the log"
+            );
         }
         match tokio::time::timeout(CLOSE_TIMEOUT, core.wal.close()).await {
             Ok(Ok(())) => {}

@@ -130,7 +130,8 @@ impl Case<'_> {
     fn settling(&self) -> Option<Reason> {
         let settings = &self.metadata.founded()?.settings;
         let is_settled = is_settled(self.metadata, settings.heartbeat_interval_ms, self.now_ms);
-        let detail = "shards get their first copies once no node has joined for two heartbeat intervals";
+        let detail = "before it places the first copies, the leader waits up to two heartbeat intervals \
+                      for another data node to join";
         (!is_settled).then(|| reason("settling", detail))
     }
 

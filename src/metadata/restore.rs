@@ -151,8 +151,9 @@ impl Metadata {
         epochs.chain(incarnations).chain(floors).max().unwrap_or(0)
     }
 
-    /// Returns the cluster id for a restore of this state at `now_us`, in microseconds since 1970. Returns `None` before
-    /// bootstrap.
+    /// Returns the cluster id for a restore of this state at `now_us`, in microseconds since 1970. The id records the value at
+    /// which the counters restart. That value is always above the backup's counters, even if `now_us` is not. Returns `None`
+    /// before bootstrap.
     pub fn restored_id(&self, now_us: u64, random: u32) -> Option<String> {
         let (lineage, highest) = (Lineage::of(&self.founded()?.cluster_id), self.highest_counter());
         // The counters of a restored cluster trail the clock, unless a clock is wrong.

@@ -123,7 +123,8 @@ async fn successor(app: &App, to: Option<&NodeId>) -> Result<Option<u64>, ApiErr
     }
     let name = &member.name;
     Err(ApiError::invalid(format!(
-        "leadership was not transferred: new TLS connections with {name} fail: {why}"
+        "leadership was not transferred: an election needs new TLS connections, but a test connection from \
+         the leader to {name} failed: {why}"
     )))
 }
 

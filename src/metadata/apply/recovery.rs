@@ -1,5 +1,5 @@
-//! Applies each [`RecoveryCommand`]. With these commands, a restored cluster records what happened after its backup was taken.
-//! The commands are idempotent.
+//! Applies each [`RecoveryCommand`]. A backup lacks the changes that were made after it was taken. A restored cluster learns of
+//! some of those changes, mostly from its data nodes, and records them with these commands. The commands are idempotent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 //! migration. Each operation updates the shard's copies and its migration together.
 //!
 //! Each function modifies a shard record that the caller passes in, and the caller must write that record back to the state. A
-//! function may also change the records of migrations, of nodes, and of copies that are to be deleted. The function writes those
-//! records to the state itself.
+//! function may also change other records: migrations, nodes, and pending deletions of copies. The function, not the caller,
+//! writes those other records to the state.
 //!
 //! After each operation, the primary is in sync, no node appears twice among the shard's copies, and an active migration has the
 //! shard's epoch.

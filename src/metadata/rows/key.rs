@@ -1,4 +1,5 @@
-//! The keys of the key-value pairs (*rows*) in which the replicated state is stored. `metadata/rows.rs` lists them.
+//! Defines the keys of *rows*, the key-value pairs in which the replicated state is stored. The table in `metadata/rows.rs` lists
+//! each key and its value.
 
 use ruvector_cluster_protocol::ids::{MigrationId, NodeId, Revision, ShardId};
 

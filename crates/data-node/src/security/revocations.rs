@@ -1,6 +1,6 @@
-//! Tells a restored cluster about revocations that its backup lacks. Tokens and data nodes' keys may have been revoked after the
-//! backup was taken, and the restored cluster doesn't know of those revocations. The data node finds the revocations by comparing
-//! its cached roster with the restored cluster's roster.
+//! Tells a restored cluster about revocations that its backup lacks. Access tokens and data nodes' public keys may have been
+//! revoked after the backup was taken, and the restored cluster doesn't know of those revocations. The data node finds the
+//! revocations by comparing its cached roster with the restored cluster's roster.
 
 use ruvector_cluster_protocol::control::{ControlClient, ControlError};
 use ruvector_cluster_protocol::ids::{NodeId, Revision};

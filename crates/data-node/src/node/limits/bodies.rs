@@ -1,7 +1,7 @@
 //! Limits the size of request bodies on a data node. There are limits on each body, and on the total size of the bodies in
 //! memory.
 //!
-//! A rejected body is still read and discarded, up to a bound. Otherwise a client that is still sending would see a broken
+//! A rejected body is still read and discarded, up to 256 MiB. Otherwise a client that is still sending would see a broken
 //! connection instead of the response.
 
 use std::ops::Deref;
