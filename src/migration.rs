@@ -6,7 +6,8 @@
 //!   one.
 //! - The leader completes a handover once the old primary's lease for the shard has expired.
 //! - The leader rolls back a handover whose target is down or out of sync.
-//! - If the moved copy was the primary, the leader finishes the migration once the new primary reports that it has taken over.
+//! - If the moved copy was the primary, one more step follows the completed handover. The leader waits for the new primary to
+//!   report that it has taken over, and then finishes the migration.
 //! - The leader aborts a migration that makes no progress.
 //!
 //! The number of used slots is never stored. It is counted from the migrations in the replicated state, so a new leader gets the

@@ -7,7 +7,7 @@
 //! The planner translates the replicated state into an abstract *problem* of numbered nodes, racks and shards. It solves that
 //! problem in phases (`placement/solve.rs`), and translates the numbers in the solution back to node and shard ids.
 //!
-//! These *placement rules* hold after every step of a plan and, where possible, while the step runs:
+//! A plan is a list of moves. The following *placement rules* hold after every move and, where possible, while the move runs:
 //!
 //! - A node has at most one copy of a shard.
 //! - A shard's copies are spread over as many zones as possible, and then over as many racks as possible.

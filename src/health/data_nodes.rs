@@ -147,10 +147,8 @@ fn broken_links(leader_view: &LeaderView) -> Option<Finding> {
     disputed.peek()?;
     let links = disputed
         .map(|complaint| format!("{} cannot reach {} ({})", complaint.by, complaint.of, complaint.detail));
-    let detail = format!(
-        "failing links between data nodes, where it is unclear which end is at fault: {}",
-        some(links)
-    );
+    let detail =
+        format!("some links between data nodes are failing, and either end may be at fault: {}", some(links));
     let advice = "Check the network between them. To see their addresses";
     Some(Finding::new(Degraded, "links_broken", detail).remedy(advice, "nodes list -o wide"))
 }

@@ -4,7 +4,8 @@
 //! These timeouts include retry backoffs, maintenance windows, the lifetime of idempotency keys, and the wait before a down
 //! node's copies are rebuilt. So log time must not follow the jumps of a wall clock. Instead, log time advances from the last
 //! applied timestamp at the rate of the machine's monotonic clock. The replicated state stores the offset between log time and
-//! wall-clock time (`metadata/wall_clock.rs`), and [`LogClock::judge`] decides when to correct that offset.
+//! wall-clock time (`metadata/wall_clock.rs`), and [`LogClock::judge`] decides when to correct that offset. For
+//! display, log time is converted to wall-clock time.
 //!
 //! Log time stands still only while all control nodes are down. Afterwards, only the wall clock shows how long the outage was. A
 //! wall clock may be wrong just after a machine boots, so it is trusted only after it has run without a jump for [`STEADY_MS`].

@@ -186,7 +186,7 @@ async fn restrict(disk: &dyn Disk, dir: &str) -> Result<(), OpenError> {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             tracing::warn!(
                 dir,
-                "cannot restrict access to the data directory, because another user owns it; other users may be able to read it"
+                "cannot restrict access to the data directory, because this process does not own it; other users may be able to read it"
             );
             Ok(())
         }

@@ -19,7 +19,8 @@
 //! A log that was truncated at a frame boundary looks complete. Opening the log detects such damage only if an affected entry is
 //! known to be committed or applied.
 //!
-//! If both `log-end` files are missing, opening the log silently skips the comparison with the last clean close.
+//! Two `log-end` files store the number of frames at the last clean close (`wal/end_mark.rs`). If both files are missing, opening
+//! the log silently skips the check of that number.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

@@ -1,8 +1,8 @@
 //! Endpoints that list, add and remove control nodes, and transfer the Raft leadership.
 //!
-//! A request with an `Idempotency-Key` takes effect once, like any other write. For other writes, one command both makes the
-//! change and records the idempotency key in the replicated state. But Raft handles membership and leadership outside that state,
-//! so these endpoints propose a separate command that only records the key:
+//! A request with an `Idempotency-Key` takes effect once. The rest of the API gives the same guarantee by a different mechanism:
+//! one command both makes the change and records the idempotency key in the replicated state. But Raft handles membership and
+//! leadership outside that state, so these endpoints propose a separate command that only records the key:
 //!
 //! - When a member is added or removed, that command is proposed after the membership change.
 //! - When leadership is transferred, that command is proposed first, because the leader can't propose once the transfer has

@@ -10,13 +10,15 @@
 //! - The target was downgraded to an older build. A downgrade restarts the node, and a node registers at every start.
 //! - The target is dead, and another server has its address.
 //!
-//! To tell the two apart, the caller asks the control plane whether the target has registered again.
+//! To tell the two apart, the caller asks the control plane whether the target has registered again. Each registration raises the
+//! field `revision` in the control plane's record of that node.
 //!
 //! Suppose that a caller gets the 404 from the node d2:
 //!
 //! - If d2 has never accepted a named call, the caller falls back to `/peer/v1/shards/{shard}/messages` for 60 s.
-//! - Otherwise the caller falls back only if `GET /v1/nodes/d2` shows that d2 is not down, still has that address, and has raised
-//!   its `revision` since d2 last accepted a request. If not, the 404 counts as no response.
+//! - Otherwise the caller falls back only if `GET /v1/nodes/d2` shows that d2 is not down, still has that address, and has
+//!   registered again. That is, d2's `revision` must be above the map's revision at the time of the last named call that d2
+//!   accepted. If not, the 404 counts as no response.
 //!
 //! Caveat: if two nodes both run an older build, and one takes over the other's address, the caller doesn't notice.
 

@@ -4,8 +4,9 @@
 //! Each change to the copy is first written to a write-ahead journal, and then applied to this index. This module does no I/O.
 //!
 //! After a restart, the database may already contain the effects of some journal records. Replaying the whole journal over that
-//! database still yields the same content, for two reasons. First, the last record for a key decides the key's value. Second, a
-//! record's effect depends only on earlier records, and on database values that are older than the record.
+//! database still yields the same content, because the last record that changes a key decides the key's value. Most records
+//! overwrite or delete a key regardless of its current value. The exception is `FillRange`, which compares stamps, and so may
+//! keep a database value that is newer than the record. Such a value came from a later record, which the replay also applies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -133,7 +133,7 @@ impl DataDir {
         match fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700)) {
             // The volume belongs to another user, as it does when Kubernetes mounts it with `fsGroup`.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                tracing::warn!(path = %path.display(), %error, "cannot restrict the data directory's permissions because another user owns it; other users may be able to read it");
+                tracing::warn!(path = %path.display(), %error, "cannot restrict the data directory's permissions because this process does not own it; other users may be able to read it");
             }
             set => set.map_err(io)?,
         }
