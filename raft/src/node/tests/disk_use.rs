@@ -1,7 +1,6 @@
 //! Disk use stays bounded however often the same few rows are overwritten.
 //!
-//! `RUVECTOR_OVERWRITES` sets the number of overwrites. A million take about 25 s. docs/reference/performance.md has the figures of
-//! one run.
+//! `RUVECTOR_OVERWRITES` sets the number of overwrites. A million take about 25 s.
 
 use std::path::Path;
 
