@@ -52,7 +52,7 @@ async fn each_end_ends_its_own_wish(served: &Served) {
     assert_eq!(intent("DELETE", "drain", None).await, "schedulable");
 }
 
-/// Found by review: a maintenance that was asked for while a drain began took its place.
+/// A maintenance request that races with the start of a drain must not replace the drain.
 async fn no_maintenance_ends_a_drain(served: &Served) {
     let api = &served.api;
     for _ in 0..30 {

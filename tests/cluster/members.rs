@@ -130,7 +130,7 @@ async fn a_dead_voter_is_replaced_under_writes_and_refuses_to_start_when_it_is_b
     assert!(writing.await.unwrap_err().is_cancelled(), "a writer met an error twice");
 }
 
-/// Found by review: it was refused since it had not found the cluster, which does not let it in by itself at an address that is taken.
+/// The new node can't join by itself, since its address belongs to a member. The leader must still accept it as a replacement.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_voter_is_replaced_by_one_at_its_address() {
     let mut cluster = ControlCluster::start_with(Options::default().shards(1)).await;
@@ -148,7 +148,7 @@ async fn a_dead_voter_is_replaced_by_one_at_its_address() {
     .await;
     let detail = refused.body["detail"].as_str().unwrap();
     assert!(
-        detail.contains("is already used by control node") && detail.contains("\"replaces\""),
+        detail.contains("is already used by control node") && detail.contains("field `replaces`"),
         "{detail}"
     );
     ask["replaces"] = json!(format!("n{}", dead + 1));
@@ -160,7 +160,7 @@ async fn a_dead_voter_is_replaced_by_one_at_its_address() {
     wait_for("the new one to answer a linearizable read", DEADLINE, read).await;
 }
 
-/// Found by review: a node that was to stay a learner had found a seat before anyone could say so, and kept it.
+/// A node may be promoted before the operator can request that it stays a learner, so the request must demote it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_becomes_a_learner_and_votes_again_also_when_it_leads() {
     let cluster = ControlCluster::start_with(Options::default().shards(1)).await;
