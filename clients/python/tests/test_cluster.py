@@ -173,6 +173,9 @@ class Changing(OnCluster):
     def test_refreshed_map_shows_migrated_primary(self) -> None:
         client = self.new_client(max_map_age=600.0)
         before = client.route("vector-1")
+        # The client also requests the members. If that response has a newer revision than the map, the next lookup catches up.
+        while client._caller.revisions.newest > before.revision:
+            before = client.route("vector-1")
         migration = self.move(self.client, before.shard)
         self.assertEqual(client.route("vector-1"), before, "a map that young is not read again")
         self.assertTrue(client.refresh())
