@@ -6,17 +6,20 @@
 #   scripts/chaos.sh --reopen N [--nodes 1]  kills one node and reopens its data directory N times under writes
 #   scripts/chaos.sh --release ..            uses release builds; for runs longer than a few minutes, whose state grows large
 #   scripts/chaos.sh --built DIR ..          uses the binaries in DIR instead of building
-#   scripts/chaos.sh --vector-nodes ..       also runs vector-node processes with data, and kills and pauses them too
+#   scripts/chaos.sh --vector-nodes ..       also runs vector-node processes with data, and kills and pauses them too; adds
+#                                            long outages of all control nodes, during which the data nodes must serve
 #   scripts/chaos.sh --beside REVISION ..    mixed versions: every second node runs that git revision's build (or the binaries
-#                                            in a directory of that name)
+#                                            in a directory of that name, plain or as .xz); with --vector-nodes, add
+#                                            --new-control-nodes to mix only the data nodes
 #   scripts/chaos.sh --mutant NAME ..        disables one safety rule (crates/mutants/); the run should find a violation
-# Other arguments (--secure, --seed S, --clients N, -- FLAG.. for each control node) are passed to the chaos program.
+# Other arguments (--secure, --seed S, --clients N, --without-quorum serve|stop, -- FLAG.. for each control node) are passed to
+# the chaos program.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 
-built="" profile=() folder=debug features=() revision="" packages=(-p ruvector-cluster) data=()
+built="" profile=() folder=debug features=() revision="" packages=(-p ruvector-cluster) data=() others=()
 while [ $# -gt 0 ]; do
     case "$1" in
         --help) sed -n '2,/^set /{/^# /s/^# //p}' "$0"; exit 0 ;;
@@ -25,10 +28,12 @@ while [ $# -gt 0 ]; do
         --beside) revision=$2; shift 2 ;;
         --vector-nodes) packages+=(-p vector-node); data=(--vector-nodes); shift ;;
         --mutant) features=(--features ruvector-cluster/mutants) folder=mutants/debug; export RUVECTOR_CLUSTER_MUTANT=$2; shift 2 ;;
-        *) break ;;
+        --) break ;;
+        *) others+=("$1"); shift ;;
     esac
 done
 if [ "${1-}" = -- ] && [ "${2-}" = --help ]; then shift; fi
+set -- ${others[@]+"${others[@]}"} "$@"
 
 if [ -z "$built" ]; then
     need_toolchain
@@ -42,7 +47,15 @@ fi
 
 begin_work chaos
 beside=()
-if [ -d "$revision" ]; then
+if [ -d "$revision" ] && [ ! -e "$revision/ruvector-cluster" ]; then
+    command -v xz >/dev/null || apt_install xz-utils
+    mkdir "$work/beside"
+    for name in ruvector-cluster vector-node; do
+        xz -dc "$revision/$name.xz" >"$work/beside/$name" || fail "cannot unpack $revision/$name.xz"
+        chmod +x "$work/beside/$name"
+    done
+    beside=(--beside "$work/beside/ruvector-cluster")
+elif [ -d "$revision" ]; then
     beside=(--beside "$revision/ruvector-cluster")
 elif [ -n "$revision" ]; then
     need_toolchain

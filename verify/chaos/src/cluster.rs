@@ -55,7 +55,7 @@ struct Node {
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
     pub(crate) links: Links,
-    task: Task,
+    pub(crate) task: Task,
     pub(crate) api: Api<HttpTransport>,
     pub(crate) recorder: Recorder,
     /// The client addresses of the current members.

@@ -1,6 +1,7 @@
 //! Fault injection. Each fault starts here, and [`Cluster::heal`] undoes it.
 
 mod members;
+mod outage;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,11 +9,14 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::ValueEnum;
 use reqwest::Method;
+use ruvector_cluster_protocol::ids::ShardId;
 use serde_json::json;
 
 use crate::cluster::{Cluster, ON_SMALL_DISK, SHARDS, retry_until};
 use crate::links::Link;
 use ruvector_cluster_witness::{Ask, Chance, TakesDown};
+
+pub(crate) use outage::OutageCounts;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -59,6 +63,14 @@ pub(crate) enum Kind {
     KillData,
     /// Pause a data node. Requires --vector-nodes.
     PauseData,
+    /// Kill or pause all control nodes for longer than a lease, and check the data nodes meanwhile. Requires --vector-nodes.
+    Outage,
+    /// Like `outage`, but interrupt shard migrations with it.
+    OutageMove,
+    /// Like `outage`, but also kill and restart a data node during it.
+    OutageKillData,
+    /// Like `outage`, but also pause and resume a data node during it.
+    OutagePauseData,
 }
 
 /// A connected majority must serve within this time, whichever nodes a former leader still reaches.
@@ -75,9 +87,14 @@ impl Kind {
         matches!(self, Self::MemberAdded | Self::MemberRemoved | Self::MemberReplaced)
     }
 
-    /// Whether the fault targets a data node, which must then run as a process.
-    pub(crate) fn targets_data_node(self) -> bool {
-        matches!(self, Self::KillData | Self::PauseData)
+    /// Whether this is a long outage of all control nodes. [`Faults::run_outage`] runs those, without a second fault.
+    pub(crate) fn is_outage(self) -> bool {
+        matches!(self, Self::Outage | Self::OutageMove | Self::OutageKillData | Self::OutagePauseData)
+    }
+
+    /// Whether the fault requires data nodes that run as processes.
+    pub(crate) fn needs_vector_nodes(self) -> bool {
+        matches!(self, Self::KillData | Self::PauseData) || self.is_outage()
     }
 }
 
@@ -89,12 +106,14 @@ pub(crate) struct Faults {
     pub(crate) reopened: u64,
     /// How many of those were killed before they had opened their files.
     pub(crate) killed_opening: u64,
+    pub(crate) outages: OutageCounts,
     numbered: u64,
 }
 
 impl Faults {
     pub(crate) fn new(rng: Chance) -> Self {
-        Self { rng, counts: BTreeMap::new(), reopened: 0, killed_opening: 0, numbered: 0 }
+        let outages = OutageCounts::default();
+        Self { rng, counts: BTreeMap::new(), reopened: 0, killed_opening: 0, outages, numbered: 0 }
     }
 
     /// Starts a fault. Returns whether it took effect.
@@ -116,12 +135,15 @@ impl Faults {
             Kind::Partial => self.part(cluster).await,
             Kind::DiskFull => self.fill_disk(cluster).await?,
             Kind::Transfer => self.transfer(cluster).await,
-            Kind::Move => self.move_shards(cluster).await,
+            Kind::Move => self.move_shards(cluster, &mut Vec::new()).await,
             Kind::MemberAdded => self.add_member(cluster).await?,
             Kind::MemberRemoved => self.remove_member(cluster).await?,
             Kind::MemberReplaced => self.replace_member(cluster).await?,
-            Kind::KillData => cluster.vectors.as_mut().is_some_and(|nodes| nodes.kill(&self.rng)),
-            Kind::PauseData => cluster.vectors.as_ref().is_some_and(|nodes| nodes.pause(&self.rng)),
+            Kind::KillData => cluster.vectors.as_mut().and_then(|nodes| nodes.kill(&self.rng)).is_some(),
+            Kind::PauseData => cluster.vectors.as_ref().and_then(|nodes| nodes.pause(&self.rng)).is_some(),
+            Kind::Outage | Kind::OutageMove | Kind::OutageKillData | Kind::OutagePauseData => {
+                self.stop_control_nodes(cluster)
+            }
         };
         if took_effect {
             *self.counts.entry(kind).or_default() += 1;
@@ -279,11 +301,13 @@ impl Faults {
         cluster.api.ask(&cluster.addr(leader), &ask).await.is_ok_and(|reply| reply.status == 200)
     }
 
-    async fn move_shards(&mut self, cluster: &Cluster) -> bool {
+    /// Requests a few migrations, and adds their shards to `requested`. Returns whether any request was accepted.
+    async fn move_shards(&mut self, cluster: &Cluster, requested: &mut Vec<ShardId>) -> bool {
         let mut moved = false;
         for _ in 0..self.rng.between(1, 4) {
             self.numbered += 1;
             let shard = self.rng.between(0, u64::from(SHARDS) - 1);
+            requested.push(ShardId(shard as u32));
             let to = format!("d{}", self.rng.between(1, 4));
             let ask = Ask::write(Method::POST, "/v1/migrations", Some(json!({ "shard": shard, "to": to })));
             let ask = Ask { key: Some(format!("move-{}", self.numbered)), ..ask };

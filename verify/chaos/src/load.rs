@@ -129,6 +129,11 @@ impl Load {
         Ok(())
     }
 
+    /// Returns the current round's client of the data nodes, if those run as processes.
+    pub(crate) fn points(&self) -> Option<&Points> {
+        self.points.as_ref()
+    }
+
     /// Stops the clients, writes and reads every register at each control node, and checks the history. The cluster must be
     /// healed.
     pub(crate) async fn end_round(&mut self, cluster: &mut Cluster) -> Result<Vec<Violation>> {

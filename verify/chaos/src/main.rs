@@ -6,6 +6,9 @@
 //!
 //! After the faults are healed, every control node must respond within a minute, and be a voter or learner as expected.
 //!
+//! With `--vector-nodes`, the faults include long outages of all control nodes. `expectations.rs` says which requests the data
+//! nodes must serve during an outage, and which they must not serve.
+//!
 //! `--reopen N --nodes 1` kills a lone control node N times, and requires every acknowledged write to survive.
 //!
 //! On a violation, scripts/chaos.sh exits with 1 and keeps the data, logs and history.
@@ -17,16 +20,19 @@ mod checkers;
 mod cluster;
 mod data;
 mod disk;
+mod expectations;
 mod faults;
 mod links;
 mod load;
 mod monitor;
 mod points;
+mod probes;
 mod process;
 mod record;
 mod reopen;
 mod run;
 mod secure;
+mod settings;
 mod summary;
 mod vectors;
 
@@ -41,6 +47,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::faults::Kind;
 use crate::run::Task;
+use crate::settings::WithoutQuorum;
 
 /// Runs real control nodes under faults, and checks the history that their clients observe. On a violation, exits with 1 and keeps
 /// the files.
@@ -81,6 +88,13 @@ struct Options {
     /// in the same directory.
     #[arg(long, value_name = "PROGRAM")]
     beside: Option<PathBuf>,
+    /// With --beside, mix only the data nodes. All control nodes run this build, so the cluster enables its newest commands.
+    #[arg(long, requires_all = ["beside", "vector_nodes"])]
+    new_control_nodes: bool,
+    /// Use this value of the cluster setting `without_quorum` throughout. Default: choose a value before each outage, `stop` one
+    /// time in four.
+    #[arg(long, requires = "vector_nodes")]
+    without_quorum: Option<WithoutQuorum>,
     /// Where to create the directory for the nodes' data and logs. Default: the system's temporary directory.
     #[arg(long)]
     work_dir: Option<PathBuf>,
@@ -135,9 +149,16 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
     if options.vector_nodes {
         let folders = programs.iter().filter_map(|program| program.parent());
         vector_programs = folders.map(|dir| process::program(dir, "vector-node")).collect::<Result<_>>()?;
-    } else if let Some(kind) = options.only.iter().find(|kind| kind.targets_data_node()) {
+    } else if let Some(kind) = options.only.iter().find(|kind| kind.needs_vector_nodes()) {
         anyhow::bail!("--only {} requires --vector-nodes", kind.name());
     }
+    if options.new_control_nodes {
+        programs.truncate(1);
+    }
+    anyhow::ensure!(
+        options.without_quorum.is_none() || programs.len() == 1,
+        "--without-quorum with --beside requires --new-control-nodes, because older control nodes lack that setting"
+    );
     if options.secure {
         secure::init(work.path())?;
     }
@@ -150,6 +171,7 @@ async fn chaos(options: &Options) -> Result<ExitCode> {
         programs,
         vector_programs,
         control_nodes,
+        without_quorum: options.without_quorum,
         work: work.path().to_path_buf(),
         flags: options.flags.iter().cloned().chain(secure::flag("--security-dir", "control")).collect(),
     };

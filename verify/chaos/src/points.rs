@@ -2,17 +2,21 @@
 //!
 //! Each round uses new keys, which keeps each key's history small. A point's first component is its value, which is
 //! unique to the write.
+//!
+//! The clients also check the epoch of each response. An old primary may finish a request that it received before its successor
+//! served. But a request that starts after a newer epoch has served must not be served under an older epoch.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
+use ruvector_cluster_check::data::OLD_EPOCH;
 use ruvector_cluster_check::history::{DataAct, DataOp, Span};
 use ruvector_cluster_protocol::hashing::shard_of_key;
-use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::ids::{Epoch, ShardId};
 use ruvector_cluster_witness::ledger::Written;
-use ruvector_cluster_witness::vectors::{VectorClient, read_result, write_act};
+use ruvector_cluster_witness::vectors::{Kind, VectorClient, read_result, write_act};
 use ruvector_cluster_witness::{Chance, TakesDown};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -39,6 +43,8 @@ pub(crate) struct Points {
     addrs: Arc<Vec<String>>,
     keys: Arc<Vec<(String, ShardId)>>,
     value: Arc<AtomicU32>,
+    /// The highest epoch in any response so far, by shard.
+    epochs: Arc<Vec<AtomicU64>>,
     recorder: Recorder,
 }
 
@@ -48,16 +54,12 @@ impl Points {
     /// # Errors
     /// When the HTTP client can't be set up.
     pub(crate) fn new(addrs: Vec<String>, shards: u32, round: u32, recorder: &Recorder) -> Result<Self> {
-        let key = |n: usize| {
-            let key = format!("s{round}-{n}");
-            let shard = shard_of_key(&key, shards);
-            (key, shard)
-        };
         Ok(Self {
             client: VectorClient::new(crate::secure::credentials())?,
             addrs: Arc::new(addrs),
-            keys: Arc::new((0..KEYS).map(key).collect()),
+            keys: Arc::new(keys_of(round, shards)),
             value: Arc::default(),
+            epochs: Arc::new((0..shards).map(|_| AtomicU64::new(0)).collect()),
             recorder: recorder.clone(),
         })
     }
@@ -70,15 +72,43 @@ impl Points {
                 while !stop.load(Ordering::Relaxed) {
                     let addr = rng.pick(&client.addrs).cloned().unwrap_or_default();
                     let key = rng.between(0, KEYS as u64 - 1) as usize;
-                    if rng.per_mille(500) {
-                        client.write(process, &addr, key).await;
-                    } else {
-                        client.read(process, &addr, key).await;
-                    }
+                    let kind = if rng.per_mille(500) { Kind::Write } else { Kind::Read };
+                    // A request may fail during a fault. The history records its outcome.
+                    client.send(process, kind, &addr, key).await.ok();
                     rng.wait_ms(0, PAUSE_MS).await;
                 }
             });
         }
+    }
+
+    /// Returns the index of a random key in `shard`.
+    pub(crate) fn key_in(&self, shard: ShardId, rng: &Chance) -> usize {
+        let keys: Vec<usize> = (0..KEYS).filter(|key| self.keys[*key].1 == shard).collect();
+        *rng.pick(&keys).expect("every shard has a key")
+    }
+
+    /// Writes a key if `kind` is a write, and otherwise reads it. Records the result.
+    ///
+    /// # Errors
+    /// Why the request failed.
+    pub(crate) async fn send(&self, process: u32, kind: Kind, addr: &str, key: usize) -> Result<(), String> {
+        let (name, shard) = &self.keys[key];
+        let highest = &self.epochs[shard.0 as usize];
+        let before = highest.load(Ordering::SeqCst);
+        let epoch = if kind == Kind::Write {
+            self.write(process, addr, key).await?
+        } else {
+            self.read(process, addr, key).await?
+        };
+        let Some(Epoch(epoch)) = epoch else { return Ok(()) };
+        highest.fetch_max(epoch, Ordering::SeqCst);
+        if epoch < before {
+            let request = format!("{kind:?} of {name} in shard {shard} at {addr}");
+            let detail =
+                format!("{request} was served under epoch {epoch}, but epoch {before} had already served");
+            self.recorder.violation(OLD_EPOCH, detail);
+        }
+        Ok(())
     }
 
     fn push(&self, process: u32, span: Span, key: usize, act: DataAct) {
@@ -86,28 +116,31 @@ impl Points {
         self.recorder.data(DataOp { process, span, shard, key, act });
     }
 
-    async fn write(&self, process: u32, addr: &str, key: usize) {
+    async fn write(&self, process: u32, addr: &str, key: usize) -> Result<Option<Epoch>, String> {
         let value = self.value.fetch_add(1, Ordering::Relaxed) + 1;
         let point = json!({ "id": self.keys[key].0, "vector": vector_of(value) });
         let call = self.recorder.event();
         let written = self.client.write(addr, &[point]).await;
-        let outcome = written.map_or_else(|failure| failure.outcome, |_| Written::Yes);
+        let outcome = written.as_ref().map_or_else(|failure| failure.outcome, |_| Written::Yes);
         let span = Span::new(call, self.recorder.event());
         self.push(process, span, key, write_act(value, outcome, None));
+        written.map_err(|failure| failure.reason)
     }
 
-    /// Reads a key and records the result. Returns whether the read succeeded.
-    async fn read(&self, process: u32, addr: &str, key: usize) -> bool {
+    async fn read(&self, process: u32, addr: &str, key: usize) -> Result<Option<Epoch>, String> {
         let call = self.recorder.event();
-        let value = match self.client.read(addr, &self.keys[key].0).await {
-            Ok(response) if !response.is_not_found => Some(Some(value_of(&response.body["vector"]))),
-            Ok(response) if response.body["code"] == "not_found" => Some(None),
-            Ok(_) | Err(_) => None,
+        let read = match self.client.read(addr, &self.keys[key].0).await {
+            Ok(response) if !response.is_not_found => {
+                Ok((Some(value_of(&response.body["vector"])), response.epoch))
+            }
+            Ok(response) if response.body["code"] == "not_found" => Ok((None, response.epoch)),
+            Ok(response) => Err(format!("unexpected response: {}", response.body)),
+            Err(failure) => Err(failure.reason),
         };
         let span = Span::new(call, self.recorder.event());
-        let is_answered = value.is_some();
-        self.push(process, span, key, DataAct::Read(value.map(|value| read_result(value, None))));
-        is_answered
+        let result = read.as_ref().ok().map(|(value, _)| read_result(value.clone(), None));
+        self.push(process, span, key, DataAct::Read(result));
+        read.map(|(_, epoch)| epoch)
     }
 
     /// Reads every key at every data node. All nodes must be running.
@@ -115,7 +148,7 @@ impl Points {
         let started = Instant::now();
         for addr in self.addrs.iter() {
             for key in 0..KEYS {
-                while !self.read(0, addr, key).await {
+                while self.send(0, Kind::Read, addr, key).await.is_err() {
                     if started.elapsed() > TIMEOUT {
                         let detail = format!("{} at {addr}", self.keys[key].0);
                         return self.recorder.violation("every data node serves every key", detail);
@@ -125,6 +158,15 @@ impl Points {
             }
         }
     }
+}
+
+/// Returns a round's keys with their shards. The keys are spread evenly, so that the clients reach every shard.
+fn keys_of(round: u32, shards: u32) -> Vec<(String, ShardId)> {
+    let mut candidates = (0_u64..).map(|n| format!("s{round}-{n}"));
+    let wanted = (0..shards).map(ShardId).cycle().take(KEYS);
+    wanted
+        .filter_map(|shard| Some((candidates.find(|key| shard_of_key(key, shards) == shard)?, shard)))
+        .collect()
 }
 
 fn vector_of(value: u32) -> Vec<u32> {
@@ -146,6 +188,14 @@ fn value_of(vector: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keys_are_spread_evenly_over_the_shards() {
+        let keys = keys_of(3, 8);
+        for shard in (0..8).map(ShardId) {
+            assert_eq!(keys.iter().filter(|(key, _)| shard_of_key(key, 8) == shard).count(), KEYS / 8);
+        }
+    }
 
     #[test]
     fn only_a_well_formed_vector_has_a_value() {

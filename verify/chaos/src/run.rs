@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
@@ -12,6 +12,7 @@ use crate::disk::SmallDisk;
 use crate::faults::{Faults, Kind};
 use crate::load::{DATA_NODES, Load};
 use crate::record::{Recorder, Trace};
+use crate::settings::{self, WithoutQuorum};
 use crate::summary::Summary;
 use crate::vectors::VectorNodes;
 use ruvector_cluster_witness::Chance;
@@ -20,6 +21,9 @@ use ruvector_cluster_witness::Chance;
 const MAX_ROUND: Duration = Duration::from_secs(300);
 /// The interval between progress messages.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
+
+/// The typical duration of an outage of all control nodes, including the checks before and after it.
+const OUTAGE_TAKES: Duration = Duration::from_secs(13);
 
 /// Faults that an older build can't tolerate. They are skipped in a mixed-version cluster, with the reason.
 const NOT_IN_MIXED: [(Kind, &str); 2] = [
@@ -54,10 +58,19 @@ pub(crate) struct Task {
     pub(crate) vector_programs: Vec<PathBuf>,
     /// Number of control nodes that bootstrap the cluster.
     pub(crate) control_nodes: usize,
+    /// The value of the cluster setting for the whole run. If `None`, each outage chooses one.
+    pub(crate) without_quorum: Option<WithoutQuorum>,
     /// Where nodes keep their files and logs.
     pub(crate) work: PathBuf,
     /// Extra flags for every control node.
     pub(crate) flags: Vec<String>,
+}
+
+impl Task {
+    /// Whether some control nodes run another build.
+    pub(crate) fn has_mixed_control_nodes(&self) -> bool {
+        self.programs.len() > 1
+    }
 }
 
 /// Runs the task.
@@ -79,7 +92,7 @@ pub(crate) async fn run(task: &Task) -> Result<Summary> {
             }
         }
     }
-    let (is_mixed, is_large) = (task.programs.len() > 1, task.control_nodes >= MAX_VOTERS);
+    let (is_mixed, is_large) = (task.has_mixed_control_nodes(), task.control_nodes >= MAX_VOTERS);
     let unsupported =
         NOT_IN_MIXED.iter().filter(|_| is_mixed).chain(NOT_IN_LARGE.iter().filter(|_| is_large));
     for (unsupported, why) in unsupported {
@@ -89,17 +102,23 @@ pub(crate) async fn run(task: &Task) -> Result<Summary> {
         }
     }
     if task.vector_programs.is_empty() {
-        kinds.retain(|kind| !kind.targets_data_node());
+        kinds.retain(|kind| !kind.needs_vector_nodes());
     } else {
         let coordinators: Vec<String> = cluster.members().iter().map(|node| cluster.addr(*node)).collect();
         let nodes =
             VectorNodes::prepare(DATA_NODES, &task.vector_programs, &coordinators, &task.work, &recorder);
+        if let [_, other] = task.vector_programs.as_slice() {
+            println!("{} run {}", nodes.of_other_build().join(" and "), other.display());
+        }
         cluster.vectors = Some(nodes);
     }
     anyhow::ensure!(!kinds.is_empty(), "all requested faults were skipped: {}", skipped.join("; "));
     println!("seed {}, files in {}", task.seed, task.work.display());
     cluster.heal()?;
     cluster.wait_until_it_serves().await;
+    if let Some(value) = task.without_quorum {
+        settings::write(&cluster, value).await;
+    }
     let load = Load::start(&cluster, task.clients, rng.fork()).await?;
     let faults = Faults::new(rng.fork());
     let begun = Instant::now();
@@ -145,7 +164,12 @@ impl Run {
     async fn period(&mut self) -> Result<()> {
         self.rng.wait_ms(100, 800).await;
         self.cluster.recorder.disturbed(true);
-        let first = self.rng.pick(&self.kinds).cloned();
+        let remaining = self.cluster.task.duration.saturating_sub(self.begun.elapsed());
+        let first = self.first(remaining);
+        if let Some(kind) = first.filter(|kind| kind.is_outage()) {
+            let points = self.load.points().context("an outage requires --vector-nodes")?;
+            return self.faults.run_outage(&mut self.cluster, points, kind, remaining).await;
+        }
         for kind in first.into_iter().chain(self.second(first)) {
             self.faults.begin(&mut self.cluster, kind).await?;
             if !kind.changes_membership() {
@@ -160,11 +184,18 @@ impl Run {
         Ok(())
     }
 
+    /// Picks a period's first fault. Avoids an outage that would prolong the run, unless only outages were requested.
+    fn first(&self, remaining: Duration) -> Option<Kind> {
+        let fits = |kind: &Kind| !kind.is_outage() || remaining >= OUTAGE_TAKES;
+        let fitting: Vec<Kind> = self.kinds.iter().copied().filter(fits).collect();
+        self.rng.pick(&fitting).or_else(|| self.rng.pick(&self.kinds)).copied()
+    }
+
     fn second(&self, first: Option<Kind>) -> Option<Kind> {
         let alone = first.is_none_or(Kind::changes_membership) || self.rng.per_mille(500);
         let second = self.rng.pick(&self.kinds).cloned().filter(|kind| !alone && !kind.changes_membership());
         // `Partial` requires a connected majority, which another fault may remove.
-        second.filter(|kind| *kind != Kind::Partial)
+        second.filter(|kind| *kind != Kind::Partial && !kind.is_outage())
     }
 
     fn print_progress(&mut self) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ruvector_cluster_check::Violation;
 
-use crate::faults::{Faults, Kind};
+use crate::faults::{Faults, Kind, OutageCounts};
 use crate::monitor::MonitorStats;
 use crate::record::History;
 
@@ -19,6 +19,7 @@ pub(crate) struct Summary {
     faults: BTreeMap<Kind, u64>,
     reopened: u64,
     killed_opening: u64,
+    outages: OutageCounts,
     elections: usize,
     compared: usize,
     watched: usize,
@@ -41,6 +42,7 @@ impl Summary {
             faults: faults.counts.clone(),
             reopened: faults.reopened,
             killed_opening: faults.killed_opening,
+            outages: faults.outages,
             elections: stats.elections(),
             compared: stats.compared(),
             watched: history.watches.iter().map(|watch| watch.items.len()).sum(),
@@ -72,6 +74,9 @@ impl fmt::Display for Summary {
         }
         let opening = self.killed_opening;
         row("kills and restarts", format!("{}, {opening} of them during startup", self.reopened))?;
+        let OutageCounts { total, serving, served } = self.outages;
+        row("outages of all control nodes", format!("{total}, {serving} of them with without_quorum=serve"))?;
+        row("  requests served without a lease", served.to_string())?;
         row("elections", self.elections.to_string())?;
         row("state hashes compared", self.compared.to_string())?;
         row("watch events", self.watched.to_string())?;

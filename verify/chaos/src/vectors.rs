@@ -59,21 +59,32 @@ impl VectorNodes {
         self.nodes.iter().map(|node| node.ports.addr()).collect()
     }
 
-    /// Kills a random node with SIGKILL.
-    pub(crate) fn kill(&mut self, rng: &Chance) -> bool {
-        self.check();
-        let Some(at) = self.any(rng) else { return false };
-        self.recorder.trace().note(&format!("kill {}", self.nodes[at].name));
-        self.nodes[at].process.kill();
-        true
+    /// Returns the nodes' names, in the order of [`Self::addrs`].
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| node.name.clone()).collect()
     }
 
-    /// Pauses a random node with SIGSTOP.
-    pub(crate) fn pause(&self, rng: &Chance) -> bool {
-        let Some(node) = self.any(rng).map(|at| &self.nodes[at]) else { return false };
+    /// Returns the names of the nodes that run the build of `--beside`.
+    pub(crate) fn of_other_build(&self) -> Vec<String> {
+        let others = self.nodes.iter().filter(|node| node.program != self.nodes[0].program);
+        others.map(|node| node.name.clone()).collect()
+    }
+
+    /// Kills a random node with SIGKILL, and returns its name.
+    pub(crate) fn kill(&mut self, rng: &Chance) -> Option<String> {
+        self.check();
+        let at = self.any(rng)?;
+        self.recorder.trace().note(&format!("kill {}", self.nodes[at].name));
+        self.nodes[at].process.kill();
+        Some(self.nodes[at].name.clone())
+    }
+
+    /// Pauses a random node with SIGSTOP, and returns its name.
+    pub(crate) fn pause(&self, rng: &Chance) -> Option<String> {
+        let node = &self.nodes[self.any(rng)?];
         self.recorder.trace().note(&format!("pause {}", node.name));
         node.process.signal(Signal::STOP);
-        true
+        Some(node.name.clone())
     }
 
     fn any(&self, rng: &Chance) -> Option<usize> {

@@ -1,0 +1,57 @@
+//! Reads and writes the cluster setting `without_quorum`.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+use reqwest::Method;
+use ruvector_cluster_witness::{Ask, Reply, TakesDown};
+use serde_json::json;
+
+use crate::cluster::{Cluster, retry_until};
+
+const PATH: &str = "/v1/settings";
+/// A cluster without faults must respond within this time, even on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What a primary does when its lease has expired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum WithoutQuorum {
+    /// Data nodes keep serving.
+    Serve,
+    /// Data nodes stop serving when their leases expire.
+    Stop,
+}
+
+/// Changes the setting. Records a violation if the cluster does not accept the change.
+pub(crate) async fn write(cluster: &Cluster, value: WithoutQuorum) {
+    let name = match value {
+        WithoutQuorum::Serve => "serve",
+        WithoutQuorum::Stop => "stop",
+    };
+    cluster.note(&format!("set without_quorum={name}"));
+    let ask = Ask::write(Method::PATCH, PATH, Some(json!({ "without_quorum": name })));
+    let is_set = |reply: &Reply| reply.status == 200 && reply.body["without_quorum"] == name;
+    if let Err(why) = cluster.retry_until(&ask, TIMEOUT, is_set).await {
+        cluster.recorder.violation("the cluster accepts a change of its settings", why);
+    }
+}
+
+/// Reads the setting at every control node. Returns `None` if they differ, which is possible only if their builds differ.
+///
+/// # Errors
+/// If a control node does not respond, or returns an unknown value.
+pub(crate) async fn read(cluster: &Cluster) -> Result<Option<WithoutQuorum>, String> {
+    let mut values = Vec::new();
+    for node in cluster.members() {
+        let is_final = |reply: &Reply| matches!(reply.status, 200 | 404);
+        let reply =
+            retry_until(&cluster.api, &[cluster.addr(node)], &Ask::get(PATH), TIMEOUT, is_final).await?;
+        values.push(match reply.body["without_quorum"].as_str() {
+            Some(name) => WithoutQuorum::from_str(name, false)?,
+            // A build without the route never lets a data node serve without a lease.
+            None if reply.status == 404 && cluster.task.has_mixed_control_nodes() => WithoutQuorum::Stop,
+            None => return Err(format!("GET {PATH}: {} {}", reply.status, reply.body)),
+        });
+    }
+    Ok(values.first().copied().filter(|first| values.iter().all(|value| value == first)))
+}
