@@ -144,7 +144,7 @@ impl DataClient {
                     }
                     Err(reason) => {
                         last = format!("{target}: {reason}");
-                        self.tally.failed(operation, sent, &last);
+                        self.tally.failed(operation, sent, &target, &reason);
                     }
                 }
             }

@@ -58,8 +58,12 @@ async fn read_stream(control: &ControlClient, turn: usize, seen: &Mutex<RackWatc
     let lock = || seen.lock().unwrap_or_else(PoisonError::into_inner);
     let call = Call::get("/v1/watch").at(turn);
     let from = lock().revision;
-    let call = if from == Revision(0) { call } else { call.query("from", from) };
-    let Answered { body: mut bytes, .. } = control.open_stream(&call).await?;
+    let resumed = if from == Revision(0) { call.clone() } else { call.clone().query("from", from) };
+    let Answered { body: mut bytes, .. } = match control.open_stream(&resumed).await {
+        // After all control nodes have restarted, none may have the changes since `from`. Continue from a snapshot.
+        Err(error) if error.status() == Some(410) => control.open_stream(&call).await?,
+        opened => opened?,
+    };
     let mut reader = EventReader::default();
     while let Some(chunk) = bytes.next().await {
         for event in reader.push(&chunk?)? {

@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use futures::future::try_join_all;
 use reqwest::Method;
 use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
-use ruvector_cluster_protocol::hashing::shard_of_key;
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::{
     ClusterView, Health, HealthStatus, Intent, LeaderInfo, MigrateRequest, Migration, Node, Phase, Plan,
@@ -31,6 +29,7 @@ use ruvector_cluster_local::processes::{CONTROL_NODES, Processes};
 use ruvector_cluster_local::progress::{ProgressLog, format_count, format_duration};
 
 mod balance;
+mod failures;
 
 /// The racks of d1 to d5, and of d6, which joins later. There is one more rack than copies, so that a node can leave any rack.
 const RACKS: [&str; 6] = ["r1", "r2", "r3", "r4", "r1", "r2"];
@@ -130,6 +129,7 @@ impl<'a> Demo<'a> {
         self.join_a_node().await.context("adding a data node")?;
         self.kill_the_leader().await.context("killing the leader")?;
         self.kill_a_vector_node().await.context("killing a data node")?;
+        self.kill_all_control_nodes().await.context("killing all control nodes")?;
         self.migrate_a_shard().await.context("migrating a shard")?;
         self.drain_a_node().await.context("draining a node")?;
         self.create_hotspot().await.context("rebalancing a skewed load")?;
@@ -203,55 +203,6 @@ impl<'a> Demo<'a> {
         Ok(())
     }
 
-    async fn kill_a_vector_node(&mut self) -> Result<()> {
-        self.wait_until_settled(6).await?;
-        let victim = NodeId::new("d2")?;
-        let leads = async |control: &ControlClient| {
-            let map: ShardMap = get(control, "/v1/map").await?;
-            let led = shards_led_by(&map, &victim);
-            Ok((!led.is_empty()).then_some((map, led)))
-        };
-        let (map, led) = self.wait("d2 to become a primary", leads).await?;
-        let from = Instant::now();
-        self.processes.kill(victim.as_str())?;
-        self.progress.print(format!("killed {victim}, the primary of {} shards, with SIGKILL", led.len()));
-        let moved = async |control: &ControlClient| {
-            let map: ShardMap = get(control, "/v1/map").await?;
-            Ok(shards_led_by(&map, &victim).is_empty().then_some(()))
-        };
-        self.wait("the killed node's shards to fail over", moved).await?;
-        let promoted = format_duration(from.elapsed());
-        self.write_to_shards(&led, map.num_shards).await?;
-        // The gap lasts until the client also knows that the node is down. Its list of nodes lags by a few hundred ms.
-        self.client.refresh(&self.control).await;
-        let gap = Gap { from, to: Instant::now() };
-        self.gap = Some(gap);
-        let writable = format_duration(gap.to - gap.from);
-        self.progress.print(format!(
-            "in-sync replicas were promoted after {promoted}; all affected shards accept writes after {writable}"
-        ));
-
-        let started = Instant::now();
-        self.processes.restart(victim.as_str())?;
-        self.wait_until_settled(6).await?;
-        self.progress.print_after(started, format!("restarted {victim}; its copies are in sync"));
-        Ok(())
-    }
-
-    /// Rewrites one digit in each of `shards` with its current value, which requires the shard's primary to respond.
-    async fn write_to_shards(&self, shards: &[ShardId], num_shards: u32) -> Result<()> {
-        let writes = shards.iter().map(|shard| {
-            let digit = self.digits.iter().find(|digit| shard_of_key(&digit.id, num_shards) == *shard);
-            async move {
-                match digit {
-                    Some(digit) => self.client.write(0, &[point_of(digit)]).await,
-                    None => Ok(()),
-                }
-            }
-        });
-        try_join_all(writes).await.map(|_| ())
-    }
-
     async fn migrate_a_shard(&mut self) -> Result<()> {
         let started = Instant::now();
         let begin = async |control: &ControlClient| {
@@ -306,14 +257,14 @@ impl<'a> Demo<'a> {
             load.stop().await;
         }
         self.progress.print("stopped the client; reading every vector back");
-        let totals = self.tally.totals(self.gap);
+        let totals = self.tally.totals(self.gap.as_ref());
         let verified = verify(&self.client, self.digits, &self.ledger).await?;
         let end = get::<ShardMap>(&self.control, "/v1/map").await?.revision;
         let racks = &self.racks;
         let watched = async |_: &ControlClient| Ok((racks.revision() >= end).then(|| racks.result()));
         let seen = wait(self.processes, &mut None, &self.control, "the watch to catch up", watched).await?;
         let (revisions, rack_violations) = seen;
-        let gap = self.gap.map(|gap| gap.to - gap.from);
+        let gap = self.gap.as_ref().map(|gap| gap.to - gap.from);
         Ok(Summary { verified, totals, gap, revisions, rack_violations })
     }
 

@@ -64,7 +64,7 @@ impl Summary {
             totals.wrong
         );
         println!(
-            "requests failed      {}: {} during the data node failover ({gap}), {} at other times",
+            "requests failed      {}: {} during the data node failover ({gap}) or sent to the killed node, {} others",
             format_count(failed),
             format_count(totals.failed_in_gap),
             format_count(totals.failed_outside)

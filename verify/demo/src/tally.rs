@@ -1,4 +1,4 @@
-//! Counts the client's requests, and separates failures during the failover from all others.
+//! Counts the client's requests, and separates the failures that the killed data node caused from all others.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,16 +15,30 @@ const MAX_RETAINED: usize = 10;
 struct Failure {
     sent: Instant,
     ended: Instant,
+    /// The address that the request was sent to.
+    target: String,
     why: String,
 }
 
-/// The interval in which requests may fail: from the kill of a primary until its shards serve again.
-#[derive(Clone, Copy, Debug)]
+/// The interval in which requests may fail: from the kill of a primary until its shards serve again. Requests to the
+/// killed node itself may fail for longer, because the client uses a node until that node is declared down.
+#[derive(Clone, Debug)]
 pub(crate) struct Gap {
     /// The kill.
     pub(crate) from: Instant,
     /// When the last of its shards served again.
     pub(crate) to: Instant,
+    /// The address of the killed node.
+    pub(crate) killed: String,
+    /// When the client stopped using the killed node.
+    pub(crate) noticed: Instant,
+}
+
+impl Gap {
+    fn excuses(&self, failure: &Failure) -> bool {
+        let until = if failure.target == self.killed { self.noticed } else { self.to };
+        failure.ended >= self.from && failure.sent <= until
+    }
 }
 
 #[derive(Debug, Default)]
@@ -83,9 +97,9 @@ impl Tally {
     }
 
     /// Records a failed request.
-    pub(crate) fn failed(&self, operation: Kind, sent: Instant, why: &str) {
-        let why = format!("{operation:?} at {why}");
-        self.lock().failures.push(Failure { sent, ended: Instant::now(), why });
+    pub(crate) fn failed(&self, operation: Kind, sent: Instant, target: &str, why: &str) {
+        let (target, why) = (target.to_owned(), format!("{operation:?} at {target}: {why}"));
+        self.lock().failures.push(Failure { sent, ended: Instant::now(), target, why });
     }
 
     /// Records a wrong response.
@@ -98,10 +112,9 @@ impl Tally {
     }
 
     /// Computes the totals. A failure that overlaps `gap` is attributed to it.
-    pub(crate) fn totals(&self, gap: Option<Gap>) -> Totals {
+    pub(crate) fn totals(&self, gap: Option<&Gap>) -> Totals {
         let counts = self.lock();
-        let is_inside =
-            |failure: &&Failure| gap.is_some_and(|gap| failure.ended >= gap.from && failure.sent <= gap.to);
+        let is_inside = |failure: &&Failure| gap.is_some_and(|gap| gap.excuses(failure));
         let outside: Vec<&Failure> = counts.failures.iter().filter(|failure| !is_inside(failure)).collect();
         Totals {
             answered: counts.answered.clone(),
@@ -125,11 +138,22 @@ mod tests {
         let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
         let tally = Tally::default();
+        let fail = |target: &str, sent, ended| {
+            let (target, why) = (target.to_owned(), "x".to_owned());
+            tally.lock().failures.push(Failure { sent: at(sent), ended: at(ended), target, why });
+        };
         for (sent, ended) in [(0, 5), (5, 10), (12, 14), (20, 25), (21, 22)] {
-            tally.lock().failures.push(Failure { sent: at(sent), ended: at(ended), why: "x".to_owned() });
+            fail("alive", sent, ended);
         }
-        let totals = tally.totals(Some(Gap { from: at(10), to: at(20) }));
+        let gap = Gap { from: at(10), to: at(20), killed: "killed".to_owned(), noticed: at(40) };
+        let totals = tally.totals(Some(&gap));
         assert_eq!((totals.failed_in_gap, totals.failed_outside), (3, 2));
         assert_eq!(tally.totals(None).failed_outside, 5);
+
+        for (sent, ended) in [(0, 5), (30, 31), (41, 42)] {
+            fail("killed", sent, ended);
+        }
+        let totals = tally.totals(Some(&gap));
+        assert_eq!((totals.failed_in_gap, totals.failed_outside), (4, 4));
     }
 }
