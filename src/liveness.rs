@@ -25,10 +25,11 @@
 //!   timers are never combined with an outdated record.
 //! - All times are milliseconds of the leader's boot clock, and mean nothing to another process.
 //!
-//! A node may be unable to serve although its heartbeats arrive. The submodules `trouble.rs` and `reach.rs` store the reports of
-//! such faults, but no lease depends on those reports.
+//! A node may be unable to serve although its lease is valid. The submodules store and evaluate the reports of such faults, but
+//! no lease depends on those reports.
 
 mod reach;
+mod suspicion;
 mod trouble;
 
 use std::collections::BTreeMap;
@@ -40,8 +41,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::metadata::Metadata;
 use reach::LastContact;
+use suspicion::{Contact, late_at_ms};
 
 pub(crate) use reach::{Complaint, Unreached};
+pub(crate) use suspicion::{Suspicion, Suspicions};
 pub(crate) use trouble::{Failing, Troubles};
 
 /// The maximum number of grants retained per node. Beyond that, the oldest are merged conservatively.
@@ -65,6 +68,8 @@ pub struct Liveness {
     /// The faults that data nodes report.
     #[serde(default)]
     troubles: Troubles,
+    #[serde(default)]
+    suspicions: Suspicions,
 }
 
 /// One node's lease.
@@ -94,6 +99,9 @@ struct NodeLease {
     /// Whether any heartbeat of the incarnation had the field `shards`. `None` before the first one.
     #[serde(default)]
     lists_copies: Option<bool>,
+    /// When a connection last broke while the node waited for assignments.
+    #[serde(default)]
+    poll_broke_ms: Option<u64>,
 }
 
 /// A heartbeat as received.
@@ -145,6 +153,7 @@ impl NodeLease {
             has_stopped: false,
             disk_total_bytes: None,
             lists_copies: None,
+            poll_broke_ms: None,
         }
     }
 
@@ -209,7 +218,7 @@ impl Liveness {
             (node.clone(), lease)
         };
         let nodes = nodes.map(assume).collect();
-        *self = Self { lease_ms, heartbeat_interval_ms, nodes, troubles: Troubles::default() };
+        *self = Self { lease_ms, heartbeat_interval_ms, nodes, ..Self::default() };
     }
 
     /// Records a committed registration. Starts the lease timer, but grants nothing. Forgets the old incarnation's grants, since
@@ -274,7 +283,7 @@ impl Liveness {
         &mut self,
         node: &NodeId,
         incarnation: Incarnation,
-        trouble: Trouble,
+        mut trouble: Trouble,
         now_ms: u64,
     ) -> bool {
         let Some(lease) = self.nodes.get_mut(node).filter(|lease| lease.incarnation == incarnation) else {
@@ -284,7 +293,21 @@ impl Liveness {
         if stops {
             lease.stop();
         }
-        self.troubles.record(node, incarnation, trouble, now_ms) || stops
+        let suspects =
+            self.suspicions.record((node, incarnation), std::mem::take(&mut trouble.suspected), now_ms);
+        self.troubles.record(node, incarnation, trouble, now_ms) || stops || suspects
+    }
+
+    /// Records that a connection broke while the node waited for assignments. Returns whether that may confirm a report.
+    pub(crate) fn observe_broken_poll(&mut self, node: &NodeId, now_ms: u64) -> bool {
+        let Some(lease) = self.nodes.get_mut(node) else { return false };
+        lease.poll_broke_ms = Some(now_ms);
+        self.suspicions.reported().any(|reported| reported == node)
+    }
+
+    /// Returns the nodes that are suspected of having failed, or recently were.
+    pub(crate) fn suspicions(&self) -> &Suspicions {
+        &self.suspicions
     }
 
     /// Returns the incarnations that have released their leases, sorted by node. Each is listed until a new incarnation
@@ -294,7 +317,7 @@ impl Liveness {
         stopped.map(|(node, lease)| (node, lease.incarnation))
     }
 
-    /// Re-evaluates which nodes are unreachable, from the current reports and the committed state.
+    /// Re-evaluates which nodes are unreachable or suspected, from the current reports and the committed state.
     pub fn observe_reach(&mut self, metadata: &Metadata, now_ms: u64) {
         let mut troubles = std::mem::take(&mut self.troubles);
         let heard = |node: &NodeId| {
@@ -305,6 +328,12 @@ impl Liveness {
         let is_late = |node: &NodeId| self.is_suspect(node, now_ms);
         troubles.observe(metadata, heard, is_late, (now_ms, self.heartbeat_interval_ms));
         self.troubles = troubles;
+        let contact = |node: &NodeId| {
+            self.nodes
+                .get(node)
+                .map(|lease| Contact { heard_ms: lease.heard_ms, poll_broke_ms: lease.poll_broke_ms })
+        };
+        self.suspicions.observe(metadata, contact, (now_ms, self.heartbeat_interval_ms));
     }
 
     /// Records the size of an incarnation's disk.
@@ -403,13 +432,16 @@ impl Liveness {
         Some(lease.incarnation)
     }
 
-    /// Returns whether the node has missed more than two heartbeats. No lease or verdict depends on this.
+    /// Returns whether the node has missed more than two heartbeats, or is suspected of having failed. No lease or verdict depends
+    /// on this.
     pub fn is_suspect(&self, node: &NodeId, now_ms: u64) -> bool {
         let after_ms = self.heartbeat_interval_ms.saturating_mul(SUSPECT_AFTER_HALF_BEATS) / 2;
         self.nodes.get(node).is_some_and(|lease| has_passed(lease.heard_ms, after_ms, now_ms))
+            || self.suspicions.is_suspected(node)
     }
 
-    /// Returns when the next lease timer expires, if any is running. Decisions can change at that time without any event.
+    /// Returns when the next lease timer expires, or a reported node's heartbeat becomes late. Decisions can change at that time
+    /// without any event.
     pub fn next_expiry_ms(&self, now_ms: u64) -> Option<u64> {
         let leader_lease_ms = self.leader_lease_ms();
         let ends = |lease: &NodeLease| {
@@ -418,7 +450,9 @@ impl Liveness {
             let all = counts.chain([lease.counted_ms.saturating_add(leader_lease_ms)]).chain(behind);
             all.filter(|at_ms| *at_ms > now_ms).min()
         };
-        self.nodes.values().filter_map(ends).min()
+        let reported = self.suspicions.reported().filter_map(|node| self.nodes.get(node));
+        let late = reported.map(|lease| late_at_ms(lease.heard_ms, self.heartbeat_interval_ms));
+        self.nodes.values().filter_map(ends).chain(late.filter(|at_ms| *at_ms > now_ms)).min()
     }
 }
 

@@ -37,8 +37,8 @@ mod wall_clock;
 
 pub use applied::{Applied, Changed};
 pub use apply::{COMMAND_VERSION, DRAIN_OUTLASTS_MAINTENANCE, MAX_BATCH, apply, apply_entry, end_the_drain};
-pub(crate) use checkpoints::KEEPS_CHECKPOINTS;
 pub use checkpoints::RaiseCheckpoints;
+pub(crate) use checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING};
 pub use command::{
     Change, Choice, Command, Envelope, FIRST_VERSION, HeardNode, NewMigration, Register, RequestKey, Resume,
     Step, Wish,

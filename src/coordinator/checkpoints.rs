@@ -16,13 +16,14 @@ use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, ShardId};
 use ruvector_cluster_protocol::wire::{Checkpoint, Checkpoints};
 
 use crate::leader_view::LeaderView;
-use crate::metadata::{KEEPS_CHECKPOINTS, MAX_BATCH, Metadata, RaiseCheckpoints, ShardRow};
+use crate::metadata::{KEEPS_CHECKPOINTS, KNOWS_FENCING, MAX_BATCH, Metadata, RaiseCheckpoints, ShardRow};
 
 /// Checkpoints that are above the committed ones: at most one for each shard and each node.
 #[derive(Debug, Default)]
 pub(super) struct PendingCheckpoints {
     shards: BTreeMap<ShardId, Position>,
     stores: BTreeMap<NodeId, (String, Incarnation)>,
+    fenced: BTreeMap<NodeId, Incarnation>,
     /// Where the next batch begins, so that busy shards with low numbers don't starve the others.
     next: ShardId,
 }
@@ -68,6 +69,22 @@ impl PendingCheckpoints {
         is_new
     }
 
+    /// Records that an incarnation of `node` is fenced by copies. Returns whether that still has to be committed.
+    pub(super) fn observe_fenced(
+        &mut self,
+        state: &Metadata,
+        node: &NodeId,
+        incarnation: Incarnation,
+    ) -> bool {
+        let is_current = state.node(node).is_some_and(|row| row.incarnation == incarnation);
+        let is_new =
+            is_current && state.command_version() >= KNOWS_FENCING && !state.is_fenced_by_copies(node);
+        if is_new {
+            self.fenced.insert(node.clone(), incarnation);
+        }
+        is_new
+    }
+
     /// Returns the checkpoints that a newly registered node must have on disk.
     pub(super) fn of_node(&self, state: &Metadata, node: &NodeId) -> Checkpoints {
         let mut checkpoints = Checkpoints::default();
@@ -91,7 +108,9 @@ impl PendingCheckpoints {
         let stores = self.stores.iter().take(MAX_BATCH);
         let stores: Vec<_> =
             stores.map(|(node, (store_id, run))| (node.clone(), store_id.clone(), *run)).collect();
-        (!shards.is_empty() || !stores.is_empty()).then_some(RaiseCheckpoints { shards, stores })
+        let fenced = self.fenced.iter().take(MAX_BATCH).map(|(node, run)| (node.clone(), *run)).collect();
+        Some(RaiseCheckpoints { shards, stores, fenced })
+            .filter(|batch| *batch != RaiseCheckpoints::default())
     }
 
     /// Drops the entries of a command that was applied, unless they have risen since.
@@ -104,6 +123,11 @@ impl PendingCheckpoints {
         for (node, _, incarnation) in &applied.stores {
             if self.stores.get(node).is_some_and(|(_, pending)| pending == incarnation) {
                 self.stores.remove(node);
+            }
+        }
+        for (node, incarnation) in &applied.fenced {
+            if self.fenced.get(node) == Some(incarnation) {
+                self.fenced.remove(node);
             }
         }
     }

@@ -81,8 +81,9 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, scope: Sc
         let handovers = Handovers::due(&answering, leader_view, now);
         let steps =
             migration::steps(&answering, leader_view, now).into_iter().filter(|step| handovers.leaves(step));
-        changes.extend(steps);
-        changes.extend(handovers.changes);
+        let steps: Vec<Change> = steps.collect();
+        let others = except_failed_over(metadata, &changes, steps.into_iter().chain(handovers.changes));
+        changes.extend(others);
     }
     let (mut levelling, mut load_watch) = (None, None);
     if scope.has_background() {
@@ -114,6 +115,26 @@ pub fn decide(metadata: &Metadata, leader_view: &LeaderView, now: Now, scope: Sc
         }
     }
     Decision { commands: batches(changes), levelling, load_watch }
+}
+
+/// Returns the `others` that don't concern a shard with a failover in `changes`. The failover makes such a change stale.
+fn except_failed_over(
+    metadata: &Metadata,
+    changes: &[Change],
+    others: impl Iterator<Item = Change>,
+) -> Vec<Change> {
+    let shard_of = |change: &Change| match change {
+        Change::Failover { shard, .. } | Change::Migrate(NewMigration { shard, .. }) => Some(*shard),
+        Change::Step { migration, .. } => metadata.migration(*migration).map(|row| row.shard),
+        Change::Down { .. }
+        | Change::Alive { .. }
+        | Change::Assign { .. }
+        | Change::Retire { .. }
+        | Change::Drained { .. }
+        | Change::MaintenanceOver { .. } => None,
+    };
+    let failed_over: BTreeSet<ShardId> = changes.iter().filter_map(shard_of).collect();
+    others.filter(|change| shard_of(change).is_none_or(|shard| !failed_over.contains(&shard))).collect()
 }
 
 fn plan(metadata: &Metadata, leader_view: &LeaderView, now: Now) -> Planned {

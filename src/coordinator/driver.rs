@@ -218,11 +218,23 @@ impl Coordinator {
             trouble.failing.retain(|copy| metadata.shard(copy.shard).is_some());
             trouble.unreachable.retain(|report| metadata.node(&report.node).is_some());
             trouble.unreachable.dedup_by(|one, other| one.node == other.node);
+            trouble
+                .suspected
+                .retain(|report| metadata.node(&report.node).is_some_and(|row| row.addr == report.addr));
         }
         let is_new = self.shared.leading().as_mut().is_some_and(|leading| {
             leading.leader_view.liveness.observe_trouble(node, incarnation, trouble, boot_ms)
         });
         if is_new {
+            self.shared.wake_up.notify_one();
+        }
+    }
+
+    /// Records that a data node's connection broke while it waited for assignments.
+    pub(crate) fn observe_broken_poll(&self, node: &NodeId) {
+        let boot_ms = self.shared.clock.boot_ms();
+        let observe = |leading: &mut Leading| leading.leader_view.liveness.observe_broken_poll(node, boot_ms);
+        if self.shared.leading().as_mut().is_some_and(observe) {
             self.shared.wake_up.notify_one();
         }
     }

@@ -1,7 +1,7 @@
 //! Decides which data nodes to declare down or alive. Such a declaration is a *verdict*. Also decides which replicas replace the
-//! primaries on down nodes.
+//! primaries on down nodes, and on nodes that the leader suspects (`src/liveness/suspicion.rs`).
 //!
-//! If a node stops sending heartbeats, the leader waits for the node's lease to expire. Nothing else delays these decisions.
+//! A node is declared down only once its lease has expired. A suspected node's primaries are replaced without that wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,10 +48,16 @@ impl Verdicts {
             let is_late = || leader_view.liveness.is_suspect(node, now.boot_ms);
             !answering.is_alive(node) || (is_on(Mutant::FailoverOfLivePrimary) && is_late())
         };
-        for node in metadata.nodes().map(|row| &row.id).filter(|node| counts_as_down(node)) {
+        let is_suspected = |node: &NodeId| leader_view.liveness.suspicions().is_suspected(node);
+        for node in
+            metadata.nodes().map(|row| &row.id).filter(|node| counts_as_down(node) || is_suspected(node))
+        {
             let led = metadata.shards_of(node).filter_map(|id| metadata.shard(id));
+            // A primary that is only suspected may still work, so it is not replaced by a copy that is suspected too.
+            let may_take_over =
+                |to: &NodeId| answering.is_alive(to) && (counts_as_down(node) || !is_suspected(to));
             for shard in led.filter(|shard| shard.primary.as_ref() == Some(node) && !shard.lost) {
-                changes.extend(failover(&answering, leader_view, shard, &mut primaries));
+                changes.extend(failover(metadata, may_take_over, leader_view, shard, &mut primaries));
             }
         }
         changes
@@ -62,25 +68,26 @@ impl Verdicts {
     }
 }
 
-/// Picks the new primary among the live in-sync copies. Prefers a fit copy, then the highest reported position, then the target
-/// of a hand-over, then the fewest primaries.
+/// Picks the new primary among the in-sync copies that may take over. Prefers a copy that is not suspected, then a fit one, then
+/// the highest reported position, then the target of a hand-over, then the fewest primaries.
 fn failover(
-    answering: &Answering<'_>,
+    metadata: &Metadata,
+    may_take_over: impl Fn(&NodeId) -> bool,
     leader_view: &LeaderView,
     shard: &ShardRow,
     primaries: &mut BTreeMap<NodeId, u64>,
 ) -> Option<Change> {
-    let metadata = answering.metadata;
     let migration = shard.migration.and_then(|id| metadata.migration(id));
     let target = migration.and_then(|row| row.to.as_ref());
     let count = |node: &NodeId| primaries.get(node).copied().unwrap_or_else(|| metadata.primaries_of(node));
     let rank = |node: &&NodeId| {
         let position = leader_view.nodes.get(*node).and_then(|last| last.position(shard.id));
         let is_target = target == Some(*node);
-        let fitness = leader_view.fitness(node, shard.id);
+        let fitness =
+            (leader_view.liveness.suspicions().is_suspected(node), leader_view.fitness(node, shard.id));
         (fitness, std::cmp::Reverse(position.unwrap_or_default()), !is_target, count(node), (*node).clone())
     };
-    let to = shard.heirs(|node| answering.is_alive(node)).min_by_key(rank)?.clone();
+    let to = shard.heirs(may_take_over).min_by_key(rank)?.clone();
     let led = count(&to) + 1;
     primaries.insert(to.clone(), led);
     Some(Change::Failover { shard: shard.id, if_epoch: shard.epoch, to })

@@ -5,8 +5,8 @@
 //! module. A copy is:
 //! - *unfit* while such a fault is confirmed. If an unfit copy is the primary, the leader at once hands the primary role over to
 //!   a fit in-sync copy, if there is one.
-//! - *doubtful* while a fault is unconfirmed or has just ended. A doubtful copy keeps its current role, but is not given a new
-//!   role.
+//! - *doubtful* while a fault is unconfirmed or has just ended. A doubtful copy is not given a new role. The copies of a node that
+//!   is suspected of having failed, or is in its cooldown after that, are doubtful too.
 //! - *fit* otherwise, as far as the leader knows.
 //!
 //! `src/liveness/` stores the faults that data nodes report, and decides when a fault is confirmed. These faults are not
@@ -15,10 +15,10 @@
 use std::collections::BTreeSet;
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
-use ruvector_cluster_protocol::wire::CopyFault;
+use ruvector_cluster_protocol::wire::{CopyFault, NodeAddr};
 
 use super::LeaderView;
-use crate::liveness::{Complaint, Failing, Unreached};
+use crate::liveness::{Complaint, Failing, Suspicion, Unreached};
 use crate::metadata::{Metadata, NodeRow, ShardRow};
 
 /// How well a copy can serve. Better values sort first.
@@ -39,6 +39,8 @@ pub(crate) enum Fault<'a> {
     Unreached(&'a Unreached),
     /// Its store fails.
     Failing(&'a Failing),
+    /// Its node is suspected of having failed, or is in its cooldown.
+    Suspected(&'a Suspicion),
 }
 
 impl Fault<'_> {
@@ -46,6 +48,8 @@ impl Fault<'_> {
         let is_certain = match self {
             Self::Unreached(unreached) => unreached.is_certain(),
             Self::Failing(failing) => failing.is_certain(),
+            // A failover replaces a suspected primary, so it needs no hand-over.
+            Self::Suspected(_) => false,
         };
         if is_certain { Fitness::Unfit } else { Fitness::Doubtful }
     }
@@ -55,6 +59,8 @@ impl Fault<'_> {
         match self {
             Self::Unreached(_) => "unreachable",
             Self::Failing(_) => "failing",
+            Self::Suspected(suspicion) if suspicion.is_current() => "unreachable",
+            Self::Suspected(_) => "cooldown",
         }
     }
 
@@ -80,6 +86,18 @@ impl Fault<'_> {
                 };
                 let detail = Some(&failing.detail).filter(|detail| !detail.is_empty());
                 format!("{what}{}", detail.map_or(String::new(), |detail| format!(" ({detail})")))
+            }
+            Self::Suspected(suspicion) if suspicion.is_current() => {
+                let reporters: Vec<&str> =
+                    suspicion.reporters.iter().take(MAX_QUOTED).map(NodeId::as_str).collect();
+                format!("does not respond to {}", reporters.join(", "))
+            }
+            Self::Suspected(Suspicion { failures, cooldown_ms, .. }) => {
+                let how_often = if *failures > 1 { format!("{failures} times ") } else { String::new() };
+                format!(
+                    "failed {how_often}recently, and has {} s of its cooldown left",
+                    cooldown_ms.div_ceil(1_000)
+                )
             }
         }
     }
@@ -107,7 +125,8 @@ impl LeaderView {
         let troubles = self.liveness.troubles();
         let unreached = troubles.reach().get(node).map(Fault::Unreached);
         let failing = troubles.copy(node, shard).map(Fault::Failing);
-        unreached.into_iter().chain(failing).max_by_key(|fault| fault.fitness())
+        let suspected = self.liveness.suspicions().get(node).map(Fault::Suspected);
+        suspected.into_iter().chain(unreached).chain(failing).max_by_key(|fault| fault.fitness())
     }
 
     /// Returns how well the node's copy of `shard` can serve.
@@ -115,18 +134,29 @@ impl LeaderView {
         self.fault(node, shard).map_or(Fitness::Fit, Fault::fitness)
     }
 
-    /// Returns the promotion candidates whose copies are fit.
+    /// Returns the promotion candidates that can repair a shard: their copies are fit, or only in a cooldown.
     pub(crate) fn fit_heirs<'a>(
         &'a self,
         shard: &'a ShardRow,
         is_alive: impl Fn(&NodeId) -> bool + 'a,
     ) -> impl Iterator<Item = &'a NodeId> + 'a {
-        shard.heirs(is_alive).filter(|node| self.fitness(node, shard.id) == Fitness::Fit)
+        let is_cooldown = |fault| matches!(fault, Fault::Suspected(suspicion) if !suspicion.is_current());
+        shard.heirs(is_alive).filter(move |node| self.fault(node, shard.id).is_none_or(is_cooldown))
     }
 
     /// Returns the reports about the node if it is, or may be, unreachable.
     pub(crate) fn unreached(&self, node: &NodeId) -> Option<&Unreached> {
         self.liveness.troubles().reach().get(node)
+    }
+
+    /// Returns the suspected nodes with their addresses.
+    pub(crate) fn suspected<'a>(&'a self, metadata: &'a Metadata) -> impl Iterator<Item = NodeAddr> + 'a {
+        let suspicions = self.liveness.suspicions();
+        let rows = suspicions
+            .nodes()
+            .filter(|node| suspicions.is_suspected(node))
+            .filter_map(|node| metadata.node(node));
+        rows.map(|row| NodeAddr { node: row.id.clone(), addr: row.addr.clone() })
     }
 
     /// Returns the resource shortage that keeps the node from taking any copy: disk space or file descriptors.
@@ -146,7 +176,8 @@ impl LeaderView {
     /// Returns the shards with a copy that is not fit. The cost grows with the number of faults.
     pub(crate) fn ailing(&self, metadata: &Metadata) -> BTreeSet<ShardId> {
         let troubles = self.liveness.troubles();
-        let cut_off = troubles.reach().nodes().flat_map(|(node, _)| metadata.shards_of(node));
+        let nodes = troubles.reach().nodes().map(|(node, _)| node).chain(self.liveness.suspicions().nodes());
+        let cut_off = nodes.flat_map(|node| metadata.shards_of(node));
         let failing = troubles.nodes().flat_map(|node| troubles.failing(node)).map(|(shard, _)| shard);
         cut_off.chain(failing).collect()
     }

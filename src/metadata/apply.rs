@@ -54,7 +54,9 @@ pub const MAX_BATCH: usize = 1_000;
 /// - Version 4: events have old and new values, and older events are retained per kind.
 /// - Version 5: a restored cluster merges the histories of its data nodes. The state has checkpoints. A restarted primary may
 ///   yield. A lost shard retires no copy. Elections and membership changes of control nodes are events.
-pub const COMMAND_VERSION: u32 = 5;
+/// - Version 6: a primary that its copies fence may be replaced while its node is alive. The state has the setting
+///   `without_quorum`.
+pub const COMMAND_VERSION: u32 = 6;
 
 /// Applies the entry at `index`, which the proposing leader stamped with `time_ms`. Apply each entry once, in index order.
 pub fn apply_entry(state: &mut Metadata, index: u64, time_ms: u64, entry: &Entry) -> Applied {

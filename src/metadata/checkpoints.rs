@@ -7,6 +7,9 @@
 //!
 //! Every write of a vector can advance a checkpoint, so checkpoints change very often. To keep these changes cheap, raising a
 //! checkpoint changes no revision, and wakes neither watches nor the planner.
+//!
+//! The same command records two facts about a node, which also come from heartbeats: the incarnation that is on its disk, and the
+//! incarnation whose primaries are fenced by their other copies.
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
 use serde::{Deserialize, Serialize};
@@ -17,6 +20,9 @@ use super::state::Metadata;
 /// The first command version with checkpoints, and with primaries that yield.
 pub(crate) const KEEPS_CHECKPOINTS: u32 = 5;
 
+/// The first command version in which a live primary may be replaced, provided that its copies fence it.
+pub(crate) const KNOWS_FENCING: u32 = 6;
+
 /// The command that raises checkpoints. Entries that are outdated or unknown are skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -26,6 +32,9 @@ pub struct RaiseCheckpoints {
     pub shards: Vec<(ShardId, Epoch, u64)>,
     /// Nodes, each with a store id and an incarnation that is on that store's disk.
     pub stores: Vec<(NodeId, String, Incarnation)>,
+    /// Nodes, each with an incarnation that has declared itself fenced by copies. Since version 6.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fenced: Vec<(NodeId, Incarnation)>,
 }
 
 /// The replicated checkpoints. Each is stored in the row of its shard or node.
@@ -33,6 +42,7 @@ pub struct RaiseCheckpoints {
 pub(super) struct Checkpoints {
     pub(super) shards: CowMap<ShardId, Position>,
     pub(super) stores: CowMap<NodeId, (String, Incarnation)>,
+    pub(super) fenced: CowMap<NodeId, Incarnation>,
 }
 
 impl Metadata {
@@ -48,6 +58,13 @@ impl Metadata {
         let is_present = |store_id: &String| self.node(node).is_some_and(|row| row.store_id == *store_id);
         let stored = self.checkpoints.stores.get(node).filter(|(store_id, _)| is_present(store_id));
         stored.map_or(Incarnation(0), |(_, incarnation)| *incarnation)
+    }
+
+    /// Returns whether the primaries of the node's current incarnation are fenced by their other copies. They may then be
+    /// replaced at any time, without waiting for the node's lease.
+    pub fn is_fenced_by_copies(&self, node: &NodeId) -> bool {
+        let declared = self.checkpoints.fenced.get(node);
+        declared.is_some_and(|declared| self.node(node).is_some_and(|row| row.incarnation == *declared))
     }
 
     /// Returns the state without its checkpoints, which can differ between states of the same revision.

@@ -15,6 +15,7 @@
 //! | `security` | from version 3 on: the id of the cluster's CA files (trust id), and whether access control is enforced |
 //! | `t/` name, `p/` id | from version 3 on: a token (`t/`), or the hash of a data node's public key (`p/`) |
 //! | `n/` id | a data node; from version 5 on, `[node, [store id, incarnation]]` once a persisted incarnation is recorded |
+//! | | from version 6 on, a third element is the incarnation that is fenced by copies; the second may then be `null` |
 //! | `s/` number (4 bytes) | a shard, or `[shard, checkpoint]`; a shard that was never assigned has no row |
 //! | `r/` shard number, node id | a copy to be deleted |
 //! | `m/` number (8 bytes) | a migration |
@@ -39,8 +40,10 @@ use serde::Serialize;
 pub use key::{RowKey, superseded};
 pub use load::RowsError;
 
+use super::checkpoints::Checkpoints;
 use super::command::FIRST_VERSION;
 use super::events::StoredEvent;
+use super::node::NodeRow;
 use super::recovery::RestoredRow;
 use super::shard::ShardRow;
 use super::state::{Metadata, Remembered};
@@ -69,6 +72,14 @@ fn value(row: &impl Serialize) -> Vec<u8> {
 
 fn checkpointed(row: &impl Serialize, checkpoint: Option<&impl Serialize>) -> Vec<u8> {
     checkpoint.map_or_else(|| value(row), |checkpoint| value(&(row, checkpoint)))
+}
+
+fn node_value(row: &NodeRow, checkpoints: &Checkpoints) -> Vec<u8> {
+    let stored = checkpoints.stores.get(&row.id);
+    checkpoints
+        .fenced
+        .get(&row.id)
+        .map_or_else(|| checkpointed(row, stored), |fenced| value(&(row, stored, fenced)))
 }
 
 fn version_value(version: u32) -> Vec<u8> {
@@ -137,7 +148,7 @@ impl Metadata {
             RowKey::Security => self.security.row.as_ref().map(value),
             RowKey::Token(name) => self.security.tokens.get(&name).map(value),
             RowKey::NodeKey(id) => self.security.key_of(&id).map(|key| value(&(&id, key))),
-            RowKey::Node(id) => self.node(&id).map(|row| checkpointed(row, self.checkpoints.stores.get(&id))),
+            RowKey::Node(id) => self.node(&id).map(|row| node_value(row, &self.checkpoints)),
             RowKey::Shard(id) => {
                 let row = self.shard(id).filter(|row| self.was_assigned(row))?;
                 Some(checkpointed(row, self.checkpoints.shards.get(&id)))
@@ -175,11 +186,11 @@ impl Metadata {
         let once: Vec<Row> = once.collect();
         let never_assigned = self.founded().map(|founded| founded.revision);
         let shards = self.shards.owned().filter(move |(_, entry)| Some(entry.row.revision) != never_assigned);
-        let (stores, positions) = (self.checkpoints.stores.clone(), self.checkpoints.shards.clone());
-        let nodes = self.nodes.owned().map(move |(id, row)| {
-            let value = checkpointed(&*row, stores.get(&id));
-            (RowKey::Node(id).bytes(), value)
-        });
+        let (checkpoints, positions) = (self.checkpoints.clone(), self.checkpoints.shards.clone());
+        let nodes = self
+            .nodes
+            .owned()
+            .map(move |(id, row)| (RowKey::Node(id).bytes(), node_value(&row, &checkpoints)));
         let shards = shards.map(move |(id, entry)| {
             (RowKey::Shard(id).bytes(), checkpointed(&*entry.row, positions.get(&id)))
         });

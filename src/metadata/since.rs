@@ -7,7 +7,7 @@
 //! The `match` expressions here have no wildcards, so a new variant or field does not compile until it has a version. Prefer a
 //! new variant to a new field: other programs construct the existing variants, and a new field would break their code.
 
-use super::checkpoints::KEEPS_CHECKPOINTS;
+use super::checkpoints::{KEEPS_CHECKPOINTS, KNOWS_FENCING, RaiseCheckpoints};
 use super::command::{
     Change, Choice, Command, Envelope, FIRST_VERSION, HeardNode, NewMigration, Register, Resume, Step, Wish,
 };
@@ -40,7 +40,9 @@ impl Extension {
         match self {
             Self::RecordMembers(_) => RECORDS_MEMBERS,
             Self::Recovery(_) => KNOWS_RECOVERY,
-            Self::RaiseCheckpoints(_) => KEEPS_CHECKPOINTS,
+            Self::RaiseCheckpoints(RaiseCheckpoints { shards: _, stores: _, fenced }) => {
+                if fenced.is_empty() { KEEPS_CHECKPOINTS } else { KNOWS_FENCING }
+            }
         }
     }
 }

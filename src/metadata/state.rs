@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{RebalancePolicy, Role, ShardCounts, ShardStatus};
+use ruvector_cluster_protocol::wire::{RebalancePolicy, Role, ShardCounts, ShardStatus, WithoutQuorum};
 use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Checkpoints;
@@ -106,7 +106,17 @@ pub(super) struct PolicyRow {
     /// From command version 5 on. It is no part of the policy, and shares its row because `RowKey` can't grow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) members: Option<Arc<MembersRow>>,
+    /// From command version 6 on. Shares the row for the same reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) without_quorum: Option<WithoutQuorum>,
     pub(super) revision: Revision,
+}
+
+impl Metadata {
+    /// Returns what data nodes that are fenced by copies do once their lease has expired.
+    pub fn without_quorum(&self) -> WithoutQuorum {
+        self.policy.without_quorum.unwrap_or_default()
+    }
 }
 
 /// A shard's row, and the status derived from it and its nodes' liveness.

@@ -43,7 +43,7 @@ use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::control::{Backoff, Call, ControlClient, ControlError};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
-    Assignment, Checkpoints, HeldShard, RegisterRequest, Report, ReportResult, Trouble,
+    Assignment, Checkpoints, HeldShard, NodeAddr, RegisterRequest, Report, ReportResult, Trouble,
 };
 use serde::Deserialize;
 use tokio::sync::watch;
@@ -88,7 +88,8 @@ pub struct HostError(pub String);
 /// - After [`begin`](ShardHost::begin), the host serves nothing under an earlier incarnation.
 /// - [`install`](ShardHost::install) returns once the assignments are in effect. From then on the host serves nothing under older
 ///   ones, and nothing under a new epoch until that epoch is durable.
-/// - A primary serves only while [`LeaseWatch::runs`] returns true.
+/// - A primary serves only while [`LeaseWatch::runs`] returns true, or [`LeaseWatch::may_serve`] if the host is
+///   [fenced by copies](ShardHost::is_fenced_by_copies).
 #[async_trait]
 pub trait ShardHost: Send + Sync + 'static {
     /// Returns the highest persisted cluster generation, or 0 if there is none.
@@ -160,6 +161,16 @@ pub trait ShardHost: Send + Sync + 'static {
     fn trouble(&self) -> Trouble {
         Trouble::default()
     }
+
+    /// Whether the host's primaries follow the [fencing rules](crate::replica::fencing), as those of
+    /// [`Copies`](crate::copies::Copies) do. The leader then replaces them without waiting for the lease, so a wrong `true` allows
+    /// stale reads.
+    fn is_fenced_by_copies(&self) -> bool {
+        false
+    }
+
+    /// Receives the data nodes that the leader suspects of having failed.
+    fn on_suspected(&self, _nodes: &[NodeAddr]) {}
 
     /// Receives the result of a report of this session, with the report's tag. A report whose session has ended gets no result.
     async fn reported(&self, tag: u64, report: &Report, result: &ReportResult);
@@ -326,6 +337,7 @@ impl Agent {
             ended = session.poll_assignments() => ended,
             ended = session.send_reports(outbox) => ended,
             never = session.store_incarnation() => match never {},
+            never = session.log_outages() => match never {},
             ended = session.remember_control_nodes() => ended,
         }
     }
@@ -344,7 +356,7 @@ impl Agent {
         Ok(registered)
     }
 
-    /// Registers, and retries until it succeeds: without control nodes a data node can't serve.
+    /// Registers, and retries until it succeeds: a node that has not registered can't be a primary.
     async fn register(&self) -> Result<Registered, AgentError> {
         let registration = || {
             let call = ControlClient::registration(&self.config.node, &self.config.registration)?;

@@ -7,7 +7,7 @@
 //!
 //! All dependencies are injected ([`Parts`] and a [`NodeStore`]), so that the same code runs on a real data node and in a
 //! simulation with an in-memory disk. The node supplies the transport between data nodes. The node passes messages from other
-//! nodes to [`Copies::message`], and client requests to [`Copies::write`] and [`Copies::read_with`]. The
+//! nodes to [`Copies::message_for`] and [`Copies::confirm`], and client requests to [`Copies::write`] and [`Copies::read_with`]. The
 //! [`Agent`](crate::agent::Agent), which talks to the control nodes, delivers assignments through the trait
 //! [`ShardHost`](crate::agent::ShardHost).
 //!
@@ -23,6 +23,8 @@
 //!    flight. The outcome of each counts as unknown. A result that arrives later for such a report is ignored.
 //! 5. The result of a client's read is returned only if the state machine confirms that the copy may still serve as primary. This
 //!    check comes after the data was read.
+//! 6. Every state machine follows the [fencing rules](crate::replica::fencing), so the control plane may replace its primary at any
+//!    time.
 //!
 //! Caveat: a client counts as disconnected when the future of its request is dropped. The copy's task notices the disconnect only
 //! at the next tick of its timer.
@@ -35,9 +37,11 @@ mod failing;
 mod handle;
 mod health;
 mod host;
+mod links;
 mod outcome;
 mod outside;
 mod store;
+mod suspects;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -45,9 +49,10 @@ mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures::future::OptionFuture;
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 use tokio::sync::oneshot;
@@ -55,13 +60,16 @@ use tokio::sync::oneshot;
 use crate::agent::{HostError, LeaseWatch, Reporter};
 use crate::replica::Status;
 use crate::replica::event::{Operation, Refusal, Reply};
+use crate::replica::fencing::Confirmation;
 use crate::replica::wire::{Answer, Request, Write};
 pub use blocking::{Blocking, BlockingStore};
 pub use failing::Failing;
 use handle::{CopyHandle, PendingReply};
+use links::Links;
 pub use outcome::Outcome;
-pub use outside::{Messenger, Spawn, TokioSpawn};
+pub use outside::{Addressee, ConfirmCall, ConfirmError, Messenger, Spawn, TokioSpawn};
 pub use store::{Carried, CopySize, CopyStore, DiskAge, Idle, NodeStore, PutOff, group_of};
+pub(crate) use suspects::Suspects;
 use task::Input;
 
 /// The maximum attempts of a read. An attempt fails if the primary loses its authority between reading and responding.
@@ -86,6 +94,7 @@ pub struct Parts {
 /// The copies of a node.
 pub struct Copies<N: NodeStore> {
     parts: Arc<Parts>,
+    links: Arc<Links>,
     store: N,
     /// One handle for each shard that is or was assigned, or has a copy.
     all: Mutex<BTreeMap<ShardId, Arc<CopyHandle<N::Copy>>>>,
@@ -103,8 +112,10 @@ impl<N: NodeStore> Copies<N> {
     /// If the copies can't be listed or opened.
     pub async fn open(parts: Parts, store: N) -> Result<Arc<Self>, HostError> {
         let found = store.shards().await?;
+        let parts = Arc::new(parts);
         let copies = Arc::new(Self {
-            parts: Arc::new(parts),
+            links: Links::new(parts.clone(), store.generation()),
+            parts,
             store,
             all: Mutex::default(),
             assigned: Mutex::default(),
@@ -136,10 +147,52 @@ impl<N: NodeStore> Copies<N> {
 
     /// Handles a message from the node of another copy, and returns the response.
     pub async fn message(&self, shard: ShardId, from: NodeId, request: Request) -> Answer {
-        let Some(handle) = self.get(shard) else { return Answer::NoCopy };
+        self.message_for(None, shard, from, request).await
+    }
+
+    /// Like [`Copies::message`], for a message that may name its addressee.
+    pub async fn message_for(
+        &self,
+        to: Option<Addressee>,
+        shard: ShardId,
+        from: NodeId,
+        request: Request,
+    ) -> Answer {
+        self.links.suspects.on_message(&from);
+        let Some(handle) = self.get(shard).filter(|_| to.is_none_or(|to| self.is_current(to))) else {
+            return Answer::NoCopy;
+        };
         let (answer, answered) = oneshot::channel();
-        handle.send(Input::Message { from, request, answer }).await;
+        handle.send(Input::Message { from, named: to.map(|to| to.incarnation), request, answer }).await;
         answered.await.unwrap_or(Answer::NoCopy)
+    }
+
+    /// Handles another node's request to confirm the epochs of its primaries. Returns one response per shard, in order.
+    pub async fn confirm(&self, call: ConfirmCall) -> Vec<Confirmation> {
+        self.links.suspects.on_message(&call.from);
+        let is_current = self.is_current(call.to);
+        let ask = |&(shard, epoch): &(ShardId, Epoch)| {
+            let handle = self.get(shard).filter(|_| is_current)?;
+            Some(handle.confirm((call.from.clone(), call.incarnation), call.to.incarnation, epoch))
+        };
+        let pending: Vec<_> = call.shards.iter().map(ask).collect();
+        let mut confirmations = Vec::with_capacity(pending.len());
+        for response in pending {
+            let confirmation = OptionFuture::from(response).await.and_then(Result::ok);
+            confirmations.push(confirmation.unwrap_or(Confirmation::Refused));
+        }
+        confirmations
+    }
+
+    /// Whether the sender of a call has seen the latest restore that this node knows of. A primary from before a restore must not
+    /// change a copy whose position the restored cluster relies on.
+    fn is_current(&self, to: Addressee) -> bool {
+        to.generation >= self.links.generation.load(Ordering::Acquire)
+    }
+
+    /// Returns the node's failure detector.
+    pub(crate) fn suspects(&self) -> &Suspects {
+        &self.links.suspects
     }
 
     /// Applies `writes` in order, if this node is primary. Their positions are ignored. Each write succeeds or fails
@@ -193,6 +246,31 @@ impl<N: NodeStore> Copies<N> {
         Outcome::Unavailable
     }
 
+    /// Runs `read` on the store of `shard`, if this node's copy is in sync as far as the node knows. Asks no other node, so the
+    /// result may lack the latest writes, or include one that is not acknowledged yet. Returns [`Outcome::Unavailable`] at once if
+    /// the copy can't serve.
+    pub async fn read_stale_with<T, F, R>(&self, shard: ShardId, read: F) -> Outcome<T>
+    where
+        F: Fn(Arc<N::Copy>) -> R,
+        R: Future<Output = Option<T>>,
+    {
+        let Some(handle) = self.get(shard) else { return Outcome::Unavailable };
+        let mut version = handle.stale_read_version().await;
+        for _ in 0..MAX_READ_TRIES {
+            let Some(before @ (epoch, _)) = version else { break };
+            let Some(body) = read(handle.store.clone()).await else {
+                handle.check_store();
+                break;
+            };
+            version = handle.stale_read_version().await;
+            if version == Some(before) {
+                handle.published.reads.fetch_add(1, Ordering::Relaxed);
+                return Outcome::Done { epoch, body };
+            }
+        }
+        Outcome::Unavailable
+    }
+
     fn get(&self, shard: ShardId) -> Option<Arc<CopyHandle<N::Copy>>> {
         unpoison(&self.all).get(&shard).cloned()
     }
@@ -208,7 +286,8 @@ impl<N: NodeStore> Copies<N> {
             return Ok(handle);
         }
         let store = self.store.open(shard).await?;
-        let handle = Arc::new(CopyHandle::start(self.parts.clone(), shard, store).await);
+        let found_under = self.store.age().unwrap_or_default().incarnation;
+        let handle = Arc::new(CopyHandle::start(self.links.clone(), shard, store, found_under).await);
         unpoison(&self.all).insert(shard, handle.clone());
         Ok(handle)
     }

@@ -23,8 +23,8 @@
 //! HTTP/2 with prior knowledge (without an upgrade from HTTP/1.1), since nodes multiplex their messages over one connection.
 //!
 //! Invariant: every response from a copy goes through [`Copies`](crate::copies::Copies), the type that runs the node's copies.
-//! There, the copy's replication state machine has to approve the response. For a read, the approval is a local check that the
-//! node may still serve as primary.
+//! There, the copy's replication state machine has to approve the response. For a linearizable read, the shard's other copies
+//! must have confirmed that this node is still the primary.
 //!
 //! Caveat: a node opened with [`DataNode::open`] serves any caller. [`DataNode::open_secure`] adds TLS and role-based
 //! authorization (docs/operating/security.md).
@@ -39,6 +39,7 @@ mod host;
 mod idle_timeout;
 mod journaled;
 mod limits;
+mod messenger;
 mod monitoring;
 mod node_store;
 mod opening;
@@ -346,7 +347,7 @@ impl<S: ShardStore> NodeTask<S> {
     /// immediately. Then the server closes, which may take 10 s. Finally the copies are flushed. If no other node has a copy, the
     /// server closes first.
     ///
-    /// Correctness does not depend on a graceful shutdown: after a crash, the other nodes wait until the lease has expired.
+    /// Correctness does not depend on a graceful shutdown: after a crash, the other nodes take over once they notice it.
     ///
     /// # Errors
     /// [`NodeError`].

@@ -16,7 +16,9 @@
 //!    primary's copy. A copy is required if it is in the committed in-sync set, or in a proposed set that may yet be committed.
 //! 4. A write is acknowledged, and readable at the primary, only after it is durable on every required copy. Only in-sync copies
 //!    are promoted, so a value can't be lost once a client has read it.
-//! 5. A primary responds only if, at the time of the response, its lease, its epoch and its copy are all still valid.
+//! 5. A primary responds only if, at the time of the response, its epoch and its copy are still valid. It must also know that it
+//!    had no successor when the request arrived. The other copies confirm that (see the module [`fencing`]). A replica that does
+//!    not use that module relies on its lease instead.
 //! 6. A copy that is being filled stores new writes, although it may still lack older data. The copy is full only when its
 //!    content reflects every write up to its last position. The primary counts a write as stored on a copy only if that copy is
 //!    full.
@@ -41,8 +43,10 @@ mod digest_list;
 mod encoding;
 pub mod event;
 mod failing;
+pub mod fencing;
 mod fill;
 mod follow;
+mod hand_over;
 mod in_sync;
 mod lead;
 mod limits;
@@ -60,7 +64,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
-use ruvector_cluster_protocol::wire::{NodeAddr, Report, Role};
+use ruvector_cluster_protocol::wire::{NodeAddr, Report, Role, WithoutQuorum};
 use serde::{Deserialize, Serialize};
 
 use assignment::CurrentAssignment;
@@ -221,6 +225,8 @@ pub struct Replica {
     frozen_until_ms: Option<u64>,
     /// The node is about to end its lease, and starts no request until then.
     finishes: bool,
+    /// `None` if only the lease fences the primary.
+    fencing: Option<fencing::Fencing>,
     lead: Option<Lead>,
     fill: Option<fill::Fill>,
     /// The transfer size for the links to fill sources.
@@ -249,6 +255,7 @@ impl Replica {
             granted_until_ms: 0,
             frozen_until_ms: None,
             finishes: false,
+            fencing: None,
             lead: None,
             fill: None,
             fill_pace,
@@ -290,7 +297,7 @@ impl Replica {
     /// Whether a value that was read after a [`Reply::ReadAt`] with `epoch` may be returned to the client at `now_ms`.
     pub fn confirms_read(&self, epoch: Epoch, now_ms: u64) -> bool {
         let led = self.lead.as_ref().is_some_and(|lead| lead.epoch == epoch);
-        led && self.has_authority() && self.has_lease(now_ms)
+        led && self.has_authority() && self.may_serve(now_ms)
     }
 
     /// Prepares for the node to end its lease. Until then, new requests wait and only those in flight complete.
@@ -323,45 +330,38 @@ impl Replica {
         }
     }
 
-    /// Returns the lease expiry for this shard.
-    fn lease_until_ms(&self) -> u64 {
-        self.frozen_until_ms.unwrap_or(self.granted_until_ms)
-    }
-
-    /// Whether the lease is valid at `now_ms`.
-    fn has_lease(&self, now_ms: u64) -> bool {
-        now_ms < self.lease_until_ms() || mutants::is_on(mutants::Mutant::AnswerWithoutLease)
+    /// Whether the lease lets the copy serve at `now_ms`. A copy that serves without a quorum needs only to have had a lease in
+    /// this session. That lease shows that the node has installed the session's assignments.
+    fn may_serve(&self, now_ms: u64) -> bool {
+        let until_ms = match self.fencing.as_ref().map(|fencing| fencing.without_quorum) {
+            Some(WithoutQuorum::Serve) if self.granted_until_ms > 0 => u64::MAX,
+            Some(_) => self.granted_until_ms,
+            None => self.frozen_until_ms.unwrap_or(self.granted_until_ms),
+        };
+        now_ms < until_ms || mutants::is_on(mutants::Mutant::AnswerWithoutLease)
     }
 
     /// Makes all the progress that the last event may have enabled.
     fn advance(&mut self) {
+        self.update_fencing();
         self.send_delayed_answers();
         self.hand_over();
         self.answer_writes();
         let now_ms = self.out.now_ms;
+        // Without the control cluster, a proposal would stay undecided, and its members would stay required.
+        let may_grow = self.fencing.is_none() || now_ms < self.granted_until_ms;
         if let (Some(lead), Some(assignment)) = (&mut self.lead, &self.assignment) {
             lead.try_open(&self.node);
-            lead.choose_joining(assignment, now_ms, &self.limits);
+            lead.in_sync.joining =
+                if may_grow { lead.joining(assignment, now_ms, &self.limits) } else { [].into() };
         }
-        self.release_held();
+        let reads = self.release_held();
+        self.request_confirmations(reads);
         self.propose();
         self.store_committed();
         self.pump_peers();
         self.pump_fill();
         self.report();
-    }
-
-    /// Completes a hand-over once no write is in flight, or none can be acknowledged any more.
-    fn hand_over(&mut self) {
-        let handing = self
-            .assignment
-            .as_ref()
-            .is_some_and(|assignment| assignment.hand_over_from(&self.node).is_some());
-        // The next primary's log decides the outcome of writes that the store can't complete now.
-        let over = !self.has_lease(self.out.now_ms) || self.store_is_failing();
-        if let Some(lead) = self.lead.as_mut().filter(|lead| handing && (over || lead.pending.is_empty())) {
-            lead.handed = true;
-        }
     }
 
     fn store_committed(&mut self) {

@@ -71,7 +71,7 @@ mutants! {
     WipedStoreKeepsSeat = "wiped-store-keeps-seat",
     /// A promotion is applied without a check that the new primary is in sync.
     PromoteUnchecked = "promote-unchecked",
-    /// A failover is applied although the primary is not down.
+    /// A failover is applied although the primary is neither down nor fenced by its copies.
     FailoverOfLivePrimary = "failover-of-live-primary",
     /// The last in-sync copy may be dropped.
     LastCopyDropped = "last-copy-dropped",
@@ -99,6 +99,20 @@ mutants! {
     ChunkOverForward = "chunk-over-forward",
     /// A copy that is behind its shard's checkpoint serves as primary.
     CheckpointIgnored = "checkpoint-ignored",
+    /// A read is served once any one required copy has confirmed the primary's epoch.
+    OneConfirmationIsEnough = "one-confirmation-is-enough",
+    /// A read needs no confirmation from a copy that is only proposed for the in-sync set.
+    ProposedNeedNotConfirm = "proposed-need-not-confirm",
+    /// A confirmation that was requested before a read arrived counts for that read.
+    OlderRoundConfirms = "older-round-confirms",
+    /// A new primary does not wait for the end of its promises.
+    PromiseNotKept = "promise-not-kept",
+    /// A new primary keeps its promises towards clients, but proposes in-sync sets meanwhile.
+    ProposesDespitePromise = "proposes-despite-promise",
+    /// A restarted process assumes that it has promised nothing.
+    RestartForgetsPromises = "restart-forgets-promises",
+    /// A copy without an assignment responds to a primary, even from a disk that is not the in-sync member's.
+    AnyDiskResponds = "any-disk-responds",
 }
 
 impl Mutant {

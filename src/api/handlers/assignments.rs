@@ -35,9 +35,27 @@ pub(crate) async fn assignments(
     if wants_stream(&headers) {
         return Ok(stream(app, subscription, since, permit));
     }
+    let mut waiting = Waiting { app: app.clone(), node: Some(subscription.node.clone()) };
     let state = app.wait_until(wait, |state| subscription.has_update(state, since)).await;
+    waiting.node = None;
     let body = subscription.build(&state, since)?;
     response::ok(body.revision, &body)
+}
+
+/// A data node that waits for assignments. The server drops a request whose connection breaks, and that is a sign that the node
+/// has failed.
+struct Waiting {
+    app: Arc<App>,
+    /// `None` once the wait is over.
+    node: Option<NodeId>,
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        if let Some(node) = &self.node {
+            self.app.coordinator.observe_broken_poll(node);
+        }
+    }
 }
 
 fn wants_stream(headers: &HeaderMap) -> bool {

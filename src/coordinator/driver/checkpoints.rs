@@ -43,6 +43,14 @@ impl Coordinator {
         }
     }
 
+    /// Records that an incarnation of a data node has declared itself fenced by copies.
+    pub(crate) fn observe_fenced(&self, node: &NodeId, incarnation: Incarnation) {
+        let (state, queue) = (self.shared.published.borrow().clone(), &self.shared.checkpoints);
+        if queue.pending().observe_fenced(&state, node, incarnation) {
+            queue.risen.notify_one();
+        }
+    }
+
     /// Returns the checkpoints that a newly registered node must have on disk.
     pub(crate) fn checkpoints_of(&self, node: &NodeId) -> Checkpoints {
         // Read the state under the lock, so that a checkpoint that is being committed is seen in one of the two.

@@ -22,7 +22,11 @@ impl Tx<'_> {
     }
 
     pub(super) fn raise_checkpoints(&mut self, raise: &RaiseCheckpoints) -> Result<(), Rejection> {
-        bounded(raise.shards.len().max(raise.stores.len()), MAX_BATCH, "checkpoints")?;
+        bounded(
+            raise.shards.len().max(raise.stores.len()).max(raise.fenced.len()),
+            MAX_BATCH,
+            "checkpoints",
+        )?;
         for &(shard, epoch, n) in &raise.shards {
             let position = Position { epoch, n };
             let is_possible =
@@ -37,6 +41,12 @@ impl Tx<'_> {
                 row.is_some_and(|row| row.store_id == *store_id && *incarnation <= row.incarnation);
             if is_possible && *incarnation > self.state.stored_incarnation(node) {
                 self.state.checkpoints.stores.insert(node.clone(), (store_id.clone(), *incarnation));
+                self.checkpointed.insert(RowKey::Node(node.clone()));
+            }
+        }
+        for (node, incarnation) in &raise.fenced {
+            if self.node_at_incarnation(node, *incarnation).is_ok() && !self.state.is_fenced_by_copies(node) {
+                self.state.checkpoints.fenced.insert(node.clone(), *incarnation);
                 self.checkpointed.insert(RowKey::Node(node.clone()));
             }
         }

@@ -67,14 +67,15 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Promotes an in-sync copy. The primary's node must be committed as down.
+    /// Promotes an in-sync copy. The primary's node must be committed as down, or be fenced by copies.
     pub(super) fn failover(&mut self, id: ShardId, if_epoch: Epoch, to: &NodeId) -> Result<(), Rejection> {
         let mut shard = self.shard_at(id, if_epoch)?;
         let conflict = |detail: String| Err(reject(RejectionCode::Conflict, detail));
         let Some(primary) = shard.primary.clone() else {
             return conflict(format!("shard {id} has no primary"));
         };
-        if self.state.is_alive(&primary) && !is_on(Mutant::FailoverOfLivePrimary) {
+        let is_replaced_alive = self.state.is_alive(&primary) && self.state.is_fenced_by_copies(&primary);
+        if self.state.is_alive(&primary) && !is_replaced_alive && !is_on(Mutant::FailoverOfLivePrimary) {
             return conflict(format!("the primary of shard {id}, {primary}, is not down"));
         }
         let is_unchecked = is_on(Mutant::PromoteUnchecked) && shard.full_copies().any(|copy| copy == to);
@@ -84,10 +85,18 @@ impl Tx<'_> {
         if !shard.may_promote(to, |node| self.state.is_alive(node)) {
             return conflict(format!("{to} is no other in-sync copy of shard {id} that is alive"));
         }
-        self.promote(&mut shard, to, "the primary is down");
+        let (why, detail) = if is_replaced_alive {
+            (
+                "the primary does not respond",
+                format!("{primary} does not respond, and {to} is the new primary"),
+            )
+        } else {
+            ("the primary is down", format!("primaryship went from {primary} to {to}"))
+        };
+        self.promote(&mut shard, to, why);
         self.put_shard(shard);
         let about = About { node: Some(to), shard: Some(id), migration: None };
-        self.event("failover", about, format!("primaryship went from {primary} to {to}"));
+        self.event("failover", about, detail);
         self.with_changes(Edit::of("primary", Some(&primary), Some(to)));
         Ok(())
     }

@@ -114,6 +114,7 @@ impl<'a> Tx<'a> {
     pub(super) fn remove_node(&mut self, id: &NodeId) {
         let before = self.state.nodes.remove(id);
         self.state.checkpoints.stores.remove(id);
+        self.state.checkpoints.fenced.remove(id);
         self.before.nodes.entry(id.clone()).or_insert(before);
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Role, ShardCounts};
 use serde::de::DeserializeOwned;
 
@@ -102,13 +102,8 @@ impl Metadata {
                 let (node, hash) = parse(key, json)?;
                 self.security.keys.insert(node, hash);
             }
-            [b'n', b'/', ..] => {
-                let (row, stored): (NodeRow, _) = parse_checkpointed(key, json)?;
-                if let Some(stored) = stored {
-                    self.checkpoints.stores.insert(row.id.clone(), stored);
-                }
-                self.nodes.insert(row.id.clone(), Arc::new(row));
-            }
+            [b'n', b'/', ..] if json.starts_with(b"[") => self.add_node(parse(key, json)?),
+            [b'n', b'/', ..] => self.add_node(StoredNode(parse(key, json)?, None, None)),
             [b's', b'/', ..] => {
                 let (row, checkpoint): (ShardRow, _) = parse_checkpointed(key, json)?;
                 if let Some(checkpoint) = checkpoint {
@@ -213,6 +208,22 @@ impl Metadata {
 
 fn parse<T: DeserializeOwned>(key: &[u8], json: &[u8]) -> Result<T, RowsError> {
     serde_json::from_slice(json).map_err(|source| RowsError::Malformed { key: readable(key), source })
+}
+
+/// A node's row, its store's persisted incarnation, and its incarnation that is fenced by copies.
+#[derive(serde::Deserialize)]
+struct StoredNode(NodeRow, Option<(String, Incarnation)>, #[serde(default)] Option<Incarnation>);
+
+impl Metadata {
+    fn add_node(&mut self, StoredNode(row, stored, fenced): StoredNode) {
+        if let Some(stored) = stored {
+            self.checkpoints.stores.insert(row.id.clone(), stored);
+        }
+        if let Some(fenced) = fenced {
+            self.checkpoints.fenced.insert(row.id.clone(), fenced);
+        }
+        self.nodes.insert(row.id.clone(), Arc::new(row));
+    }
 }
 
 /// Parses a row that is stored alone, or in an array with its checkpoint.

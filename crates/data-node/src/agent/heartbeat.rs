@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ruvector_cluster_protocol::ids::{Revision, ShardId};
-use ruvector_cluster_protocol::wire::{FullHeartbeat, HeldShard};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse, HeldShard};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{AgentError, Session, SessionEnd, is_unknown};
@@ -69,6 +69,27 @@ impl Session<'_> {
         std::future::pending().await
     }
 
+    /// Logs when the node begins and ends serving without a lease. Never returns.
+    pub(super) async fn log_outages(&self) -> Infallible {
+        let (node, mut logged_ms) = (&self.agent.config.node, None);
+        loop {
+            let for_ms = self.agent.lease.expired_for_ms();
+            match (logged_ms, for_ms) {
+                (None, Some(expired_ms)) => tracing::warn!(
+                    %node, expired_ms,
+                    "the lease has expired, and this node keeps serving without the control cluster; failed nodes can't be \
+                     replaced until a quorum of control nodes is reachable again"
+                ),
+                (Some(for_ms), None) => {
+                    tracing::info!(%node, for_ms, "no longer serving without the control cluster")
+                }
+                (None, None) | (Some(_), Some(_)) => {}
+            }
+            logged_ms = for_ms;
+            tokio::time::sleep(Duration::from_millis(self.heartbeat_interval_ms)).await;
+        }
+    }
+
     async fn heartbeat(
         &self,
         acknowledged: &mut Acknowledged,
@@ -97,6 +118,7 @@ impl Session<'_> {
         request.disk_free_bytes = self.agent.host.disk_free_bytes();
         request.disk_total_bytes = self.agent.host.disk_total_bytes();
         request.stored_incarnation = self.is_stored.load(Ordering::Relaxed).then_some(self.incarnation);
+        request.fenced_by_copies = self.agent.host.is_fenced_by_copies();
         // Counting the lease from the first attempt is conservative.
         let sent_ms = self.agent.clock.boot_ms();
         let (attempt_ms, call_ms) = self.timeouts_ms();
@@ -109,10 +131,14 @@ impl Session<'_> {
                 return Ok(Ok(Beat::Unanswered));
             }
         };
-        let answer = answered.body;
+        let FullHeartbeatResponse { lease: answer, without_quorum, suspected, .. } = answered.body;
         self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by));
         if !self.agent.generation_is_current(answer.generation).await {
             return Ok(Ok(Beat::Unanswered));
+        }
+        if request.fenced_by_copies {
+            self.agent.lease.set_without_quorum(without_quorum);
+            self.agent.host.on_suspected(&suspected);
         }
         self.agent.lease.granted(sent_ms, answer.lease_ms, answer.assigned_revision);
         acknowledged.set(now, full, answer.want_all);

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::clock::Clock;
 use ruvector_cluster_protocol::ids::{Incarnation, Revision};
+use ruvector_cluster_protocol::wire::WithoutQuorum;
 use tokio::sync::Notify;
 
 /// The maximum number of grants that wait for assignments. Usually there are few: one per heartbeat until the node has caught up,
@@ -21,6 +22,7 @@ pub struct Lease {
     installed: Revision,
     until_ms: u64,
     pending: Vec<Grant>,
+    without_quorum: WithoutQuorum,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -100,6 +102,28 @@ impl LeaseWatch {
     /// Returns the lease expiry on the boot clock, or 0 if there is no lease.
     pub fn until_ms(&self) -> u64 {
         self.held().1.until_ms()
+    }
+
+    /// Whether a node that is fenced by copies may serve now: its lease is valid, or the cluster lets it serve without one.
+    pub fn may_serve(&self) -> bool {
+        self.runs() || self.expired_for_ms().is_some()
+    }
+
+    /// Returns how long the node has been serving without a lease. Returns `None` if it has a lease, or does not serve.
+    pub fn expired_for_ms(&self) -> Option<u64> {
+        let (until_ms, without_quorum) = self.terms();
+        let serves = until_ms > 0 && without_quorum == WithoutQuorum::Serve;
+        self.clock.boot_ms().checked_sub(until_ms).filter(|_| serves)
+    }
+
+    /// Returns the lease expiry, and what the node does after it.
+    pub(crate) fn terms(&self) -> (u64, WithoutQuorum) {
+        let lease = &self.held().1;
+        (lease.until_ms, lease.without_quorum)
+    }
+
+    pub(crate) fn set_without_quorum(&self, without_quorum: WithoutQuorum) {
+        self.held().1.without_quorum = without_quorum;
     }
 
     /// Returns the session's incarnation, or 0 if there is no session.

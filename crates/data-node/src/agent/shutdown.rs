@@ -71,6 +71,7 @@ impl Session<'_> {
         let mut request =
             FullHeartbeat::new(self.incarnation, self.installer.revision(), self.agent.host.held());
         request.partial = true;
+        request.fenced_by_copies = self.agent.host.is_fenced_by_copies();
         request.trouble = self.agent.host.trouble();
         request.trouble.stopped = true;
         let (attempt_ms, call_ms) = self.timeouts_ms();
@@ -80,7 +81,7 @@ impl Session<'_> {
             Ok(answered) => {
                 // Switch the long poll for assignments to the control node that responded.
                 self.answering.send_if_modified(|by| by.replace(answered.by) != Some(answered.by));
-                answered.body.lease_ms == 0
+                answered.body.lease.lease_ms == 0
             }
             Err(error) => {
                 tracing::warn!(%node, %error, "cannot notify the control nodes of the shutdown; failover waits until the lease expires");

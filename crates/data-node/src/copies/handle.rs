@@ -3,15 +3,16 @@
 
 use std::sync::Arc;
 
-use ruvector_cluster_protocol::ids::{Epoch, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, ShardId};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::Parts;
 use super::health::Health;
+use super::links::Links;
 use super::store::CopyStore;
 use super::task::{CopyTask, Input, Published};
 use super::worker::{self, MonitoredStore};
 use crate::replica::event::{Operation, Refusal, Reply, ReportOutcome};
+use crate::replica::fencing::Confirmation;
 use crate::replica::{Limits, Replica, ReportId};
 
 /// The capacity of a task's request queue. The replica has its own bounded queue in addition.
@@ -32,8 +33,9 @@ pub(super) struct CopyHandle<S> {
 }
 
 impl<S: CopyStore> CopyHandle<S> {
-    /// Starts the tasks of `shard` over its opened store.
-    pub(super) async fn start(parts: Arc<Parts>, shard: ShardId, store: S) -> Self {
+    /// Starts the tasks of `shard` over its opened store. `found_under` is the incarnation on the node's disk.
+    pub(super) async fn start(links: Arc<Links>, shard: ShardId, store: S, found_under: Incarnation) -> Self {
+        let parts = links.parts.clone();
         let found = store.found().await;
         let failing = store.failing().filter(|_| found.is_err());
         let is_unread = failing.is_some();
@@ -46,6 +48,7 @@ impl<S: CopyStore> CopyHandle<S> {
         let limits = Limits { hold_ms: HOLD_MS, ..Limits::default() };
         let replica = Replica::new(parts.node.clone(), shard, limits, found);
         let replica = if is_unread { replica.unread() } else { replica };
+        let replica = replica.fenced_by_copies(parts.clock.boot_ms(), found_under);
         let store = Arc::new(store);
         let (requests, queued) = mpsc::channel(MAX_QUEUED);
         let (completions, completed) = mpsc::unbounded_channel();
@@ -61,7 +64,7 @@ impl<S: CopyStore> CopyHandle<S> {
         parts.spawn.spawn(&format!("shard {shard}'s store"), Box::pin(storing));
         let maintaining = worker::maintain(monitored, parts.clock.clone(), changed);
         parts.spawn.spawn(&format!("shard {shard}'s maintenance"), Box::pin(maintaining));
-        let task = CopyTask::new(parts.clone(), shard, replica, actions, completions.clone());
+        let task = CopyTask::new(links, shard, replica, actions, completions.clone());
         let published = task.published();
         parts.spawn.spawn(&format!("shard {shard}"), Box::pin(task.run(queued, completed)));
         Self { store, published, health, changes, requests, completions }
@@ -95,6 +98,28 @@ impl<S: CopyStore> CopyHandle<S> {
         let (reply, answered) = oneshot::channel();
         let queued = self.requests.try_send(Input::Client { epoch, operation, reply });
         PendingReply(queued.is_ok().then_some(answered))
+    }
+
+    /// Asks the copy to confirm the epoch of the primary `from`, ahead of requests. `named` is this node's incarnation as the primary
+    /// knows it.
+    pub(super) fn confirm(
+        &self,
+        from: (NodeId, Incarnation),
+        named: Incarnation,
+        epoch: Epoch,
+    ) -> oneshot::Receiver<Confirmation> {
+        let (answer, answered) = oneshot::channel();
+        if self.completions.send(Input::Confirm { from, named, epoch, answer }).is_err() {
+            tracing::debug!("the shard's task has exited");
+        }
+        answered
+    }
+
+    /// Returns [`Replica::stale_read_version`].
+    pub(super) async fn stale_read_version(&self) -> Option<(Epoch, u64)> {
+        let (answer, answered) = oneshot::channel();
+        self.send(Input::StaleReadVersion(answer)).await;
+        answered.await.ok().flatten()
     }
 
     /// Whether the result of a read under `epoch` may be returned to the client.

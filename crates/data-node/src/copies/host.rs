@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::ids::{Incarnation, ShardId, Thousandths};
-use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, Report, ReportResult, Trouble};
+use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble};
 use tokio::sync::oneshot;
 
 use super::handle::CopyHandle;
@@ -73,6 +73,7 @@ impl<N: NodeStore> ShardHost for Copies<N> {
     }
 
     async fn save_generation(&self, generation: u64) -> Result<(), HostError> {
+        self.links.generation.fetch_max(generation, Ordering::AcqRel);
         self.store.save_generation(generation).await
     }
 
@@ -148,6 +149,10 @@ impl<N: NodeStore> ShardHost for Copies<N> {
     }
 
     async fn install(&self, update: &AssignmentUpdate) -> Result<(), HostError> {
+        let copies = update.all.values().flat_map(|assignment| &assignment.copies);
+        let addresses: BTreeMap<_, _> = copies.map(|copy| (&copy.node, &copy.addr)).collect();
+        self.suspects()
+            .set_addresses(addresses.into_iter().map(|(node, addr)| (node.clone(), addr.clone())).collect());
         let mut round = Round::new();
         for shard in &update.changed {
             let Some(assignment) = update.all.get(shard) else { continue };
@@ -213,7 +218,18 @@ impl<N: NodeStore> ShardHost for Copies<N> {
             handle.health.set_store_failing(handle.store.failing());
             handle.health.failing_copy()
         };
-        Trouble::from_failing(self.all().into_iter().filter_map(|(_, handle)| failing(handle)).collect())
+        let mut trouble =
+            Trouble::from_failing(self.all().into_iter().filter_map(|(_, handle)| failing(handle)).collect());
+        trouble.suspected = self.suspects().reports();
+        trouble
+    }
+
+    fn is_fenced_by_copies(&self) -> bool {
+        true
+    }
+
+    fn on_suspected(&self, nodes: &[NodeAddr]) {
+        self.suspects().on_leader_suspects(nodes);
     }
 
     async fn reported(&self, tag: u64, report: &Report, result: &ReportResult) {

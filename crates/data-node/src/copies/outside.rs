@@ -3,12 +3,52 @@
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, ShardId};
 use ruvector_cluster_protocol::wire::NodeAddr;
+use serde::{Deserialize, Serialize};
 
+use crate::replica::fencing::Confirmation;
 use crate::replica::wire::{Answer, Request};
 
-/// The transport to other data nodes.
+/// What the sender of a call knows about the receiver. The receiver refuses a call that is meant for another disk, or that comes
+/// from before a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Addressee {
+    /// The receiver's incarnation in the sender's assignment.
+    pub incarnation: Incarnation,
+    /// The cluster's generation at the sender.
+    pub generation: u64,
+}
+
+/// A node's request that another node confirm the epochs of its primaries.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ConfirmCall {
+    /// The sender.
+    pub from: NodeId,
+    /// The sender's incarnation.
+    pub incarnation: Incarnation,
+    /// The receiver.
+    pub to: Addressee,
+    /// Shards whose primary is the sender, each with its epoch.
+    pub shards: Vec<(ShardId, Epoch)>,
+}
+
+/// Why a [`ConfirmCall`] returned no confirmations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConfirmError {
+    /// The call failed.
+    #[error("the node did not respond")]
+    NoResponse,
+    /// The receiver or the transport does not know this call.
+    #[error("the node does not support confirmations")]
+    Unsupported,
+}
+
+/// The transport to other data nodes. Only `message` is required. The other methods make reads and failovers faster, and protect
+/// a primary without a lease from a copy on a swapped disk.
 #[async_trait]
 pub trait Messenger: Send + Sync + 'static {
     /// Sends a message about `shard` from `from` to the node `to`, and returns the response. Returns `None` if there is no
@@ -18,6 +58,33 @@ pub trait Messenger: Send + Sync + 'static {
     /// the call must return within a bounded time: a few times the 1 s after which a primary stops waiting for a response.
     async fn message(&self, to: &NodeAddr, shard: ShardId, from: &NodeId, request: Request)
     -> Option<Answer>;
+
+    /// Like `message`, but delivers `addressee` too. The receiver passes it to [`Copies::message_for`](super::Copies::message_for).
+    async fn message_to(
+        &self,
+        to: &NodeAddr,
+        _addressee: Option<Addressee>,
+        shard: ShardId,
+        from: &NodeId,
+        request: Request,
+    ) -> Option<Answer> {
+        self.message(to, shard, from, request).await
+    }
+
+    /// Delivers `call` to [`Copies::confirm`](super::Copies::confirm) on the node `to`, and returns the result. Without this
+    /// method, each read costs a message to every other copy.
+    ///
+    /// # Errors
+    /// [`ConfirmError`].
+    async fn confirm(&self, _to: &NodeAddr, _call: ConfirmCall) -> Result<Vec<Confirmation>, ConfirmError> {
+        Err(ConfirmError::Unsupported)
+    }
+
+    /// Sends a cheap request to the node `to`, and returns whether that node responded. A refused connection must fail at once. The
+    /// caller sets the timeout. Without this method, the node suspects no other node, and failovers wait for leases.
+    async fn probe(&self, _to: &NodeAddr) -> bool {
+        true
+    }
 }
 
 /// A runtime for tasks.

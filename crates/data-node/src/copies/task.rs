@@ -2,22 +2,27 @@
 //! feeds events to the state machine one at a time, and executes the effects that the state machine returns.
 //!
 //! The task has two input queues. The first has priority, and holds the results of earlier effects. Those effects are storage
-//! operations, calls to other copies, and reports to the control plane. The first queue is never longer than the number of
-//! effects in flight. The second queue holds incoming requests.
+//! operations, calls to other copies, and reports to the control plane. That queue also holds the primary's requests for
+//! confirmation, which reads wait for. It is never longer than the number of effects and such requests in flight. The second queue holds incoming requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use ruvector_cluster_protocol::fail_point::{self, Go};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Position, ShardId};
-use ruvector_cluster_protocol::wire::{Assignment, NodeAddr, PEER_AHEAD, Phase, Report, SET_BACK};
+use ruvector_cluster_protocol::wire::{
+    Assignment, NodeAddr, PEER_AHEAD, Phase, Report, SET_BACK, WithoutQuorum,
+};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::MissedTickBehavior;
 
 use super::Parts;
+use super::links::Links;
 use crate::replica::event::{Effect, Event, Operation, Reply, ReportOutcome};
+use crate::replica::fencing::{Confirmation, ConfirmationResult};
 use crate::replica::store::{StoreAction, StoreResult, StoreState};
 use crate::replica::wire::{Answer, Request};
 use crate::replica::{CallId, OpId, Replica, ReportId, Status, Ticket};
@@ -43,8 +48,20 @@ pub(super) enum Input {
         epoch: Epoch,
         answer: oneshot::Sender<bool>,
     },
+    StaleReadVersion(oneshot::Sender<Option<(Epoch, u64)>>),
+    /// The primary `from` asks this copy to confirm its epoch.
+    Confirm {
+        from: (NodeId, Incarnation),
+        /// This node's incarnation, as the sender knows it.
+        named: Incarnation,
+        epoch: Epoch,
+        answer: oneshot::Sender<Confirmation>,
+    },
+    Confirmed(CallId, ConfirmationResult),
     Message {
         from: NodeId,
+        /// This node's incarnation, as the sender knows it.
+        named: Option<Incarnation>,
         request: Request,
         answer: oneshot::Sender<Answer>,
     },
@@ -95,6 +112,7 @@ impl Waiter {
 
 pub(super) struct CopyTask {
     parts: Arc<Parts>,
+    links: Arc<Links>,
     shard: ShardId,
     replica: Replica,
     actions: mpsc::UnboundedSender<(OpId, StoreAction)>,
@@ -107,6 +125,8 @@ pub(super) struct CopyTask {
     last_ticket: u64,
     /// The lease expiry that the replica last received.
     lease_until_ms: u64,
+    /// The setting that the replica last received.
+    without_quorum: WithoutQuorum,
     /// The last assignment. If the store could not be opened at first, it is replayed to the replica once the store opens.
     assigned: Option<Box<Assignment>>,
     /// Acknowledgements of [`Input::Finish`], to be sent once no write is in flight.
@@ -117,7 +137,7 @@ pub(super) struct CopyTask {
 impl CopyTask {
     /// Creates the task of `shard`. It sends store actions to `actions`. The results of all effects return through `completions`.
     pub(super) fn new(
-        parts: Arc<Parts>,
+        links: Arc<Links>,
         shard: ShardId,
         replica: Replica,
         actions: mpsc::UnboundedSender<(OpId, StoreAction)>,
@@ -130,7 +150,8 @@ impl CopyTask {
             may_be_set_back: AtomicBool::new(false),
         };
         Self {
-            parts,
+            parts: links.parts.clone(),
+            links,
             shard,
             replica,
             actions,
@@ -140,6 +161,7 @@ impl CopyTask {
             reports: BTreeSet::new(),
             last_ticket: 0,
             lease_until_ms: 0,
+            without_quorum: WithoutQuorum::default(),
             assigned: None,
             finishing: Vec::new(),
             age_logged_under: Epoch(0),
@@ -158,11 +180,24 @@ impl CopyTask {
     ) {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut suspects = self.links.suspects.subscribe();
+        suspects.mark_changed();
         while !self.actions.is_closed() {
+            let bound_ms = self
+                .replica
+                .bound_until_ms()
+                .map(|until_ms| until_ms.saturating_sub(self.parts.clock.boot_ms()));
+            let unbound =
+                OptionFuture::from(bound_ms.map(|ms| tokio::time::sleep(Duration::from_millis(ms.max(1)))));
             tokio::select! {
                 biased;
                 Some(input) = completions.recv() => self.take(input),
                 _ = ticks.tick() => self.tick(),
+                Some(()) = unbound => self.tick(),
+                Ok(()) = suspects.changed() => {
+                    let suspects = suspects.borrow_and_update().clone();
+                    self.apply(|replica, now_ms| replica.set_suspected(now_ms, &suspects));
+                }
                 input = requests.recv() => match input {
                     Some(input) => self.take(input),
                     None => return,
@@ -206,25 +241,25 @@ impl CopyTask {
                 self.published.reads.fetch_add(u64::from(confirmed), Ordering::Relaxed);
                 self.answer(answer, confirmed);
             }
-            Input::Message { from, request, answer } => {
-                if matches!(request, Request::Chunk { .. }) {
-                    fail_point::pass("asked", "chunk");
-                }
-                let ticket = self.wait(Waiter::Node(answer));
-                self.step(Event::Request { ticket, from, request });
+            Input::StaleReadVersion(answer) => {
+                self.update_lease();
+                self.answer(answer, self.replica.stale_read_version(self.parts.clock.boot_ms()));
             }
+            Input::Confirm { from, named, epoch, answer } => {
+                let confirmation = self.confirm(&from, named, epoch);
+                self.answer(answer, confirmation);
+            }
+            Input::Confirmed(call, result) => {
+                self.apply(|replica, now_ms| replica.confirmed(now_ms, call, result))
+            }
+            Input::Message { from, named, request, answer } => self.receive(from, named, request, answer),
             Input::Answered(call, Some(answer)) => self.step(Event::Answer { call, answer }),
             Input::Answered(call, None) => self.step(Event::CallFailed(call)),
             Input::Stored(op, result) => self.step(Event::Stored { op, result }),
-            Input::StoreFails(fails) => {
-                let now_ms = self.parts.clock.boot_ms();
-                let replica = &mut self.replica;
-                let effects = if fails { replica.store_fails(now_ms) } else { replica.store_works(now_ms) };
-                self.carry_out(effects);
-            }
+            Input::StoreFails(true) => self.apply(Replica::store_fails),
+            Input::StoreFails(false) => self.apply(Replica::store_works),
             Input::Found(found) => {
-                let effects = self.replica.store_found(self.parts.clock.boot_ms(), found);
-                self.carry_out(effects);
+                self.apply(|replica, now_ms| replica.store_found(now_ms, found));
                 if let Some(assignment) = self.assigned.clone() {
                     self.step(Event::Assigned(assignment));
                 }
@@ -237,6 +272,35 @@ impl CopyTask {
         }
         self.acknowledge_finish();
         self.publish();
+    }
+
+    fn confirm(
+        &mut self,
+        (from, incarnation): &(NodeId, Incarnation),
+        named: Incarnation,
+        epoch: Epoch,
+    ) -> Confirmation {
+        if !self.replica.may_respond(named, self.parts.lease.incarnation()) {
+            return Confirmation::Refused;
+        }
+        self.replica.confirm(self.parts.clock.boot_ms(), (from, *incarnation), epoch)
+    }
+
+    fn receive(
+        &mut self,
+        from: NodeId,
+        named: Option<Incarnation>,
+        request: Request,
+        answer: oneshot::Sender<Answer>,
+    ) {
+        if named.is_some_and(|named| !self.replica.may_respond(named, self.parts.lease.incarnation())) {
+            return self.answer(answer, Answer::NoCopy);
+        }
+        if matches!(request, Request::Chunk { .. }) {
+            fail_point::pass("asked", "chunk");
+        }
+        let ticket = self.wait(Waiter::Node(answer));
+        self.step(Event::Request { ticket, from, request });
     }
 
     fn assign(&mut self, assignment: Box<Assignment>, done: oneshot::Sender<()>) {
@@ -282,9 +346,14 @@ impl CopyTask {
         ticket
     }
 
-    /// Passes the current lease expiry to the replica, if the lease was extended.
+    /// Passes the current lease expiry to the replica, if the lease was extended. Also passes a changed setting.
     fn update_lease(&mut self) {
-        let until_ms = self.parts.lease.until_ms();
+        let (until_ms, without_quorum) = self.parts.lease.terms();
+        if without_quorum != self.without_quorum {
+            self.without_quorum = without_quorum;
+            let effects = self.replica.set_without_quorum(self.parts.clock.boot_ms(), without_quorum);
+            self.carry_out(effects);
+        }
         if until_ms > self.lease_until_ms {
             self.lease_until_ms = until_ms;
             let effects = self.replica.step(self.parts.clock.boot_ms(), Event::LeaseUntil(until_ms));
@@ -305,7 +374,17 @@ impl CopyTask {
         self.carry_out(effects);
     }
 
+    /// Calls a method of the replica that is not an event, with the current lease and time.
+    fn apply(&mut self, method: impl FnOnce(&mut Replica, u64) -> Vec<Effect>) {
+        self.update_lease();
+        let effects = method(&mut self.replica, self.parts.clock.boot_ms());
+        self.carry_out(effects);
+    }
+
     fn carry_out(&mut self, effects: Vec<Effect>) {
+        for request in self.replica.take_confirmation_requests() {
+            self.links.confirm(self.shard, request, self.completions.clone());
+        }
         for effect in effects {
             tracing::trace!(node = %self.parts.node, shard = %self.shard, ?effect, "replica effect");
             match effect {
@@ -333,9 +412,10 @@ impl CopyTask {
     }
 
     fn send(&self, call: CallId, to: NodeAddr, request: Request) {
-        let (parts, completions, shard) = (self.parts.clone(), self.completions.clone(), self.shard);
+        let (links, completions, shard) = (self.links.clone(), self.completions.clone(), self.shard);
+        let incarnation = self.replica.incarnation_of(&to.node);
         let sending = async move {
-            let answer = parts.messenger.message(&to, shard, &parts.node, request).await;
+            let answer = links.message((&to, incarnation), shard, request).await;
             if completions.send(Input::Answered(call, answer)).is_err() {
                 tracing::trace!(%shard, "a response arrived after the shard's task exited");
             }

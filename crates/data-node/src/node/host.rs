@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ruvector_cluster_protocol::ids::Incarnation;
-use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, Report, ReportResult, Trouble};
+use ruvector_cluster_protocol::wire::{Checkpoints, HeldShard, NodeAddr, Report, ReportResult, Trouble};
 
 use super::dir::DataDir;
 use super::node_store::NodeCopies;
@@ -90,6 +90,14 @@ impl<S: ShardStore> ShardHost for NodeHost<S> {
         let mut trouble = self.copies.trouble();
         trouble.unreachable = self.reachability.unreachable();
         trouble
+    }
+
+    fn is_fenced_by_copies(&self) -> bool {
+        self.copies.is_fenced_by_copies()
+    }
+
+    fn on_suspected(&self, nodes: &[NodeAddr]) {
+        self.copies.on_suspected(nodes);
     }
 
     async fn reported(&self, tag: u64, report: &Report, result: &ReportResult) {

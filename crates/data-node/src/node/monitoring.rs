@@ -26,6 +26,11 @@ impl<S: ShardStore> DataNode<S> {
             "1 while this data node holds a valid lease",
             inner.lease.runs().into(),
         );
+        scrape.gauge(
+            "node_without_lease_seconds",
+            "How long this data node has been serving without the control cluster",
+            inner.lease.expired_for_ms().map_or(0, |ms| ms.div_ceil(1_000)),
+        );
         let fails =
             |copy: &&HeldCopy| trouble.failing.binary_search_by_key(&copy.shard, |one| one.shard).is_ok();
         let working = held.iter().filter(|copy| copy.status.held && !fails(copy));
@@ -53,9 +58,12 @@ impl<S: ShardStore> DataNode<S> {
         response(request, scrape.text() + "# EOF\n")
     }
 
-    /// Whether the node holds its lease, and every copy that its map assigns to it is open, in sync and working.
+    /// Whether the node may serve, and every copy that its map assigns to it is open, in sync and working. A node that serves
+    /// without the control cluster stays ready.
     pub fn is_ready(&self) -> bool {
-        let Some(map) = self.router().cache().get().filter(|_| self.inner.lease.runs()) else { return false };
+        let Some(map) = self.router().cache().get().filter(|_| self.inner.lease.may_serve()) else {
+            return false;
+        };
         let statuses: BTreeMap<_, _> = self.inner.copies.statuses().into_iter().collect();
         let is_own = |node: NodeView<'_>| *node.id == self.inner.node_id;
         let works = |shard| {

@@ -145,8 +145,9 @@ impl<S: ShardStore> DataNode<S> {
         let agent =
             Agent::new(agent_config, control.clone(), for_agent.clone(), clock, lease.clone(), outbox)
                 .remembering_in(for_agent.dir.path());
+        let links = (peers.clone(), copies.suspects().clone());
         let reach_checks =
-            check_others(node_id.clone(), router.cache().clone(), peers.clone(), reachability, lease.clone());
+            check_others(node_id.clone(), router.cache().clone(), links, reachability, lease.clone());
         let inner = Inner {
             node_id,
             host,

@@ -47,3 +47,15 @@ pub(super) enum PeerError {
     #[error("the node responded with {0}")]
     Status(StatusCode),
 }
+
+impl PeerError {
+    /// Whether the node itself responded. A 5xx may come from a proxy with no node behind it, or from a node that is still starting.
+    pub(super) fn is_response(&self) -> bool {
+        matches!(self, Self::Status(status) if !status.is_server_error())
+    }
+}
+
+/// Whether the result of a call came from the node that was called.
+pub(super) fn has_responded<T>(result: &Result<T, PeerError>) -> bool {
+    result.as_ref().err().is_none_or(PeerError::is_response)
+}

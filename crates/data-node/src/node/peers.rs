@@ -15,25 +15,21 @@ use ruvector_cluster_protocol::control::{Call, ControlClient};
 use ruvector_cluster_protocol::hashing::hash_of_key;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, Revision, ShardId};
 use ruvector_cluster_protocol::map::MapCache;
-use ruvector_cluster_protocol::wire::{Node, NodeAddr};
+use ruvector_cluster_protocol::wire::Node;
 
 use super::addressing::{Addressing, Prefix};
 use super::idle_timeout::IdleTimeout;
 use super::peer_error::{Cause, PeerError};
-use crate::copies::{Messenger, Outcome};
+use crate::copies::{Addressee, Outcome};
 use crate::replica::Key;
-use crate::replica::wire::{Answer, Request, Write};
-use async_trait::async_trait;
+use crate::replica::wire::{Request, Write};
 use http::{StatusCode, header};
 use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The idle timeout of a replication message, in milliseconds. It is longer than the 1 s after which a primary drops an
-/// unresponsive copy, so that few duplicates are in flight.
-const MESSAGE_IDLE_MS: u64 = 3_000;
-/// The total timeout of a message, in milliseconds. A transfer of 1 MiB takes this long at 17 kB/s.
-const MESSAGE_TIMEOUT_MS: u64 = 60_000;
+/// The path of a [`ConfirmCall`](crate::copies::ConfirmCall). Released builds respond with 404.
+pub(super) const CONFIRM_PATH: &str = "confirm";
 /// Timeout for connecting, in milliseconds. It usually takes far less.
 const CONNECT_TIMEOUT_MS: u64 = 500;
 /// The timeout for looking up a node in the control cluster, in milliseconds. It is below the 1 s after which a primary drops an
@@ -45,6 +41,9 @@ const LOOK_UP_TIMEOUT_MS: u64 = 500;
 pub(super) struct Message {
     /// The node that sends it.
     pub(super) from: NodeId,
+    /// The intended receiver; `None` from older builds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) to: Option<Addressee>,
     /// The layout of its databases; `None` from older builds.
     #[serde(default)]
     pub(super) layout: Option<LayoutHash>,
@@ -101,11 +100,11 @@ pub(super) type LayoutHash = u64;
 
 /// The timeouts of a call.
 #[derive(Clone, Copy, Debug)]
-struct Timeouts {
+pub(super) struct Timeouts {
     /// Without progress.
-    idle_ms: u64,
+    pub(super) idle_ms: u64,
     /// For the whole call.
-    total_ms: u64,
+    pub(super) total_ms: u64,
 }
 
 impl Timeouts {
@@ -280,7 +279,7 @@ impl Peers {
     }
 
     /// Sends a call to the node `to`, and reads its response.
-    async fn post<T: DeserializeOwned>(
+    pub(super) async fn post<T: DeserializeOwned>(
         &self,
         to: &NodeId,
         addr: &str,
@@ -293,7 +292,7 @@ impl Peers {
         let response = async {
             let (mut prefix, revision) = (self.addressing.prefix_for(to, addr), self.map_revision());
             let mut answer = self.send(&prefix, addr, path, &body, timeouts).await?;
-            if prefix != Prefix::Plain && answer.status() == StatusCode::NOT_FOUND {
+            if prefix != Prefix::Plain && answer.status() == StatusCode::NOT_FOUND && path != CONFIRM_PATH {
                 // The call had no effect: it went to an older build, or to another server at that address.
                 if !self.addressing.is_older(to, addr, Box::pin(self.look_up(to))).await {
                     return Err(PeerError::NotReached(Cause::Misdirected));
@@ -345,26 +344,5 @@ impl Peers {
             Some(Err(error)) => Err(PeerError::NoAnswer(error.into())),
             None => Err(PeerError::NoAnswer(Cause::Idle)),
         }
-    }
-}
-
-#[async_trait]
-impl Messenger for Peers {
-    async fn message(
-        &self,
-        to: &NodeAddr,
-        shard: ShardId,
-        from: &NodeId,
-        request: Request,
-    ) -> Option<Answer> {
-        let message = Message { from: from.clone(), layout: Some(self.layout_hash()), request };
-        let path = format!("shards/{shard}/messages");
-        let timeouts = Timeouts { idle_ms: MESSAGE_IDLE_MS, total_ms: MESSAGE_TIMEOUT_MS };
-        let answer = self.post(&to.node, &to.addr, &path, &message, timeouts).await;
-        answer
-            .inspect_err(|error: &PeerError| {
-                tracing::debug!(%shard, to = %to.node, %error, "a replication message failed");
-            })
-            .ok()
     }
 }

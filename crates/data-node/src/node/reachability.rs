@@ -4,6 +4,8 @@
 //! mistyped address or a reassigned address. So the data nodes check each other. They form a ring, ordered by name, and once per
 //! second each node checks the next [`CHECKED`] nodes in the ring. So every node, even one without copies, is checked by
 //! `CHECKED` other nodes. A node lists the unreachable nodes in its heartbeats, and the leader decides what to do.
+//!
+//! The checks also feed the failure detector (`copies/suspects.rs`), so a node that fails is noticed even in an idle cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,11 +14,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::map::MapCache;
-use ruvector_cluster_protocol::wire::{NodeStatus, UnreachableNode};
+use ruvector_cluster_protocol::wire::{NodeAddr, NodeStatus, UnreachableNode};
 
-use super::peer_error::{Cause, PeerError};
+use super::peer_error::{Cause, PeerError, has_responded};
 use super::peers::Peers;
 use crate::agent::LeaseWatch;
+use crate::copies::Suspects;
 
 /// How many successors in the ring each node checks. With three, a node that is itself partitioned is outvoted.
 const CHECKED: usize = 3;
@@ -83,7 +86,7 @@ fn next_in_ring(own: &NodeId, nodes: &BTreeMap<NodeId, String>) -> Vec<(NodeId, 
 pub(super) async fn check_others(
     own: NodeId,
     map: MapCache,
-    peers: Peers,
+    (peers, suspects): (Peers, Suspects),
     reachability: Reachability,
     lease: LeaseWatch,
 ) {
@@ -100,8 +103,10 @@ pub(super) async fn check_others(
             None => continue,
         };
         let checks = next_in_ring(&own, &nodes).into_iter().map(|(node, addr)| async {
-            let failed = peers.probe(&node, &addr, TIMEOUT_MS).await.err().map(|error| detail(&error));
-            (node, addr, failed)
+            let to = NodeAddr { node, addr };
+            let probed =
+                suspects.watch(&to, peers.probe(&to.node, &to.addr, TIMEOUT_MS), has_responded).await;
+            (to.node, to.addr, probed.err().map(|error| detail(&error)))
         });
         if reachability.note(join_all(checks).await) {
             lease.renew_soon();

@@ -8,9 +8,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::node_store;
-use super::peers::{Hello, LayoutHash, Message, ReadCall, SearchCall, WriteCall};
+use super::peers::{CONFIRM_PATH, Hello, LayoutHash, Message, ReadCall, SearchCall, WriteCall};
 use super::store::ShardStore;
 use super::{Inner, PEER_PATH};
+use crate::copies::ConfirmCall;
 
 /// The response to a request that can't be handled.
 struct BadRequest {
@@ -50,14 +51,19 @@ impl<S: ShardStore> Inner<S> {
                 let layout = Some(self.peers.layout().to_owned());
                 to_json(&Hello { node: self.node_id.clone(), layout })
             }
+            [CONFIRM_PATH] => {
+                let call: ConfirmCall = read(body)?;
+                check_sender(sender, &call.from)?;
+                to_json(&self.copies.confirm(call).await)
+            }
             ["shards", shard, what] => {
                 let shard = ShardId(shard.parse().map_err(|_| unknown())?);
                 match what {
                     "messages" => {
-                        let Message { from, layout, request } = read(body)?;
+                        let Message { from, to, layout, request } = read(body)?;
                         check_sender(sender, &from)?;
                         self.check_layout(layout)?;
-                        to_json(&self.copies.message(shard, from, request).await)
+                        to_json(&self.copies.message_for(to, shard, from, request).await)
                     }
                     "writes" => {
                         let WriteCall { layout, epoch, writes } = read(body)?;

@@ -141,6 +141,10 @@ impl Replica {
         {
             return self.mark_rolled_back();
         }
+        if matches!(answer, Answer::Adopted { epoch, .. } | Answer::Have { epoch, .. } if epoch == lead.epoch)
+        {
+            self.on_epoch_confirmed(&node, call);
+        }
         self.yield_if_ahead(&node, &answer);
         let Some(lead) = &mut self.lead else { return };
         let Some(mut peer) = lead.peers.remove(&node) else { return };

@@ -1,12 +1,13 @@
 //! Handles clients' reads and writes in a copy's replication state machine. Each request waits in a queue until the copy is ready
-//! to serve as primary. The wait ends early if the copy refuses the request, or if the request times out.
+//! to serve as primary. A read also waits for its confirmations (`fencing.rs`). The wait ends early if the copy refuses the request, or if the request times out.
 
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 use ruvector_cluster_protocol::wire::{Phase, Role};
 
 use super::event::{Effect, Operation, Refusal, Reply};
+use super::fencing::Reads;
 use super::limits::MAX_WRITE_BYTES;
-use super::{Key, Replica, Ticket, Value};
+use super::{CallId, Key, Replica, Ticket, Value};
 
 /// A queued request that has not started yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -15,6 +16,8 @@ pub(super) struct Held {
     epoch: Option<Epoch>,
     operation: Operation,
     until_ms: u64,
+    /// Every call with a higher id was sent after the request arrived.
+    after: CallId,
 }
 
 fn size_of(key: &Key, value: Option<&Value>) -> usize {
@@ -39,7 +42,13 @@ impl Replica {
             _ if self.held.len() >= self.queue_limit(&operation) => Refusal::Unavailable,
             _ => {
                 let until_ms = self.out.now_ms.saturating_add(self.limits.hold_ms);
-                self.held.push_back(Held { ticket, epoch, operation, until_ms });
+                self.held.push_back(Held {
+                    ticket,
+                    epoch,
+                    operation,
+                    until_ms,
+                    after: CallId(self.out.counted),
+                });
                 return;
             }
         };
@@ -68,7 +77,9 @@ impl Replica {
     pub(super) fn has_authority(&self) -> bool {
         let lead =
             self.lead.as_ref().filter(|lead| lead.opened && !lead.handed && lead.yielding.to.is_none());
-        lead.is_some_and(|lead| lead.epoch == self.known_epoch()) && self.has_lease(self.out.now_ms)
+        lead.is_some_and(|lead| lead.epoch == self.known_epoch())
+            && self.may_serve(self.out.now_ms)
+            && !self.is_bound()
     }
 
     fn stance(&self) -> Stance {
@@ -77,8 +88,7 @@ impl Replica {
             return Stance::Refuse(Refusal::NotPrimary { epoch, primary: None });
         };
         if assignment.role == Role::Primary {
-            let serves =
-                self.has_authority() && !self.finishes && assignment.hand_over_from(&self.node).is_none();
+            let serves = self.has_authority() && !self.finishes && !self.is_handing_over();
             return if serves { Stance::Serve } else { Stance::Wait };
         }
         let awaited = assignment.migration_to(&self.node, &[Phase::HandingOver]).is_some();
@@ -93,27 +103,40 @@ impl Replica {
     }
 
     /// Starts or refuses each queued request, or leaves it in the queue.
-    pub(super) fn release_held(&mut self) {
+    pub(super) fn release_held(&mut self) -> Reads {
+        let mut reads = Reads::default();
+        if self.held.is_empty() {
+            return reads;
+        }
         let (stance, known, now_ms) = (self.stance(), self.known_epoch(), self.out.now_ms);
         for held in std::mem::take(&mut self.held) {
             let ahead = held.epoch.is_some_and(|epoch| epoch > known);
+            let is_read = held.operation == Operation::Read;
             match &stance {
                 Stance::Refuse(refusal) if !ahead => {
                     self.out.reply(held.ticket, Reply::Refused(refusal.clone()));
                 }
-                Stance::Serve if !ahead && self.begin(&held) => {}
+                Stance::Serve if !ahead && self.begin(&held) => reads.any_started |= is_read,
                 _ if now_ms >= held.until_ms => {
                     self.out.reply(held.ticket, Reply::Refused(Refusal::Unavailable));
+                }
+                Stance::Serve if !ahead && is_read => {
+                    reads.waiting = Some(held.after);
+                    self.held.push_back(held);
                 }
                 _ => self.held.push_back(held),
             }
         }
+        reads
     }
 
     /// Starts a request. Returns false if it has to wait.
     fn begin(&mut self, held: &Held) -> bool {
         if self.store_is_failing() && held.operation != Operation::Read {
             // The write stays in the queue, or goes to the next primary.
+            return false;
+        }
+        if held.operation == Operation::Read && !self.is_confirmed(held.after) {
             return false;
         }
         let Some(lead) = &mut self.lead else { return false };

@@ -74,10 +74,10 @@ impl InSync {
         self.version
     }
 
-    /// All copies that must have a write before it is acknowledged, the primary included.
-    pub(super) fn required(&self) -> BTreeSet<NodeId> {
+    /// All copies that must have a write before it is acknowledged, the primary included. A copy may appear more than once.
+    pub(super) fn required(&self) -> impl Iterator<Item = &NodeId> {
         let proposed = self.proposal.iter().flat_map(|proposal| &proposal.members);
-        self.set.iter().chain(&self.doubtful).chain(proposed).chain(&self.joining).cloned().collect()
+        self.set.iter().chain(&self.doubtful).chain(proposed).chain(&self.joining)
     }
 
     pub(super) fn requires(&self, node: &NodeId) -> bool {

@@ -53,6 +53,8 @@ pub(super) struct Lead {
     pub(super) opened: bool,
     /// The primary role was handed over, so no more requests are served.
     pub(super) handed: bool,
+    /// When a primary that its copies fence began to hand over.
+    pub(super) handing_since_ms: Option<u64>,
     pub(super) yielding: Yielding,
     /// The epoch that the local copy had adopted before.
     before: Epoch,
@@ -86,6 +88,7 @@ impl Lead {
             adopted: false,
             opened: false,
             handed: false,
+            handing_since_ms: None,
             yielding: Yielding::default(),
             before,
             base: local,
@@ -150,8 +153,7 @@ impl Lead {
     /// Opens the epoch once it is adopted on disk and every required copy is equal to this one.
     pub(super) fn try_open(&mut self, node: &NodeId) {
         if self.adopted && !self.opened && !self.in_sync.founding {
-            let required = self.in_sync.required();
-            let all_equal = required.iter().filter(|n| *n != node).all(|n| self.is_equal(n));
+            let all_equal = self.in_sync.required().filter(|n| *n != node).all(|n| self.is_equal(n));
             self.opened = all_equal || is_on(Mutant::NoReconciliation);
         }
     }
@@ -190,8 +192,7 @@ impl Lead {
     fn replicated_upto(&self, node: &NodeId) -> u64 {
         let acked =
             |other: &NodeId| self.peers.get(other).filter(|peer| peer.is_settled()).map(|p| p.acked.n);
-        let required = self.in_sync.required();
-        let others = required.iter().filter(|other| *other != node);
+        let others = self.in_sync.required().filter(|other| *other != node);
         others.map(|other| acked(other).unwrap_or(0)).min().unwrap_or(self.assigned.n)
     }
 
@@ -262,7 +263,7 @@ impl Lead {
             PeerState::Stream => {
                 let writes = self.batch_after(peer.acked, peer.pace, limits);
                 let poll = !peer.full && now_ms >= peer.sent_ms.saturating_add(limits.poll_ms);
-                let is_due = poll || !writes.is_empty();
+                let is_due = poll || !writes.is_empty() || peer.confirmations.needs_forward;
                 (is_due.then(|| Request::forward(self.epoch, peer.acked, writes)), None)
             }
             PeerState::Align(alignment) => (Some(Request::align(self.epoch, (**alignment).clone())), None),
@@ -319,8 +320,13 @@ impl Lead {
         desired.iter().all(|other| other == node || self.is_equal(other))
     }
 
-    /// Chooses the copies that are about to join the in-sync set. Writes already wait for them.
-    pub(super) fn choose_joining(&mut self, assignment: &CurrentAssignment, now_ms: u64, limits: &Limits) {
+    /// Returns the copies that should join the in-sync set.
+    pub(super) fn joining(
+        &self,
+        assignment: &CurrentAssignment,
+        now_ms: u64,
+        limits: &Limits,
+    ) -> BTreeSet<NodeId> {
         let admits = |node: &NodeId| match assignment.copies.get(node).map(|member| member.role) {
             Some(Role::Replica) => true,
             Some(Role::Learner) => assignment.migration_to(node, &[Phase::Admitting]).is_some(),
@@ -332,6 +338,6 @@ impl Lead {
         let is_near = |peer: &Peer| self.bytes_after(peer.acked) <= peer.pace.bytes();
         let joining =
             outside.filter(|(node, peer)| self.opened && fits(peer) && admits(node) && is_near(peer));
-        self.in_sync.joining = joining.map(|(node, _)| node.clone()).collect();
+        joining.map(|(node, _)| node.clone()).collect()
     }
 }

@@ -4,6 +4,7 @@
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Position};
 use ruvector_cluster_protocol::wire::NodeAddr;
 
+use super::fencing::Confirmations;
 use super::pace::Pace;
 use super::wire::{Alignment, Answer};
 use super::{CallId, Limits, OpId};
@@ -34,6 +35,9 @@ pub(super) struct Peer {
     pub(super) at: NodeAddr,
     pub(super) incarnation: Incarnation,
     pub(super) down: bool,
+    /// Its node has probably failed.
+    pub(super) is_suspected: bool,
+    pub(super) confirmations: Confirmations,
     /// It is a migration's target that is not in sync yet.
     pub(super) learner: bool,
     pub(super) state: PeerState,
@@ -79,6 +83,8 @@ impl Peer {
             at,
             incarnation,
             down: false,
+            is_suspected: false,
+            confirmations: Confirmations::default(),
             learner: false,
             state: PeerState::Probe,
             acked: Position::default(),
@@ -119,7 +125,12 @@ impl Peer {
     /// Whether it may stay in the in-sync set.
     pub(super) fn is_fit(&self, now_ms: u64, limits: &Limits) -> bool {
         let settling = now_ms < self.unsettled_since_ms.saturating_add(limits.settle_ms);
-        !self.down && !self.unfit && !self.is_silent(now_ms, limits) && (self.is_settled() || settling)
+        let unconfirmed_ms = self.confirmations.silent_since_ms;
+        let is_awaited = self.silent_since_ms.is_some() || unconfirmed_ms.is_some();
+        let has_failed = (self.is_suspected && is_awaited)
+            || self.is_silent(now_ms, limits)
+            || unconfirmed_ms.is_some_and(|since_ms| now_ms >= self.deadline_ms(since_ms, limits));
+        !self.down && !self.unfit && !has_failed && (self.is_settled() || settling)
     }
 
     /// Whether it has to be filled. A `required` copy never is, since that would discard a copy that counts as in sync.

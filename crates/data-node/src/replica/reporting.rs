@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use mutants::{Mutant, is_on};
 use ruvector_cluster_protocol::ids::{Epoch, MigrationId};
 use ruvector_cluster_protocol::wire::{InSyncMember, InSyncProposal, Phase, Report, Role, SET_BACK};
 
@@ -166,6 +167,9 @@ impl Replica {
 
     /// Proposes the in-sync set that this primary wants, if it differs from the committed one.
     pub(super) fn propose(&mut self) {
+        if self.is_bound() && !is_on(Mutant::ProposesDespitePromise) {
+            return;
+        }
         let (Some(lead), Some(assignment), Some(copy)) = (&mut self.lead, &self.assignment, &self.copy)
         else {
             return;

@@ -127,7 +127,8 @@ impl Replica {
     /// Returns the report by which a primary yields. If it is accepted, the epoch ends.
     pub(super) fn yield_report(&self) -> Option<Report> {
         // Wait until the adoption is durable. Otherwise its completion could start the epoch again, without this state.
-        let lead = self.lead.as_ref().filter(|lead| lead.adopted)?;
+        // Also keep earlier promises, since the successor may be a copy that has promised nothing.
+        let lead = self.lead.as_ref().filter(|lead| lead.adopted && !self.is_bound())?;
         let members = vec![lead.yielding.to.clone()?];
         Some(Report {
             error: Some(PEER_AHEAD.to_owned()),

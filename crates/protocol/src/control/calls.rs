@@ -12,7 +12,7 @@ use super::attempt::Attempt;
 use super::{Answered, Call, ClusterName, ControlClient, ControlError};
 use crate::ids::{NodeId, Revision};
 use crate::wire::{
-    AssignmentsResponse, ClusterView, FullHeartbeat, HeartbeatResponse, RebalancePolicy, RegisterRequest,
+    AssignmentsResponse, ClusterView, FullHeartbeat, FullHeartbeatResponse, RebalancePolicy, RegisterRequest,
     ReportsRequest, ShardMap, WatchResponse,
 };
 
@@ -40,9 +40,8 @@ impl ControlClient {
         heartbeat: &FullHeartbeat,
         attempt_timeout_ms: u64,
         deadline_ms: u64,
-    ) -> Result<Answered<HeartbeatResponse>, ControlError> {
-        let call = Call::write(Method::POST, format!("/v1/nodes/{node}/heartbeat"), heartbeat)?;
-        self.send(&call.unkeyed().urgent().within(attempt_timeout_ms, deadline_ms)).await
+    ) -> Result<Answered<FullHeartbeatResponse>, ControlError> {
+        self.send(&heartbeat_call(node, heartbeat)?.within(attempt_timeout_ms, deadline_ms)).await
     }
 
     /// Sends `GET /v1/nodes/{id}/assignments`, and accepts a delta. `at` is the index of the control node to try first.
@@ -166,6 +165,10 @@ impl ControlClient {
             Err(error) => tracing::debug!(%error, "cannot parse the list of control nodes"),
         }
     }
+}
+
+fn heartbeat_call(node: &NodeId, heartbeat: &FullHeartbeat) -> Result<Call, ControlError> {
+    Ok(Call::write(Method::POST, format!("/v1/nodes/{node}/heartbeat"), heartbeat)?.unkeyed().urgent())
 }
 
 fn map_call(stale: StaleReads) -> Call {

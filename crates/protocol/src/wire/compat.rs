@@ -82,6 +82,7 @@ impl From<Heartbeat> for FullHeartbeat {
             disk_free_bytes,
             disk_total_bytes: None,
             stored_incarnation: None,
+            fenced_by_copies: false,
             trouble,
         }
     }

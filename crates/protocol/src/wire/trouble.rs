@@ -1,4 +1,4 @@
-//! The body of a data node's heartbeat. In the body's field `trouble`, the node reports its problems: copies with storage errors,
+//! A data node's heartbeat and its response. In the heartbeat's field `trouble`, the node reports its problems: copies with storage errors,
 //! unreachable peers, and the node's own shutdown.
 //!
 //! The field `trouble` is absent if there is no problem. Data nodes of older versions never send the field, and control nodes of
@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{HeldShard, lenient};
+use super::{HeartbeatResponse, HeldShard, NodeAddr, WithoutQuorum, lenient};
 use crate::ids::{Incarnation, NodeId, Revision, ShardId};
 
 /// The request body of `POST /v1/nodes/{id}/heartbeat`, with all fields. Later versions may add more.
@@ -33,6 +33,10 @@ pub struct FullHeartbeat {
     /// The node's incarnation, once the node has persisted it. Later registrations of this store receive it in `checkpoints`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_incarnation: Option<Incarnation>,
+    /// Whether the node's primaries are fenced by their other copies. The leader may then replace them without waiting for the
+    /// node's lease. The value must not change within an incarnation.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
+    pub fenced_by_copies: bool,
     /// All of the node's current problems.
     #[serde(default, skip_serializing_if = "Trouble::is_none", deserialize_with = "lenient::or_default")]
     pub trouble: Trouble,
@@ -50,6 +54,7 @@ impl FullHeartbeat {
             disk_free_bytes: None,
             disk_total_bytes: None,
             stored_incarnation: None,
+            fenced_by_copies: false,
             trouble: Trouble::default(),
         }
     }
@@ -67,6 +72,28 @@ impl FullHeartbeat {
     }
 }
 
+/// The response to a heartbeat, with all fields. Later versions may add more.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct FullHeartbeatResponse {
+    /// The lease.
+    #[serde(flatten)]
+    pub lease: HeartbeatResponse,
+    /// The cluster's setting. It applies only to a node that is fenced by copies.
+    #[serde(default)]
+    pub without_quorum: WithoutQuorum,
+    /// Some or all of the data nodes that the leader suspects of having failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suspected: Vec<NodeAddr>,
+}
+
+impl From<HeartbeatResponse> for FullHeartbeatResponse {
+    fn from(lease: HeartbeatResponse) -> Self {
+        Self { lease, without_quorum: WithoutQuorum::default(), suspected: Vec::new() }
+    }
+}
+
 /// A data node's current problems. Each heartbeat lists all of them, so a problem that is no longer listed is resolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -78,6 +105,9 @@ pub struct Trouble {
     /// The data nodes that this node can't reach at their registered address, sorted by id.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
     pub unreachable: Vec<UnreachableNode>,
+    /// The data nodes that have just stopped responding to this node, sorted by id. The node reports a change at once.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "lenient::or_default")]
+    pub suspected: Vec<SuspectedNode>,
     /// Set in the node's last heartbeat: this incarnation has released its lease and stopped serving, so other nodes may take
     /// over immediately. The response grants no lease. An older control node still grants one, and waits for it to expire.
     #[serde(default, skip_serializing_if = "std::ops::Not::not", deserialize_with = "lenient::or_default")]
@@ -94,7 +124,7 @@ impl Trouble {
     /// Whether there are no problems.
     #[must_use]
     pub fn is_none(&self) -> bool {
-        self.failing.is_empty() && self.unreachable.is_empty() && !self.stopped
+        self.failing.is_empty() && self.unreachable.is_empty() && self.suspected.is_empty() && !self.stopped
     }
 }
 
@@ -137,4 +167,38 @@ pub struct UnreachableNode {
     /// A human-readable result of the attempt, such as `connection refused`, `no answer` or `answered by another node`.
     #[serde(default, deserialize_with = "lenient::or_default")]
     pub detail: String,
+}
+
+/// A data node that has probably failed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct SuspectedNode {
+    /// The suspected node's id.
+    pub node: NodeId,
+    /// The address that was tried.
+    pub addr: String,
+    /// What the reporter observed.
+    pub symptom: Symptom,
+}
+
+impl SuspectedNode {
+    /// Creates a report about the node `at`.
+    #[must_use]
+    pub fn new(at: NodeAddr, symptom: Symptom) -> Self {
+        Self { node: at.node, addr: at.addr, symptom }
+    }
+}
+
+/// How a suspected data node fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Symptom {
+    /// Two calls in a row failed at once, for example because the connection was refused or reset.
+    Refused,
+    /// The node has not responded for a second, or shows a symptom that this version does not know.
+    #[serde(other)]
+    Silent,
 }

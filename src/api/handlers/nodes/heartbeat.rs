@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use http::request::Parts;
 use ruvector_cluster_protocol::ids::NodeId;
-use ruvector_cluster_protocol::wire::{FullHeartbeat, HeartbeatResponse};
+use ruvector_cluster_protocol::wire::{FullHeartbeat, FullHeartbeatResponse};
 use serde::Serialize;
 
 use crate::api::app::App;
@@ -16,12 +16,15 @@ use crate::api::extract::{Extract, Incoming, Write};
 use crate::api::handlers::certificates::with_version;
 use crate::api::response::{self, HandlerResult};
 
+/// The maximum number of suspected nodes in a response. The list only saves data nodes a timeout.
+const MAX_SUSPECTED: usize = 64;
+
 /// The response to a heartbeat.
 #[derive(Serialize, schemars::JsonSchema)]
 #[schemars(rename = "HeartbeatResponse")]
 pub(crate) struct LeaseRenewal {
     #[serde(flatten)]
-    response: HeartbeatResponse,
+    response: FullHeartbeatResponse,
     /// Unknown fields of the request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     ignored: Vec<String>,
@@ -87,14 +90,24 @@ pub(crate) async fn heartbeat(
     if let Some(incarnation) = stored_incarnation.filter(|stored| *stored == request.incarnation) {
         app.coordinator.observe_stored_incarnation(&node, incarnation);
     }
+    if request.fenced_by_copies {
+        app.coordinator.observe_fenced(&node, request.incarnation);
+    }
     if stops {
         // A zero lease acknowledges the stop: the cluster no longer waits for this node's lease.
         response.lease_ms = 0;
     }
+    let (revision, mut response, state) =
+        (response.revision, FullHeartbeatResponse::from(response), app.published());
+    if request.fenced_by_copies {
+        let suspected = app.coordinator.look(|view| view.suspected(&state).take(MAX_SUSPECTED).collect());
+        response.suspected = suspected.unwrap_or_default();
+    }
+    response.without_quorum = state.without_quorum();
     // serde_ignored writes `?` for the inside of an `Option`.
     let renewal =
         LeaseRenewal { response, ignored: write.ignored.iter().map(|path| path.replace(".?", "")).collect() };
-    response::ok(response.revision, &renewal).map(|response| with_version(&app, response))
+    response::ok(revision, &renewal).map(|response| with_version(&app, response))
 }
 
 /// Rejects an `installed_revision` that the cluster has not reached. Otherwise the node would count as up to date forever, and

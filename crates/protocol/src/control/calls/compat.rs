@@ -35,6 +35,7 @@ impl ControlClient {
         attempt_timeout_ms: u64,
         deadline_ms: u64,
     ) -> Result<Answered<HeartbeatResponse>, ControlError> {
-        self.send_heartbeat(node, &heartbeat.clone().into(), attempt_timeout_ms, deadline_ms).await
+        let call = super::heartbeat_call(node, &heartbeat.clone().into())?;
+        self.send(&call.within(attempt_timeout_ms, deadline_ms)).await
     }
 }

@@ -1,0 +1,149 @@
+//! Sends the calls of all copies to other data nodes. Each call passes through the node's failure detector, [`Suspects`].
+//!
+//! Requests for confirmation are batched: one message carries those of all shards for one node. One such message is in flight per
+//! node, and the requests that arrive meanwhile share the next one.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::NodeAddr;
+use tokio::sync::{Notify, mpsc};
+
+use super::outside::{Addressee, ConfirmCall, ConfirmError};
+use super::suspects::Suspects;
+use super::task::Input;
+use super::{Parts, unpoison};
+use crate::replica::fencing::{ConfirmationRequest, ConfirmationResult};
+use crate::replica::wire::{Answer, Request};
+
+/// The timeout of a message with requests for confirmation. A primary abandons its request after the same time.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What the requests in one message have in common: the receiver, its address, its incarnation, and the sender's incarnation.
+type Route = (NodeId, String, Incarnation, Incarnation);
+
+/// The requests that wait for the next message on one route. A shard's new request replaces its abandoned one.
+struct Batch {
+    requests: BTreeMap<ShardId, (ConfirmationRequest, mpsc::UnboundedSender<Input>)>,
+    /// The earliest due time of the requests.
+    due_ms: u64,
+    /// Notified when `due_ms` becomes earlier.
+    sooner: Arc<Notify>,
+}
+
+/// The node's connections to other data nodes.
+pub(super) struct Links {
+    pub(super) parts: Arc<Parts>,
+    pub(super) suspects: Suspects,
+    /// The cluster's generation, as persisted.
+    pub(super) generation: AtomicU64,
+    /// A route has an entry while its task runs.
+    batches: Mutex<BTreeMap<Route, Batch>>,
+}
+
+impl Links {
+    pub(super) fn new(parts: Arc<Parts>, generation: u64) -> Arc<Self> {
+        let (suspects, generation) = (Suspects::new(parts.clone()), AtomicU64::new(generation));
+        Arc::new(Self { parts, suspects, generation, batches: Mutex::default() })
+    }
+
+    fn addressee(&self, incarnation: Incarnation) -> Addressee {
+        Addressee { incarnation, generation: self.generation.load(Ordering::Acquire) }
+    }
+
+    /// Sends a replication message, and returns the response. `incarnation` is the receiver's, as assigned.
+    pub(super) async fn message(
+        &self,
+        (to, incarnation): (&NodeAddr, Option<Incarnation>),
+        shard: ShardId,
+        request: Request,
+    ) -> Option<Answer> {
+        let addressee = incarnation.map(|incarnation| self.addressee(incarnation));
+        let call = self.parts.messenger.message_to(to, addressee, shard, &self.parts.node, request);
+        self.suspects.watch(to, call, Option::is_some).await
+    }
+
+    /// Queues a request for confirmation. Its result is sent to `task`.
+    pub(super) fn confirm(
+        self: &Arc<Self>,
+        shard: ShardId,
+        request: ConfirmationRequest,
+        task: mpsc::UnboundedSender<Input>,
+    ) {
+        let to = request.to.clone();
+        let route = (to.node, to.addr, request.to_incarnation, request.from_incarnation);
+        let mut batches = unpoison(&self.batches);
+        let is_new = !batches.contains_key(&route);
+        let empty = || Batch { requests: BTreeMap::new(), due_ms: u64::MAX, sooner: Arc::default() };
+        let batch = batches.entry(route.clone()).or_insert_with(empty);
+        if request.due_ms < batch.due_ms {
+            batch.due_ms = request.due_ms;
+            batch.sooner.notify_one();
+        }
+        batch.requests.insert(shard, (request, task));
+        drop(batches);
+        if is_new {
+            self.parts.spawn.spawn("confirmations", Box::pin(self.clone().send_batches(route)));
+        }
+    }
+
+    /// Sends the route's requests when they are due, until none is left.
+    async fn send_batches(self: Arc<Self>, route: Route) {
+        loop {
+            let now_ms = self.parts.clock.boot_ms();
+            let due = {
+                let mut batches = unpoison(&self.batches);
+                let Some(batch) = batches.get_mut(&route).filter(|batch| !batch.requests.is_empty()) else {
+                    batches.remove(&route);
+                    return;
+                };
+                if now_ms < batch.due_ms {
+                    Err((Duration::from_millis(batch.due_ms - now_ms), batch.sooner.clone()))
+                } else {
+                    batch.due_ms = u64::MAX;
+                    Ok(std::mem::take(&mut batch.requests))
+                }
+            };
+            match due {
+                Ok(requests) => self.send_batch(&route, requests).await,
+                Err((wait, sooner)) => drop(tokio::time::timeout(wait, sooner.notified()).await),
+            }
+        }
+    }
+
+    async fn send_batch(
+        &self,
+        (node, addr, to_incarnation, incarnation): &Route,
+        requests: BTreeMap<ShardId, (ConfirmationRequest, mpsc::UnboundedSender<Input>)>,
+    ) {
+        let to = NodeAddr { node: node.clone(), addr: addr.clone() };
+        let call = ConfirmCall {
+            from: self.parts.node.clone(),
+            incarnation: *incarnation,
+            to: self.addressee(*to_incarnation),
+            shards: requests.iter().map(|(shard, (request, _))| (*shard, request.epoch)).collect(),
+        };
+        let sent_ms = self.parts.clock.boot_ms();
+        let sending = async {
+            let sending = tokio::time::timeout(CONFIRM_TIMEOUT, self.parts.messenger.confirm(&to, call));
+            sending.await.unwrap_or(Err(ConfirmError::NoResponse))
+        };
+        let response = self.suspects.watch(&to, sending, |sent| *sent != Err(ConfirmError::NoResponse)).await;
+        let count = requests.len();
+        for (index, (request, task)) in requests.into_values().enumerate() {
+            let result = match &response {
+                Ok(all) if all.len() == count => {
+                    ConfirmationResult::Response { sent_ms, confirmation: all[index] }
+                }
+                Ok(_) | Err(ConfirmError::NoResponse) => ConfirmationResult::Failed,
+                Err(ConfirmError::Unsupported) => ConfirmationResult::Unsupported,
+            };
+            if task.send(Input::Confirmed(request.call, result)).is_err() {
+                tracing::trace!("a confirmation arrived after the shard's task exited");
+            }
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! Lets the copies of a shard fence a replaced primary, so that safety does not depend on the primary's lease
+//! (docs/reference/protocol.md, "Fencing").
+//!
+//! Only an in-sync copy is ever promoted, and the primary knows every copy that may be in sync: its *required* copies. A promoted
+//! copy adopts the new epoch before it serves. So the primary has no successor yet if every required copy still has the primary's
+//! epoch.
+//!
+//! - A write proves that by itself, since every required copy stores it under the primary's epoch.
+//! - A read waits for a *confirmation* from every required copy: a response to a request that was sent after the read arrived.
+//! - A confirmation may carry a *promise*. The copy promises not to act as primary for a short time, and reads need no further
+//!   confirmation from that copy meanwhile.
+//!
+//! Invariants:
+//! 1. The primary counts a promise from before it sent the request. The copy counts 1.05 times as long, from after it received
+//!    the request. So the copy's timer expires last, as long as the clock rates differ by less than 5 %.
+//! 2. A copy that knows a higher epoch confirms nothing.
+//! 3. A new primary serves no client until each of its promises has expired, or the promise's holder has adopted the new epoch.
+//!    Until then it also adds no copy to the in-sync set, because that copy has promised nothing and could be promoted next.
+//! 4. Promises are not persisted. A process that finds a copy on its disk assumes that it has just made a promise.
+//! 5. A copy without an assignment may be on an old disk, which has missed a promotion. It responds only to a primary that names
+//!    the incarnation of that disk.
+//!
+//! Confirmations don't use [`Effect`]s, because they must not wait behind a write. The shell collects them with
+//! [`Replica::take_confirmation_requests`] after each step, and may send those of many shards in one message.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mutants::{Mutant, is_on};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId};
+use ruvector_cluster_protocol::wire::{NodeAddr, Role, WithoutQuorum};
+use serde::{Deserialize, Serialize};
+
+use super::event::{Effect, Event};
+use super::{CallId, Replica};
+
+/// How long a promise lasts for the primary. After a crash, the successor waits this long.
+const PROMISE_MS: u64 = 100;
+/// How long a promise binds the copy: 5 % longer for clock drift, and 2 ms for the rounding of both clocks.
+const BOUND_MS: u64 = PROMISE_MS + PROMISE_MS / 20 + 2;
+/// A read requests the renewal of a promise that has less than this time left.
+const RENEW_BELOW_MS: u64 = 70;
+/// A renewal must be sent while the promise has this time left. Until then it waits for those of other shards.
+const SEND_BELOW_MS: u64 = 30;
+
+/// A primary's request for one copy's confirmation. Pass the result to [`Replica::confirmed`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct ConfirmationRequest {
+    /// The id to pass back with the result.
+    pub call: CallId,
+    /// The copy's node.
+    pub to: NodeAddr,
+    /// That node's incarnation, as assigned.
+    pub to_incarnation: Incarnation,
+    /// The primary's own incarnation.
+    pub from_incarnation: Incarnation,
+    /// The epoch to confirm.
+    pub epoch: Epoch,
+    /// The latest time to send the request without delaying a read.
+    pub due_ms: u64,
+}
+
+/// A copy's response to a request for confirmation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Confirmation {
+    /// The copy has adopted the epoch, and knows no higher one.
+    Confirmed {
+        /// How long the copy promises not to act as primary, counted from when the request was sent. May be 0.
+        promise_ms: u64,
+    },
+    /// The copy knows a higher epoch.
+    StaleEpoch {
+        /// The higher epoch.
+        epoch: Epoch,
+    },
+    /// The copy can't confirm, for example because it is missing.
+    #[serde(other)]
+    Refused,
+}
+
+/// The result of a [`ConfirmationRequest`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ConfirmationResult {
+    /// The copy responded.
+    Response {
+        /// A time before the request was sent.
+        sent_ms: u64,
+        /// The response.
+        confirmation: Confirmation,
+    },
+    /// There was no response.
+    Failed,
+    /// The node or the transport does not support confirmations. The primary uses an empty `forward` instead.
+    Unsupported,
+}
+
+/// The fencing state of a copy, in any role.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Fencing {
+    pub(super) without_quorum: WithoutQuorum,
+    /// The incarnation that was on the disk when the process started.
+    found_under: Incarnation,
+    /// The end of each promise, by its holder. The holder of a promise from before a restart is unknown.
+    promises: BTreeMap<Option<(NodeId, Incarnation)>, u64>,
+    suspected: BTreeSet<NodeId>,
+    requests: Vec<ConfirmationRequest>,
+}
+
+/// The confirmations that a primary has from one other copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Confirmations {
+    /// The highest id of a call that the copy confirmed.
+    latest: CallId,
+    promised_until_ms: u64,
+    /// The request in flight, and when it was issued.
+    call: Option<(CallId, u64)>,
+    /// When the first request since the last confirmation was issued.
+    pub(super) silent_since_ms: Option<u64>,
+    quiet_until_ms: u64,
+    is_unsupported: bool,
+    /// The copy should be sent a `forward`, even an empty one.
+    pub(super) needs_forward: bool,
+}
+
+impl Confirmations {
+    /// Whether the copy has confirmed a read that arrived after the call `after`.
+    fn cover(&self, after: CallId, now_ms: u64) -> bool {
+        let is_older_round = is_on(Mutant::OlderRoundConfirms) && self.latest > CallId(0);
+        self.latest > after || now_ms < self.promised_until_ms || is_older_round
+    }
+
+    /// Records that the copy responded to `call` under the primary's epoch.
+    pub(super) fn confirm(&mut self, call: CallId) {
+        self.latest = self.latest.max(call);
+        (self.silent_since_ms, self.needs_forward) = (None, false);
+    }
+}
+
+impl Replica {
+    /// Makes the copy follow the fencing rules, so that the control cluster may replace its primary at any time. Call this when
+    /// the process opens the copy, after [`Replica::unread`]. `found_under` is the incarnation on the node's disk, or 0.
+    ///
+    /// The shell must then also serve [`Replica::take_confirmation_requests`], and check [`Replica::may_respond`].
+    #[must_use]
+    pub fn fenced_by_copies(mut self, now_ms: u64, found_under: Incarnation) -> Self {
+        let mut fencing = Fencing { found_under, ..Fencing::default() };
+        if (self.copy.is_some() || self.is_unread()) && !is_on(Mutant::RestartForgetsPromises) {
+            fencing.promises.insert(None, now_ms.saturating_add(BOUND_MS));
+        }
+        self.fencing = Some(fencing);
+        self
+    }
+
+    /// Sets whether a copy that is fenced by copies keeps serving after its lease has expired.
+    pub fn set_without_quorum(&mut self, now_ms: u64, without_quorum: WithoutQuorum) -> Vec<Effect> {
+        self.fencing.iter_mut().for_each(|fencing| fencing.without_quorum = without_quorum);
+        self.step(now_ms, Event::Tick)
+    }
+
+    /// Sets the nodes that have probably failed. A primary drops such a node's copy as soon as it has to wait for it.
+    pub fn set_suspected(&mut self, now_ms: u64, nodes: &BTreeSet<NodeId>) -> Vec<Effect> {
+        self.fencing.iter_mut().for_each(|fencing| fencing.suspected.clone_from(nodes));
+        self.step(now_ms, Event::Tick)
+    }
+
+    /// Returns the incarnation that the assignment names for `node`. Requests to that node should name it.
+    pub fn incarnation_of(&self, node: &NodeId) -> Option<Incarnation> {
+        Some(self.assignment.as_ref()?.copies.get(node)?.incarnation)
+    }
+
+    /// Whether the copy may respond to a request that is addressed to the incarnation `named` of this node. `registered` is the
+    /// node's current incarnation, or 0. If not, the shell must respond that there is no copy.
+    pub fn may_respond(&self, named: Incarnation, registered: Incarnation) -> bool {
+        let Some(fencing) = self.fencing.as_ref().filter(|_| self.assignment.is_none()) else { return true };
+        // A copy that was deleted and created again knows no epoch until it has adopted its assignment's.
+        let is_blank = self.copy.as_ref().is_some_and(|copy| copy.adopted == Epoch(0));
+        (!is_blank && [fencing.found_under, registered].contains(&named)) || is_on(Mutant::AnyDiskResponds)
+    }
+
+    /// Responds to a primary's request to confirm `epoch`. `from` is the primary's node and incarnation.
+    pub fn confirm(&mut self, now_ms: u64, from: (&NodeId, Incarnation), epoch: Epoch) -> Confirmation {
+        let known = self.known_epoch();
+        if known > epoch {
+            return Confirmation::StaleEpoch { epoch: known };
+        }
+        let has_adopted = self.copy.as_ref().is_some_and(|copy| copy.adopted == epoch) && !self.is_set_back();
+        let Some(fencing) = self.fencing.as_mut().filter(|_| has_adopted) else {
+            return Confirmation::Refused;
+        };
+        let until_ms = fencing.promises.entry(Some((from.0.clone(), from.1))).or_default();
+        *until_ms = now_ms.max(self.out.now_ms).saturating_add(BOUND_MS).max(*until_ms);
+        Confirmation::Confirmed { promise_ms: PROMISE_MS }
+    }
+
+    /// Returns the requests for confirmation that the last steps have issued.
+    pub fn take_confirmation_requests(&mut self) -> Vec<ConfirmationRequest> {
+        self.fencing.as_mut().map(|fencing| std::mem::take(&mut fencing.requests)).unwrap_or_default()
+    }
+
+    /// Processes the result of a [`ConfirmationRequest`]. Ignores a request that the replica has abandoned.
+    pub fn confirmed(&mut self, now_ms: u64, call: CallId, result: ConfirmationResult) -> Vec<Effect> {
+        let peers = self.lead.iter_mut().flat_map(|lead| lead.peers.values_mut());
+        let mut all = peers.map(|peer| &mut peer.confirmations);
+        let Some(waiting) = all.find(|of_peer| of_peer.call.is_some_and(|(id, _)| id == call)) else {
+            return Vec::new();
+        };
+        waiting.call = None;
+        match result {
+            ConfirmationResult::Response {
+                sent_ms,
+                confirmation: Confirmation::Confirmed { promise_ms },
+            } => {
+                waiting.confirm(call);
+                waiting.promised_until_ms = waiting.promised_until_ms.max(sent_ms.saturating_add(promise_ms));
+            }
+            ConfirmationResult::Response { confirmation: Confirmation::StaleEpoch { .. }, .. } => {
+                self.step_down()
+            }
+            ConfirmationResult::Response { confirmation: Confirmation::Refused, .. } => {
+                // The response to a `forward` shows what the copy lacks.
+                waiting.needs_forward = true;
+                waiting.quiet_until_ms = now_ms.saturating_add(self.limits.retry_ms);
+            }
+            ConfirmationResult::Failed => {
+                waiting.quiet_until_ms = now_ms.saturating_add(self.limits.retry_ms)
+            }
+            ConfirmationResult::Unsupported => {
+                (waiting.is_unsupported, waiting.silent_since_ms) = (true, None)
+            }
+        }
+        self.step(now_ms, Event::Tick)
+    }
+
+    /// Returns when a new primary's last promise ends. A tick at that time lets the primary serve without further delay.
+    pub fn bound_until_ms(&self) -> Option<u64> {
+        self.fencing.as_ref().filter(|_| self.lead.is_some())?.promises.values().max().copied()
+    }
+
+    /// Returns the epoch and the version of the in-sync set, if the copy may serve a stale read at `now_ms`. Return the result of
+    /// the read only if this value is the same before and after it. The copy can't have been refilled then.
+    pub fn stale_read_version(&self, now_ms: u64) -> Option<(Epoch, u64)> {
+        let assignment = self.assignment.as_ref()?;
+        let is_in_sync = assignment.in_sync.contains(&self.node)
+            && !assignment.founding
+            && assignment.role != Role::Retiring;
+        let is_whole = self.copy.as_ref().is_some_and(|copy| copy.full) && !self.is_set_back();
+        (is_in_sync && is_whole && self.may_serve(now_ms)).then_some((assignment.epoch, assignment.version))
+    }
+
+    /// Whether a promise keeps this copy from acting as primary.
+    pub(super) fn is_bound(&self) -> bool {
+        self.fencing.as_ref().is_some_and(|fencing| !fencing.promises.is_empty())
+            && !is_on(Mutant::PromiseNotKept)
+    }
+
+    /// Drops the promises that have expired, and marks the suspected peers.
+    pub(super) fn update_fencing(&mut self) {
+        let Some(fencing) = &mut self.fencing else { return };
+        fencing.promises.retain(|_, until_ms| self.out.now_ms < *until_ms);
+        for (node, peer) in self.lead.iter_mut().flat_map(|lead| &mut lead.peers) {
+            peer.is_suspected = fencing.suspected.contains(node);
+        }
+    }
+
+    /// Records that `node` responded to `call` under this primary's epoch. That confirms earlier reads. It also shows that the node
+    /// is no longer primary, which ends this copy's promise to it.
+    pub(super) fn on_epoch_confirmed(&mut self, node: &NodeId, call: CallId) {
+        let peer = self.lead.as_mut().and_then(|lead| lead.peers.get_mut(node));
+        let (Some(fencing), Some(peer)) = (&mut self.fencing, peer) else { return };
+        peer.confirmations.confirm(call);
+        if !fencing.promises.is_empty() {
+            fencing.promises.remove(&Some((node.clone(), peer.incarnation)));
+        }
+    }
+
+    /// Whether every other required copy has confirmed a read that arrived after the call `after`.
+    pub(super) fn is_confirmed(&self, after: CallId) -> bool {
+        let Some(lead) = self.lead.as_ref().filter(|_| self.fencing.is_some()) else { return true };
+        let covers = |node: &NodeId| {
+            lead.peers.get(node).is_some_and(|peer| peer.confirmations.cover(after, self.out.now_ms))
+        };
+        let counts =
+            |node: &&NodeId| lead.in_sync.set().contains(*node) || !is_on(Mutant::ProposedNeedNotConfirm);
+        let mut others = lead.in_sync.required().filter(|node| **node != self.node).filter(counts).peekable();
+        if is_on(Mutant::OneConfirmationIsEnough) && others.peek().is_some() {
+            return others.any(covers);
+        }
+        others.all(covers)
+    }
+
+    /// Requests the confirmations that waiting reads need, and renews the promises that reads rely on. A failed request is
+    /// repeated even without reads, so that the copy does not count as unresponsive for ever.
+    pub(super) fn request_confirmations(&mut self, reads: Reads) {
+        let from_incarnation = self.incarnation_of(&self.node).unwrap_or_default();
+        let (Some(fencing), Some(lead)) = (&mut self.fencing, &mut self.lead) else { return };
+        let now_ms = self.out.now_ms;
+        for (node, peer) in lead.peers.iter_mut().filter(|(_, peer)| !peer.down) {
+            let (known, is_required) = (&mut peer.confirmations, lead.in_sync.requires(node));
+            let is_needed = is_required && reads.waiting.is_some_and(|after| !known.cover(after, now_ms));
+            if known.is_unsupported {
+                known.needs_forward |= is_needed;
+                continue;
+            }
+            known.call.take_if(|(_, issued_ms)| now_ms >= issued_ms.saturating_add(self.limits.silence_ms));
+            let left_ms = known.promised_until_ms.saturating_sub(now_ms);
+            let renews = is_required && reads.any_started && left_ms < RENEW_BELOW_MS;
+            let is_wanted = is_needed || renews || known.silent_since_ms.is_some();
+            if !is_wanted || known.call.is_some() || now_ms < known.quiet_until_ms {
+                continue;
+            }
+            let call = CallId(self.out.next());
+            known.call = Some((call, now_ms));
+            known.silent_since_ms.get_or_insert(now_ms);
+            fencing.requests.push(ConfirmationRequest {
+                call,
+                to: peer.at.clone(),
+                to_incarnation: peer.incarnation,
+                from_incarnation,
+                epoch: lead.epoch,
+                due_ms: now_ms + left_ms.saturating_sub(SEND_BELOW_MS),
+            });
+        }
+    }
+}
+
+/// The reads that a primary has seen in one step.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Reads {
+    /// For the newest read that waits for confirmations: the last call before it arrived.
+    pub(super) waiting: Option<CallId>,
+    /// Whether any read has started.
+    pub(super) any_started: bool,
+}

@@ -1,0 +1,213 @@
+//! Decides which data nodes have probably failed, long before their leases expire. Such a node is *suspected*.
+//!
+//! The leader replaces a suspected node's primaries at once. That is safe only if the other copies fence those primaries
+//! (docs/reference/protocol.md, "Fencing"), so only nodes that follow those rules are ever suspected. A wrong suspicion then costs
+//! one change of primary. To keep that rare, a node is suspected only if another data node reports it, and a second sign agrees:
+//!
+//! - The node's heartbeat is late. This sign confirms any report.
+//! - The report says that connections are *refused*, and a second node says so too, or the node's poll for assignments broke.
+//!   A later heartbeat refutes these signs. `reach.rs` handles a node that sends heartbeats although others can't reach it.
+//!
+//! Two reports of *silence* are not enough, because an overloaded node is slow for all its peers at once.
+//!
+//! A node that lost primary roles by suspicion gets none back during a *cooldown*. The cooldown starts when the node has
+//! recovered, and doubles with each repeat.
+
+use std::collections::BTreeMap;
+
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
+use ruvector_cluster_protocol::wire::{SuspectedNode, Symptom};
+use serde::{Deserialize, Serialize};
+
+use crate::metadata::{Metadata, NodeRow};
+
+/// A heartbeat that arrives this soon after a sign may have been sent before the failure, and so doesn't refute the sign.
+const IN_FLIGHT_MS: u64 = 100;
+
+/// The first cooldown, in heartbeat intervals.
+const COOLDOWN_INTERVALS: u64 = 10;
+
+/// The cooldown doubles at most this often. A node's failures are forgotten after twice the longest cooldown.
+const MAX_DOUBLINGS: u32 = 5;
+
+/// What the leader itself has observed of a data node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Contact {
+    /// When its last heartbeat or its registration arrived.
+    pub(super) heard_ms: u64,
+    /// When its poll for assignments last broke.
+    pub(super) poll_broke_ms: Option<u64>,
+}
+
+/// Returns when the heartbeat after one at `heard_ms` counts as late: a quarter of an interval after it was due.
+pub(super) fn late_at_ms(heard_ms: u64, interval_ms: u64) -> u64 {
+    heard_ms.saturating_add(interval_ms).saturating_add(interval_ms / 4)
+}
+
+/// One node's report about another.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Report {
+    /// The reporter's incarnation.
+    incarnation: Incarnation,
+    addr: String,
+    symptom: Symptom,
+    /// When the leader first received this report.
+    since_ms: u64,
+}
+
+/// A node that is suspected, or recently lost primary roles by suspicion.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Suspicion {
+    /// The nodes that report it. Empty unless it is suspected now.
+    pub(crate) reporters: Vec<NodeId>,
+    /// Its number of primaries when it became suspected. Reset to 0 once it has lost one, so that a failure counts once.
+    primaries: u64,
+    /// How often it has lost primary roles by suspicion.
+    pub(crate) failures: u32,
+    /// When it was last seen suspected or down.
+    failed_ms: u64,
+    /// The rest of its cooldown at the last evaluation.
+    pub(crate) cooldown_ms: u64,
+}
+
+impl Suspicion {
+    /// Returns whether the node is suspected now.
+    pub(crate) fn is_current(&self) -> bool {
+        !self.reporters.is_empty()
+    }
+
+    /// Updates the record with the nodes whose reports are confirmed now. Returns whether the record is still needed.
+    fn observe(
+        &mut self,
+        reporters: Vec<NodeId>,
+        (primaries, is_down): (u64, bool),
+        time: (u64, u64),
+    ) -> bool {
+        let (now_ms, interval_ms) = time;
+        if primaries < self.primaries {
+            (self.primaries, self.failures) = (0, self.failures.saturating_add(1));
+        }
+        match (self.is_current(), reporters.is_empty()) {
+            (false, false) => self.primaries = primaries,
+            (_, true) => self.primaries = 0,
+            (true, false) => {}
+        }
+        self.reporters = reporters;
+        if self.is_current() || is_down {
+            self.failed_ms = now_ms;
+        }
+        let end_ms = |doublings: u32| {
+            self.failed_ms.saturating_add(interval_ms.saturating_mul(COOLDOWN_INTERVALS << doublings))
+        };
+        let doublings = self.failures.checked_sub(1).map(|repeats| repeats.min(MAX_DOUBLINGS));
+        self.cooldown_ms = doublings.map_or(0, end_ms).saturating_sub(now_ms);
+        self.is_current() || (self.failures > 0 && now_ms < end_ms(MAX_DOUBLINGS + 1))
+    }
+}
+
+/// The reports of failed nodes, and the leader's conclusions. Empty while no node fails.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Suspicions {
+    /// By reported node, then by reporter.
+    reports: BTreeMap<NodeId, BTreeMap<NodeId, Report>>,
+    nodes: BTreeMap<NodeId, Suspicion>,
+}
+
+impl Suspicions {
+    /// Returns the node's record if it is suspected or in its cooldown.
+    pub(crate) fn get(&self, node: &NodeId) -> Option<&Suspicion> {
+        self.nodes.get(node).filter(|known| known.is_current() || known.cooldown_ms > 0)
+    }
+
+    /// Returns the nodes that are suspected or in their cooldown.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
+        self.nodes.keys().filter(|node| self.get(node).is_some())
+    }
+
+    /// Returns whether the node is suspected now.
+    pub(crate) fn is_suspected(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(Suspicion::is_current)
+    }
+
+    /// Returns the nodes that some node reports.
+    pub(super) fn reported(&self) -> impl Iterator<Item = &NodeId> {
+        self.reports.keys()
+    }
+
+    /// Replaces the reports of the node `by`. Returns whether they changed.
+    pub(super) fn record(
+        &mut self,
+        (by, incarnation): (&NodeId, Incarnation),
+        suspected: Vec<SuspectedNode>,
+        now_ms: u64,
+    ) -> bool {
+        let mut known = BTreeMap::new();
+        self.reports.retain(|of, reports| {
+            known.extend(reports.remove(by).map(|report| (of.clone(), report)));
+            !reports.is_empty()
+        });
+        let mut is_new = false;
+        for SuspectedNode { node, addr, symptom, .. } in suspected.into_iter().filter(|of| of.node != *by) {
+            let is_same =
+                |old: &Report| (old.incarnation, &old.addr, old.symptom) == (incarnation, &addr, symptom);
+            let since_ms = known.remove(&node).filter(is_same).map(|old| old.since_ms);
+            is_new |= since_ms.is_none();
+            let report = Report { incarnation, addr, symptom, since_ms: since_ms.unwrap_or(now_ms) };
+            self.reports.entry(node).or_default().insert(by.clone(), report);
+        }
+        is_new || !known.is_empty()
+    }
+
+    /// Evaluates the reports. `time` is the current time and the heartbeat interval.
+    pub(super) fn observe(
+        &mut self,
+        metadata: &Metadata,
+        contact: impl Fn(&NodeId) -> Option<Contact>,
+        time: (u64, u64),
+    ) {
+        let is_running = |by: &NodeId, report: &Report| {
+            metadata.node(by).is_some_and(|row| row.incarnation == report.incarnation && !row.is_down())
+        };
+        self.reports.retain(|_, reports| {
+            reports.retain(|by, report| is_running(by, report));
+            !reports.is_empty()
+        });
+        let mut confirmed = BTreeMap::new();
+        for (node, reports) in &self.reports {
+            let row = metadata.node(node).filter(|row| !row.is_down() && metadata.is_fenced_by_copies(node));
+            if let Some(reporters) = row.and_then(|row| confirm(row, reports, &contact, time)) {
+                self.nodes.entry(node.clone()).or_default();
+                confirmed.insert(node, reporters);
+            }
+        }
+        self.nodes.retain(|node, known| {
+            let Some(row) = metadata.node(node) else { return false };
+            let reporters = confirmed.remove(node).unwrap_or_default();
+            known.observe(reporters, (metadata.primaries_of(node), row.is_down()), time)
+        });
+    }
+}
+
+/// Returns the reporters of a node if a second sign confirms their reports.
+fn confirm(
+    row: &NodeRow,
+    reports: &BTreeMap<NodeId, Report>,
+    contact: impl Fn(&NodeId) -> Option<Contact>,
+    (now_ms, interval_ms): (u64, u64),
+) -> Option<Vec<NodeId>> {
+    let is_late = |contact: Contact| now_ms >= late_at_ms(contact.heard_ms, interval_ms);
+    let own = contact(&row.id)?;
+    // A reporter whose own heartbeat is late may be the one that failed, and its report may be outdated.
+    let counts = |(by, report): &(&NodeId, &Report)| {
+        report.addr == row.addr && contact(by).is_some_and(|by| !is_late(by))
+    };
+    let reports: Vec<_> = reports.iter().filter(counts).collect();
+    let stands = |sign_ms: u64| own.heard_ms <= sign_ms.saturating_add(IN_FLIGHT_MS);
+    let refusals = reports
+        .iter()
+        .filter(|(_, report)| report.symptom == Symptom::Refused && stands(report.since_ms))
+        .count();
+    let has_second_sign =
+        is_late(own) || refusals >= 2 || (refusals == 1 && own.poll_broke_ms.is_some_and(stands));
+    (has_second_sign && !reports.is_empty()).then(|| reports.into_iter().map(|(by, _)| by.clone()).collect())
+}
