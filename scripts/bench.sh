@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the release binaries and benchmarks them on this machine. Installs missing tools, including etcd for comparison.
-# Runs all benchmarks unless one is named:
+# Unless one is named, runs all benchmarks except availability, which takes about an hour:
 #   scripts/bench.sh writes       label updates on 1,000 data nodes from 1, 64 and 256 clients, compared with etcd's gRPC puts
 #   scripts/bench.sh reads        stale and linearizable shard lookups from 64 clients, compared with etcd and a bare axum handler
 #   scripts/bench.sh failover     write downtime over 20 leader kills (compared with etcd) and 20 leadership transfers
@@ -8,58 +8,93 @@
 #   scripts/bench.sh steady       10 minutes of full write load; exits with 1 on an election or a failed request
 #   scripts/bench.sh scale        memory, follower catch-up, snapshots, the shard map and 5,000 watchers as the shard count grows
 #   scripts/bench.sh migration    moves primaries under load; exits with 1 on a failed request, or on lost, stale or duplicated data
+#   scripts/bench.sh availability data nodes during faults, overload and hand-overs; exits with 1 if a requirement is missed
 #   scripts/bench.sh routing      key routing with a cached map of 1,000,000 shards
 #   scripts/bench.sh planner      the time and quality of plans, and the placement strategies
 # Options:
-#   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls)
+#   --rounds N, --seconds N       the number of rounds, and the duration of each load (writes, reads, tls, availability)
 #   --compare FILE                also measures another build's ruvector-cluster binary in the same run; may be repeated (writes)
-#   --minutes N                   the duration of the load (steady)
+#   --compare DIR                 compares reads with the ruvector-cluster and vector-node in DIR, which may be .xz files (availability)
+#   --minutes N                   the duration of the load (steady), or of the outage and the overload (availability; may be a fraction)
+#   --only NAME,...               some of outage, kill, stop, overload, reads, stale and hand-over (availability)
+#   --tls on|off|both             whether the clusters use TLS and tokens, by default both in turn (availability)
 #   --shards N,...                the shard counts, by default 10000,100000,1000000 (scale)
-#   --migrations N, --vectors N   the number of migrations, and of vectors per shard (migration)
-#   --load PERCENT                the request rate, as a percentage of the measured maximum throughput (migration)
+#   --migrations N, --vectors N   the number of migrations, and of vectors per migrating shard (migration, availability)
+#   --load PERCENT                the request rate, as a percentage of the measured maximum throughput (migration, availability)
+#   --bin-dir DIR                 builds nothing, and uses the nodes and benchmark programs in DIR, such as target/debug
 set -euo pipefail
 started_in=$PWD
 cd "$(dirname "$0")/.."
 . scripts/toolchain.sh
 . scripts/local-nodes.sh
 
-usage() { sed -n '2,19s/^# \{0,1\}//p' scripts/bench.sh; }
+usage() { sed -n '2,/^set /s/^# \{0,1\}//p' scripts/bench.sh; }
 
 part=all
 case "${1-}" in
-    writes | reads | failover | tls | steady | scale | migration | routing | planner) part=$1 && shift ;;
+    writes | reads | failover | tls | steady | scale | migration | availability | routing | planner) part=$1 && shift ;;
     --help) usage && exit 0 ;;
     '' | --*) ;;
     *) usage >&2 && exit 2 ;;
 esac
-control=() compare=() steady=() scale=() migration=()
+control=() compare=() steady=() scale=() migration=() availability=() bin="" other_build=""
 while [ $# -gt 0 ]; do
-    if [ "$1" = --compare ]; then
-        case "${2-}" in /*) other=$2 ;; *) other=$started_in/${2-} ;; esac
-        if [ ! -f "$other" ] || [ ! -x "$other" ]; then fail "--compare takes a ruvector-cluster binary, and '${2-}' is not an executable file"; fi
-        compare+=(--compare "$other") && shift 2
-        continue
-    fi
-    case "${2-}" in '' | *[!0-9,]*) usage >&2 && exit 2 ;; esac
-    case "$1" in
-        --rounds | --seconds) control+=("$1" "$2") ;;
-        --minutes) steady+=("$1" "$2") ;;
-        --shards) scale+=("$1" "$2") ;;
-        --migrations | --vectors | --load) migration+=("$1" "$2") ;;
-        *) usage >&2 && exit 2 ;;
+    if [ -z "${2-}" ]; then usage >&2 && exit 2; fi
+    case "$2" in /*) path=$2 ;; *) path=$started_in/$2 ;; esac
+    case "$part $1" in
+        *" --bin-dir")
+            [ -d "$path" ] || fail "--bin-dir takes a directory, and '$2' is not one"
+            bin=$path
+            ;;
+        "availability --compare")
+            for name in ruvector-cluster vector-node; do
+                [ -x "$path/$name" ] || [ -f "$path/$name.xz" ] || fail "--compare takes a directory with $name or $name.xz, and '$2' has neither"
+            done
+            other_build=$path
+            ;;
+        *" --compare")
+            if [ ! -f "$path" ] || [ ! -x "$path" ]; then fail "--compare takes a ruvector-cluster binary, and '$2' is not an executable file"; fi
+            compare+=(--compare "$path")
+            ;;
+        # The benchmark program validates these.
+        "availability "*) availability+=("$1" "$2") ;;
+        *)
+            case "$2" in *[!0-9,]*) usage >&2 && exit 2 ;; esac
+            case "$1" in
+                --rounds | --seconds) control+=("$1" "$2") ;;
+                --minutes) steady+=("$1" "$2") ;;
+                --shards) scale+=("$1" "$2") ;;
+                --migrations | --vectors | --load) migration+=("$1" "$2") ;;
+                *) usage >&2 && exit 2 ;;
+            esac
+            ;;
     esac
     shift 2
 done
 
-need_toolchain
 wants() { [ "$part" = all ] || [ "$part" = "$1" ]; }
 if wants writes || wants reads || wants failover; then command -v etcd >/dev/null || apt_install etcd-server; fi
-say "building the release binaries (the first build takes several minutes)"
-# Always the same packages, since another selection would enable other features and rebuild the dependencies.
-cargo build --release --locked -p ruvector-cluster -p vector-node --package=ruvector-cluster-bench-{control,micro,migration}
-bin="${CARGO_TARGET_DIR:-target}/release"
+if [ -z "$bin" ]; then
+    need_toolchain
+    say "building the release binaries (the first build takes several minutes)"
+    # Always the same packages, since another selection would enable other features and rebuild the dependencies.
+    cargo build --release --locked -p ruvector-cluster -p vector-node --package=ruvector-cluster-bench-{control,micro,migration}
+    bin="${CARGO_TARGET_DIR:-target}/release"
+fi
 
 begin_work bench
+if [ -n "$other_build" ]; then
+    for name in ruvector-cluster vector-node; do
+        if [ -x "$other_build/$name" ]; then
+            ln -s "$other_build/$name" "$work/$name"
+        else
+            command -v xz >/dev/null || apt_install xz-utils
+            xz -dc "$other_build/$name.xz" >"$work/$name"
+            chmod +x "$work/$name"
+        fi
+    done
+    availability+=(--compare "$work")
+fi
 status=0
 # run PROGRAM ARGUMENT...: removes the previous benchmark's data, then runs one. A failure sets the exit status, but later ones still run.
 run() {
@@ -73,7 +108,8 @@ for each in reads failover tls; do
 done
 if wants steady; then run bench-control steady ${steady[@]+"${steady[@]}"}; fi
 if wants scale; then run bench-control scale ${scale[@]+"${scale[@]}"}; fi
-if wants migration; then run bench-migration ${migration[@]+"${migration[@]}"}; fi
+if wants migration; then run bench-migration migration ${migration[@]+"${migration[@]}"}; fi
+if [ "$part" = availability ]; then run bench-migration availability ${availability[@]+"${availability[@]}"}; fi
 if wants routing; then "$bin/bench-route" || status=$?; fi
 if wants planner; then
     "$bin/bench-placement" --large || status=$?

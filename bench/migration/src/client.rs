@@ -1,7 +1,10 @@
 //! Sends requests to the data nodes without retries, records their latency, and checks the results.
 
-use anyhow::Result;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
 use ruvector_cluster_protocol::ids::Epoch;
+use ruvector_cluster_security::{Credentials, Https, NodeKind, send};
 use ruvector_cluster_witness::ledger::Written;
 use ruvector_cluster_witness::vectors::{Failure, Found, Kind, Response, SearchResults, VectorClient};
 use serde_json::Value;
@@ -11,19 +14,41 @@ use crate::record::{Records, Sample};
 
 /// Number of neighbours that a search requests.
 const NEIGHBOURS: usize = 10;
+/// The response header that names the node that served a read.
+const SERVED_BY: &str = "x-served-by";
+/// Longer than the 10 s for which a data node may hold a request.
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Which copies may serve a read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Consistency {
+    /// Only the primary.
+    Linearizable,
+    /// Any in-sync copy.
+    Stale,
+}
 
 /// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct DataClient {
     client: VectorClient,
+    /// For [`Self::read_unrecorded`].
+    http: reqwest::Client,
+    tls: Option<Https>,
     keys: std::sync::Arc<Keys>,
     records: Records,
 }
 
 impl DataClient {
-    /// Creates a client that records its requests in `records`.
-    pub(crate) fn new(keys: std::sync::Arc<Keys>, records: Records) -> Result<Self> {
-        Ok(Self { client: VectorClient::new(None)?, keys, records })
+    /// Creates a client that records its requests in `records`. It uses TLS and a token if it has `credentials`.
+    pub(crate) fn new(
+        keys: std::sync::Arc<Keys>,
+        records: Records,
+        credentials: Option<&Credentials>,
+    ) -> Result<Self> {
+        let http = reqwest::Client::builder().no_proxy().retry(reqwest::retry::never()).build()?;
+        let tls = credentials.map(|credentials| Https::new(credentials, NodeKind::Data));
+        Ok(Self { client: VectorClient::new(credentials)?, http, tls, keys, records })
     }
 
     pub(crate) fn keys(&self) -> &Keys {
@@ -82,6 +107,32 @@ impl DataClient {
                 Some((found.and_then(|found| version_of(name, &found.vector)), epoch))
             }
         }
+    }
+
+    /// Reads a key through the node at `addr`, and returns the node that the response names as its server. Neither parses the
+    /// body nor records the request, so that a throughput measurement leaves the CPU to the nodes.
+    pub(crate) async fn read_unrecorded(
+        &self,
+        addr: &str,
+        key: KeyIndex,
+        consistency: Consistency,
+    ) -> Result<Option<String>> {
+        let query = match consistency {
+            Consistency::Linearizable => "",
+            Consistency::Stale => "?consistency=stale",
+        };
+        let url = format!("http://{addr}/v1/vectors/{}{query}", self.keys.name(key));
+        let response = send(self.tls.as_ref(), self.http.get(url).timeout(READ_TIMEOUT)).await?;
+        let status = response.status();
+        let served_by =
+            response.headers().get(SERVED_BY).and_then(|name| name.to_str().ok()).map(str::to_owned);
+        let body = response.bytes().await?;
+        ensure!(
+            status.is_success(),
+            "{addr} responded to a read with {status} {}",
+            String::from_utf8_lossy(&body)
+        );
+        Ok(served_by)
     }
 
     /// Reads a key that has a single writer, and checks the result.

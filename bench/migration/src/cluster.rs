@@ -3,13 +3,17 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use futures::StreamExt;
 use reqwest::Method;
 use ruvector_cluster_local::processes::{CONTROL_NODES, Processes};
 use ruvector_cluster_protocol::control::{Call, ControlClient, ControlOptions};
-use ruvector_cluster_protocol::ids::{NodeId, ShardId};
+use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
+use ruvector_cluster_protocol::watch::EventReader;
 use ruvector_cluster_protocol::wire::{
-    Health, HealthStatus, MapShard, MigrateRequest, Migration, RebalancePolicy, ShardMap,
+    Event, Health, HealthStatus, MapShard, MigrateRequest, Migration, RebalancePolicy, ShardMap, WatchEvent,
 };
+use ruvector_cluster_security::Credentials;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::time::Instant;
@@ -19,6 +23,16 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// A cluster whose shards have not changed for this long has finished its initial placement.
+const SETTLED_AFTER: Duration = Duration::from_secs(3);
+
+/// One page of `GET /v1/events`.
+#[derive(Deserialize)]
+struct EventPage {
+    events: Vec<Event>,
+    next_cursor: Option<String>,
+}
+
 /// A client for the control nodes.
 #[derive(Clone)]
 pub(crate) struct Cluster {
@@ -26,26 +40,72 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts all nodes and waits until every shard has its copies.
-    pub(crate) async fn start(processes: &mut Processes, vector_nodes: u16) -> Result<Self> {
+    /// Starts all nodes and waits until every shard has its copies. A secure cluster needs `credentials`.
+    pub(crate) async fn start(
+        processes: &mut Processes,
+        vector_nodes: u16,
+        credentials: Option<&Credentials>,
+    ) -> Result<Self> {
         for n in 1..=CONTROL_NODES {
             processes.start_control(n)?;
         }
-        let control = ControlClient::new(ControlOptions::new(processes.coordinators()))?;
-        control
-            .send::<serde_json::Value>(&Call::get("/v1/cluster"))
-            .await
-            .context("the control cluster has no leader")?;
+        let options = ControlOptions::new(processes.coordinators());
+        let control = match credentials {
+            Some(credentials) => ControlClient::secure(options, credentials)?,
+            None => ControlClient::new(options)?,
+        };
+        let cluster = Self { control };
+        cluster.wait_for_quorum().await?;
         for n in 1..=vector_nodes {
             processes.start_vector(n, &format!("r{n}"))?;
         }
-        let cluster = Self { control };
         cluster.wait_until_healthy(processes, vector_nodes).await?;
-        // Disable balancing, so that only this benchmark moves shards.
-        let policy = RebalancePolicy { enabled: false, ..cluster.get("/v1/rebalance/policy").await? };
-        let call = Call::write(Method::PUT, "/v1/rebalance/policy", &policy)?;
-        cluster.control.send::<serde_json::Value>(&call).await?;
         Ok(cluster)
+    }
+
+    /// Disables balancing, so that only the benchmark moves shards.
+    pub(crate) async fn disable_balancing(&self) -> Result<()> {
+        let policy = RebalancePolicy { enabled: false, ..self.get("/v1/rebalance/policy").await? };
+        let call = Call::write(Method::PUT, "/v1/rebalance/policy", &policy)?;
+        self.control.send::<serde_json::Value>(&call).await?;
+        Ok(())
+    }
+
+    /// Waits until the control nodes serve a linearizable read, which needs a quorum.
+    pub(crate) async fn wait_for_quorum(&self) -> Result<()> {
+        let begun = Instant::now();
+        while let Err(error) = self.map().await {
+            ensure!(begun.elapsed() < STEP_TIMEOUT, "the control cluster has no quorum: {error:#}");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Counts the `failover` events after revision `since`. Each event is about one shard.
+    pub(crate) async fn failovers_since(&self, since: Revision) -> Result<usize> {
+        let first = Call::get("/v1/events").query("kind", "failover").query("since", since);
+        let (mut call, mut count) = (first.clone(), 0);
+        loop {
+            let page = self.control.send::<EventPage>(&call).await.context("listing the failovers")?.body;
+            count += page.events.iter().filter(|event| event.kind == "failover").count();
+            let Some(cursor) = page.next_cursor else { return Ok(count) };
+            call = first.clone().query("cursor", cursor);
+        }
+    }
+
+    /// Waits until the cluster is healthy and no shard has changed for [`SETTLED_AFTER`].
+    pub(crate) async fn wait_until_settled(&self, processes: &mut Processes, nodes: u16) -> Result<()> {
+        let begun = Instant::now();
+        loop {
+            self.wait_until_healthy(processes, nodes).await?;
+            let before = self.map().await?;
+            tokio::time::sleep(SETTLED_AFTER).await;
+            let after = self.map().await?;
+            if before.shards == after.shards {
+                return Ok(());
+            }
+            ensure!(begun.elapsed() < STEP_TIMEOUT, "shards still change after {STEP_TIMEOUT:?}");
+        }
     }
 
     pub(crate) fn control(&self) -> &ControlClient {
@@ -117,10 +177,41 @@ impl Cluster {
     }
 }
 
+/// Passes each change after revision `from` to `on_event`, and reopens the stream if it breaks. Revision 0 starts at the present.
+pub(crate) async fn follow_watch(
+    control: ControlClient,
+    mut from: Revision,
+    mut on_event: impl FnMut(WatchEvent),
+) {
+    for turn in 0_usize.. {
+        let call = Call::get("/v1/watch").at(turn);
+        let call = if from > Revision(0) { call.query("from", from) } else { call };
+        if let Ok(mut response) = control.open_stream(&call).await {
+            let mut reader = EventReader::default();
+            while let Some(Ok(chunk)) = response.body.next().await {
+                for event in reader.push(&chunk).unwrap_or_default() {
+                    if event.name == "change"
+                        && let Ok(event) = serde_json::from_str::<WatchEvent>(&event.data)
+                    {
+                        from = event.revision;
+                        on_event(event);
+                    }
+                }
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Returns the shards whose primary is `node`.
 pub(crate) fn led_by(map: &ShardMap, node: &NodeId) -> Vec<ShardId> {
     let shards = (0..).map(ShardId).zip(&map.shards);
     shards.filter(|(_, shard)| shard.primary.as_ref() == Some(node)).map(|(id, _)| id).collect()
+}
+
+/// Counts the shards whose epoch differs between two maps.
+pub(crate) fn epoch_changes(before: &ShardMap, after: &ShardMap) -> usize {
+    before.shards.iter().zip(&after.shards).filter(|(before, after)| before.epoch != after.epoch).count()
 }
 
 /// Whether `node` holds a full copy.

@@ -10,19 +10,39 @@ use ruvector_cluster_witness::vectors::Kind;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::client::DataClient;
 
 /// The request mix is defined per this many requests.
 const MIX: u64 = 400;
-/// Writes per `MIX` requests.
-const WRITES: u64 = 160;
-/// Searches per `MIX` requests. Each reads all vectors. The remaining requests are reads.
-const SEARCHES: u64 = 1;
 /// Maximum number of requests in flight. Further ones count as failed.
 const MAX_IN_FLIGHT: usize = 2_048;
 /// Number of clients in the capacity trial, each with one request in flight.
 const CLIENTS: usize = 16;
+
+/// The number of writes and of searches per [`MIX`] requests. The remaining requests are reads.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Mix {
+    pub(crate) writes: u64,
+    pub(crate) searches: u64,
+}
+
+impl Mix {
+    /// The mix of a steady load. It has few searches, because each search reads all vectors.
+    pub(crate) const STEADY: Self = Self { writes: 160, searches: 1 };
+    pub(crate) const ONLY_WRITES: Self = Self { writes: MIX, searches: 0 };
+
+    /// Returns the kind of request number `turn`. Any `MIX` consecutive requests have the same mix.
+    pub(crate) fn kind_of(self, turn: u64) -> Kind {
+        // A step that is coprime to `MIX` interleaves the kinds.
+        match turn * 37 % MIX {
+            index if index < self.writes => Kind::Write,
+            index if index < self.writes + self.searches => Kind::Search,
+            _ => Kind::Read,
+        }
+    }
+}
 
 /// Requests per second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,15 +54,16 @@ impl Rate {
         Self((self.0 * percent / 100).max(10))
     }
 
-    /// Formats the rate with its mix.
+    /// Formats the rate with the steady mix.
     pub(crate) fn describe(self) -> String {
+        let Mix { writes, searches } = Mix::STEADY;
         let part = |of: u64| self.0 as f64 * of as f64 / MIX as f64;
-        let reads = part(MIX - WRITES - SEARCHES);
+        let reads = part(MIX - writes - searches);
         format!(
             "{} requests/s: {reads:.0} reads, {:.0} writes, {:.1} searches",
             self.0,
-            part(WRITES),
-            part(SEARCHES)
+            part(writes),
+            part(searches)
         )
     }
 }
@@ -70,16 +91,6 @@ impl Targets {
     /// Resumes sending requests to `addr`.
     pub(crate) fn add(&self, addr: &str) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).push(addr.to_owned());
-    }
-}
-
-/// Returns the kind of request number `turn`. Any `MIX` consecutive requests have the same mix.
-fn kind_of(turn: u64) -> Kind {
-    // A step that is coprime to `MIX` interleaves the kinds.
-    match turn * 37 % MIX {
-        index if index < WRITES => Kind::Write,
-        index if index < WRITES + SEARCHES => Kind::Search,
-        _ => Kind::Read,
     }
 }
 
@@ -113,37 +124,54 @@ async fn request(client: &DataClient, target: &str, kind: Kind) {
     }
 }
 
-/// Measures the closed-loop throughput: each client sends its next request as soon as it has a response.
-pub(crate) async fn capacity(client: &DataClient, targets: &Targets, duration: Duration) -> Rate {
-    let (turns, answered) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+/// Runs `clients` clients for `duration`. Each sends its next request as soon as it has a response. `request` receives the
+/// request's number. Returns the results of all requests.
+pub(crate) async fn closed_loop<F>(
+    clients: usize,
+    duration: Duration,
+    request: impl Fn(u64) -> F + Send + Sync + 'static,
+) -> Vec<F::Output>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    let (request, turns) = (Arc::new(request), Arc::new(AtomicU64::new(0)));
     let deadline = Instant::now() + duration;
-    let mut clients = JoinSet::new();
-    for _ in 0..CLIENTS {
-        let (client, targets) = (client.clone(), targets.clone());
-        let (turns, answered) = (turns.clone(), answered.clone());
-        clients.spawn(async move {
+    let mut running = JoinSet::new();
+    for _ in 0..clients {
+        let (request, turns) = (request.clone(), turns.clone());
+        running.spawn(async move {
+            let mut results = Vec::new();
             while Instant::now() < deadline {
-                let kind = kind_of(turns.fetch_add(1, Ordering::Relaxed));
-                request(&client, &targets.any(), kind).await;
-                answered.fetch_add(1, Ordering::Relaxed);
+                results.push(request(turns.fetch_add(1, Ordering::Relaxed)).await);
             }
+            results
         });
     }
-    clients.join_all().await;
-    Rate(answered.load(Ordering::Relaxed) * 1_000 / (duration.as_millis() as u64).max(1))
+    running.join_all().await.into_iter().flatten().collect()
 }
 
-/// A load that runs until it is stopped.
+/// Measures the closed-loop throughput of the steady mix.
+pub(crate) async fn capacity(client: &DataClient, targets: &Targets, duration: Duration) -> Rate {
+    let (client, targets) = (client.clone(), targets.clone());
+    let send = move |turn| {
+        let (client, target) = (client.clone(), targets.any());
+        async move { request(&client, &target, Mix::STEADY.kind_of(turn)).await }
+    };
+    let completed = closed_loop(CLIENTS, duration, send).await.len() as u64;
+    Rate(completed * 1_000 / (duration.as_millis() as u64).max(1))
+}
+
+/// A load that runs until it is stopped or dropped.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
-    arrivals: tokio::task::JoinHandle<()>,
+    arrivals: AbortOnDropHandle<()>,
 }
 
 impl Load {
-    pub(crate) fn start(client: DataClient, targets: Targets, rate: Rate) -> Self {
+    pub(crate) fn start(client: DataClient, targets: Targets, mix: Mix, rate: Rate) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let arrivals = tokio::spawn(arrive(client, targets, rate, stop.clone()));
-        Self { stop, arrivals }
+        let arrivals = tokio::spawn(arrive(client, targets, mix, rate, stop.clone()));
+        Self { stop, arrivals: AbortOnDropHandle::new(arrivals) }
     }
 
     /// Stops sending requests, and waits for those in flight.
@@ -153,7 +181,7 @@ impl Load {
     }
 }
 
-async fn arrive(client: DataClient, targets: Targets, rate: Rate, stop: Arc<AtomicBool>) {
+async fn arrive(client: DataClient, targets: Targets, mix: Mix, rate: Rate, stop: Arc<AtomicBool>) {
     let mut ticks = tokio::time::interval(Duration::from_micros(1_000_000 / rate.0.max(1)));
     // After a delay, send the missed requests in a burst.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
@@ -165,7 +193,7 @@ async fn arrive(client: DataClient, targets: Targets, rate: Rate, stop: Arc<Atom
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let kind = kind_of(turn);
+        let kind = mix.kind_of(turn);
         let Ok(permit) = permits.clone().try_acquire_owned() else {
             client.records().failed(kind, None, client.records().now(), "too many requests in flight");
             continue;
@@ -186,8 +214,9 @@ mod tests {
     #[test]
     fn consecutive_requests_have_the_same_mix() {
         for from in [0, 7, 250] {
-            let of = |kind| (from..from + MIX).filter(|turn| kind_of(*turn) == kind).count() as u64;
-            assert_eq!((of(Kind::Write), of(Kind::Search)), (WRITES, SEARCHES));
+            let of =
+                |kind| (from..from + MIX).filter(|turn| Mix::STEADY.kind_of(*turn) == kind).count() as u64;
+            assert_eq!((of(Kind::Write), of(Kind::Search)), (Mix::STEADY.writes, Mix::STEADY.searches));
         }
     }
 }

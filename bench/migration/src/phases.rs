@@ -5,16 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::StreamExt;
-use ruvector_cluster_protocol::control::{Call, ControlClient};
+use ruvector_cluster_protocol::control::ControlClient;
 use ruvector_cluster_protocol::ids::{MigrationId, Revision};
-use ruvector_cluster_protocol::watch::EventReader;
 use ruvector_cluster_protocol::wire::{Phase, WatchChange, WatchEvent};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::cluster::follow_watch;
 use crate::record::{Micros, Records};
 
-/// The delay before a broken stream is reopened.
+/// The interval between checks for a migration's end.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A phase that was entered.
@@ -37,7 +36,9 @@ impl PhaseWatch {
     /// Starts following the watch.
     pub(crate) fn start(control: ControlClient, records: Records) -> Self {
         let seen: Arc<Mutex<Seen>> = Arc::default();
-        let task = tokio::spawn(follow(control, records, seen.clone()));
+        let shared = seen.clone();
+        let on_event = move |event| note(&mut lock(&shared), event, records.now());
+        let task = tokio::spawn(follow_watch(control, Revision(0), on_event));
         Self { seen, _task: AbortOnDropHandle::new(task) }
     }
 
@@ -62,29 +63,6 @@ impl PhaseWatch {
 
 fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
     seen.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-async fn follow(control: ControlClient, records: Records, seen: Arc<Mutex<Seen>>) {
-    let mut from = Revision(0);
-    for turn in 0_usize.. {
-        let call = Call::get("/v1/watch").at(turn);
-        let call = if from > Revision(0) { call.query("from", from) } else { call };
-        if let Ok(mut response) = control.open_stream(&call).await {
-            let mut reader = EventReader::default();
-            while let Some(Ok(chunk)) = response.body.next().await {
-                let observed_at = records.now();
-                for event in reader.push(&chunk).unwrap_or_default() {
-                    if event.name == "change"
-                        && let Ok(event) = serde_json::from_str::<WatchEvent>(&event.data)
-                    {
-                        from = event.revision;
-                        note(&mut lock(&seen), event, observed_at);
-                    }
-                }
-            }
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
 }
 
 fn note(seen: &mut Seen, event: WatchEvent, observed_at: Micros) {

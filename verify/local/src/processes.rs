@@ -70,6 +70,24 @@ impl Processes {
         self.setup.control_args = control_args;
     }
 
+    /// Replaces the directory of the binaries for the nodes that are started from now on.
+    pub fn set_bin_dir(&mut self, bin_dir: &Path) {
+        self.bin_dir = bin_dir.to_path_buf();
+    }
+
+    /// Kills all nodes and deletes their data, so that a new cluster can start on the same ports. Keeps their logs.
+    ///
+    /// # Errors
+    /// If a data directory can't be deleted.
+    pub fn reset(&mut self) -> Result<()> {
+        // Dropping a node kills its process.
+        let folders: Vec<PathBuf> = self.nodes.drain(..).map(|node| self.work_dir.join(&node.name)).collect();
+        for folder in folders.iter().filter(|folder| folder.exists()) {
+            fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))?;
+        }
+        self.write_pids()
+    }
+
     /// Sets the folder of `security init` for the nodes that are started from now on.
     pub fn set_security(&mut self, folder: Option<PathBuf>) {
         self.security = folder;

@@ -1,8 +1,7 @@
-//! Injects two faults under load: kills a primary's node, and pauses one until its lease has expired.
+//! Injects two faults under load: kills a primary's node, and pauses one until its primaries have failed over.
 //!
-//! For each shard that the node was primary for, a dedicated writer measures when writes are acknowledged again. While a node is
-//! paused, clients keep sending requests directly to it. They queue in its socket, and after it resumes it must not serve them as
-//! the deposed primary.
+//! These faults test correctness, and the availability benchmark measures their duration. While a node is paused, clients keep
+//! sending requests directly to it. They queue in its socket, and after it resumes it must not serve them as the deposed primary.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,11 +15,11 @@ use ruvector_cluster_witness::ledger::Written;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::history::History;
 use crate::client::DataClient;
 use crate::cluster::{Cluster, led_by};
-use crate::history::History;
 use crate::load::Targets;
-use crate::record::{Records, Spread};
+use crate::record::Records;
 
 /// Number of clients whose operations form the history.
 const CLIENTS: u32 = 6;
@@ -50,8 +49,6 @@ pub(crate) struct Faults<'a> {
 /// The measured effect of a fault.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FaultImpact {
-    /// Milliseconds from the fault to the first acknowledged write, over the shards that the node was primary for.
-    pub(crate) resumed_ms: Spread,
     /// Requests that failed meanwhile.
     pub(crate) failed: usize,
     /// Requests sent to the node while it was paused.
@@ -65,19 +62,18 @@ impl Faults<'_> {
         let (stop, mut clients) = self.begin(&format!("{victim} is killed with SIGKILL"));
         tokio::time::sleep(QUIET_PERIOD).await;
         let from = self.records.now();
-        let killed = Instant::now();
         processes.kill(victim.as_str())?;
         self.targets.remove(&addr);
         self.progress.print(format!("killed {victim}, the primary of {} shards, with SIGKILL", led.len()));
-        let resumed_ms = self.resumed(&led, killed).await?;
+        self.wait_for_writes(&led).await?;
         tokio::time::sleep(QUIET_PERIOD).await;
         let to = self.records.now();
         processes.restart(victim.as_str())?;
         self.cluster.wait_until_healthy(processes, self.node_count()).await?;
         self.targets.add(&addr);
         end(stop, &mut clients).await;
-        self.print_recovery("killed", resumed_ms);
-        Ok(FaultImpact { resumed_ms, failed: self.records.failures(from, to).len(), probes: 0 })
+        self.progress.print("all copies are in sync again");
+        Ok(FaultImpact { failed: self.records.failures(from, to).len(), probes: 0 })
     }
 
     /// Pauses the node with the most primaries until they have failed over, then resumes it.
@@ -92,11 +88,11 @@ impl Faults<'_> {
         self.progress.print(format!("paused {victim}, the primary of {} shards, with SIGSTOP", led.len()));
         let probing = Arc::new(AtomicBool::new(false));
         let probes = self.start_probes(&addr, &led, &probing);
-        let resumed = self.resumed(&led, paused).await;
+        let resumed = self.wait_for_writes(&led).await;
         tokio::time::sleep(QUIET_PERIOD).await;
         // Resume the node before checking for errors, so that it is never left paused.
         processes.resume(victim.as_str())?;
-        let resumed_ms = resumed?;
+        resumed?;
         self.progress.print_after(paused, format!("resumed {victim}"));
         tokio::time::sleep(QUIET_PERIOD).await;
         probing.store(true, Ordering::Relaxed);
@@ -105,20 +101,12 @@ impl Faults<'_> {
         self.cluster.wait_until_healthy(processes, self.node_count()).await?;
         self.targets.add(&addr);
         end(stop, &mut clients).await;
-        self.print_recovery("paused", resumed_ms);
-        Ok(FaultImpact { resumed_ms, failed: self.records.failures(from, to).len(), probes })
+        self.progress.print("all copies are in sync again");
+        Ok(FaultImpact { failed: self.records.failures(from, to).len(), probes })
     }
 
     fn node_count(&self) -> u16 {
         u16::try_from(self.nodes.len()).unwrap_or(u16::MAX)
-    }
-
-    fn print_recovery(&self, what: &str, resumed_ms: Spread) {
-        let Spread { count, p50, max, .. } = resumed_ms;
-        self.progress.print(format!(
-            "writes to the {what} node's {count} shards resumed after {p50:.0} ms (median), {max:.0} ms (last); \
-             all copies are in sync again"
-        ));
     }
 
     fn begin(&self, what: &str) -> (Arc<AtomicBool>, JoinSet<()>) {
@@ -137,8 +125,8 @@ impl Faults<'_> {
         Ok((node.clone(), addr.clone(), led))
     }
 
-    /// Measures how long after `since` each of `shards` acknowledges a write.
-    async fn resumed(&self, shards: &[ShardId], since: Instant) -> Result<Spread> {
+    /// Waits until each of `shards` has acknowledged a write.
+    async fn wait_for_writes(&self, shards: &[ShardId]) -> Result<()> {
         let mut writers = JoinSet::new();
         for shard in shards {
             let (client, targets) = (self.client.clone(), self.targets.clone());
@@ -148,11 +136,11 @@ impl Faults<'_> {
                 while history.write(&client, process, &targets.any(), key).await != Written::Yes {
                     tokio::time::sleep(RETRY).await;
                 }
-                since.elapsed().as_secs_f64() * 1e3
             });
         }
         let all = tokio::time::timeout(RESUME_TIMEOUT, writers.join_all()).await;
-        Ok(Spread::of(all.context("writes to a shard did not resume")?))
+        all.context("writes to a shard did not resume")?;
+        Ok(())
     }
 
     /// Sends reads and writes for the shards directly to the node, until `stop`. Returns their number once all have completed or
@@ -173,7 +161,7 @@ impl Faults<'_> {
                     break;
                 }
                 for shard in &led {
-                    // The first key belongs to the writer that measures when writes resume.
+                    // The first key belongs to the writer that waits for writes to resume.
                     let keys = client.keys().history_keys(*shard).skip(1);
                     let key = keys.clone().nth(round % keys.len()).unwrap_or_default();
                     let (client, history, addr) = (client.clone(), history.clone(), addr.clone());

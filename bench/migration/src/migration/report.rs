@@ -6,23 +6,19 @@ use std::time::Duration;
 use ruvector_cluster_local::progress::{format_count, format_duration};
 use ruvector_cluster_witness::vectors::Kind;
 
-use crate::faults::FaultImpact;
+use super::faults::FaultImpact;
+use super::verify::Verified;
+use super::watchers::{WATCHERS, Watched};
 use crate::machine::Throughput;
 use crate::moves::Moved;
 use crate::record::{Failure, Sample, Spread};
-use crate::verify::Verified;
-use crate::watchers::{WATCHERS, Watched};
 
 /// Number of cases printed per kind of violation.
 const MAX_PRINTED: usize = 8;
-/// Writes must resume within the failure timeout plus this.
-const RESUME_SLACK_MS: f64 = 500.0;
 
 /// All results of a run.
 pub(crate) struct Report {
     pub(crate) machine: String,
-    /// The failure timeout for data nodes.
-    pub(crate) failure_timeout_ms: f64,
     pub(crate) load: String,
     pub(crate) moved: Vec<Moved>,
     pub(crate) moving_took: Duration,
@@ -128,31 +124,21 @@ impl Report {
     }
 
     fn print_faults(&self) {
-        let of = |impact: &FaultImpact| {
-            let Spread { count, p50, max, .. } = impact.resumed_ms;
-            format!(
-                "writes to its {count} shards resumed after {p50:.0} ms (median), {max:.0} ms (last); {} requests failed",
-                impact.failed
-            )
-        };
-        println!("SIGKILL    {}", of(&self.killed));
-        println!("SIGSTOP    {}; {} requests sent to it while paused", of(&self.paused), self.paused.probes);
-        println!("           failure timeout {:.0} ms", self.failure_timeout_ms);
+        let FaultImpact { failed, probes } = self.paused;
+        println!("SIGKILL    {} requests failed", self.killed.failed);
+        println!("SIGSTOP    {failed} requests failed; {probes} requests sent to the paused node");
         println!("history    {} operations checked for linearizability\n", format_count(self.history.0));
     }
 
     /// Prints the requirements. Returns whether one is violated.
     fn print_checks(&self) -> bool {
         let failures: Vec<String> = self.failures.iter().map(|failure| failure.what.clone()).collect();
-        let bound_ms = self.failure_timeout_ms + RESUME_SLACK_MS;
-        let late = self.killed.resumed_ms.max > bound_ms || self.killed.resumed_ms.count == 0;
-        let late: Vec<String> = late.then(|| format!("the limit is {bound_ms:.0} ms")).into_iter().collect();
         let surplus = self.verified.held.abs_diff(self.verified.expected as u64);
         let surplus: Vec<String> = (surplus > 0)
             .then(|| format!("{} held by primaries, {} written", self.verified.held, self.verified.expected))
             .into_iter()
             .collect();
-        let checks: [(&str, &[String]); 9] = [
+        let checks: [(&str, &[String]); 8] = [
             ("migrations aborted", &self.aborted()),
             ("requests failed while primaries moved", &failures),
             ("vectors lost", &self.verified.lost),
@@ -161,7 +147,6 @@ impl Report {
             ("wrong or duplicated search results", &self.wrong_searches),
             ("responses under an outdated epoch", &self.under_old_epochs),
             ("keys whose history is not linearizable", &self.history.1),
-            ("writes resumed too late after SIGKILL", &late),
         ];
         for (name, cases) in checks {
             println!("{name:<44} {:>7}", cases.len());

@@ -41,7 +41,6 @@ pub(crate) async fn measure(
     coordinators: Vec<String>,
     node: &NodeId,
 ) -> Result<Watched> {
-    raise_descriptors()?;
     let shutdown = CancellationToken::new();
     let _ended = shutdown.clone().drop_guard();
     let (sender, mut arrivals) = mpsc::unbounded_channel();
@@ -100,12 +99,4 @@ async fn report(router: Router, sender: mpsc::UnboundedSender<(Revision, Revisio
         }
         before = now;
     }
-}
-
-/// Raises the limit on open files, because each stream needs a descriptor.
-fn raise_descriptors() -> Result<()> {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).context("raising the limit on open files")
 }

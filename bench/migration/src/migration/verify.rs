@@ -6,8 +6,8 @@ use ruvector_cluster_protocol::ids::ShardId;
 use ruvector_cluster_protocol::wire::Role;
 use vector_node::api::Stats;
 
+use super::history::History;
 use crate::client::DataClient;
-use crate::history::History;
 use crate::load::Targets;
 
 /// Concurrent requests.
