@@ -41,7 +41,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::metadata::Metadata;
 use reach::LastContact;
-use suspicion::{Contact, late_at_ms};
+use suspicion::Contact;
 
 pub(crate) use reach::{Complaint, Unreached};
 pub(crate) use suspicion::{Suspicion, Suspicions};
@@ -244,6 +244,7 @@ impl Liveness {
     /// Records a heartbeat and decides its grant. Call it after the heartbeat's read-index round.
     pub fn observe_heartbeat(&mut self, beat: &Beat<'_>, committed: Committed) -> Grant {
         self.observe_registration(beat.node, beat.incarnation, beat.received_ms);
+        self.observe_quorum(beat.received_ms);
         let leader_lease_ms = self.leader_lease_ms();
         let Some(lease) = self.nodes.get_mut(beat.node).filter(|lease| lease.incarnation == beat.incarnation)
         else {
@@ -302,7 +303,12 @@ impl Liveness {
     pub(crate) fn observe_broken_poll(&mut self, node: &NodeId, now_ms: u64) -> bool {
         let Some(lease) = self.nodes.get_mut(node) else { return false };
         lease.poll_broke_ms = Some(now_ms);
-        self.suspicions.reported().any(|reported| reported == node)
+        self.suspicions.has_open_reports()
+    }
+
+    /// Records that a quorum confirmed the leadership at `at_ms`.
+    pub(crate) fn observe_quorum(&mut self, at_ms: u64) {
+        self.suspicions.observe_quorum(at_ms, self.heartbeat_interval_ms);
     }
 
     /// Returns the nodes that are suspected of having failed, or recently were.
@@ -440,8 +446,7 @@ impl Liveness {
             || self.suspicions.is_suspected(node)
     }
 
-    /// Returns when the next lease timer expires, or a reported node's heartbeat becomes late. Decisions can change at that time
-    /// without any event.
+    /// Returns when the next lease timer expires, if any is running. Decisions can change at that time without any event.
     pub fn next_expiry_ms(&self, now_ms: u64) -> Option<u64> {
         let leader_lease_ms = self.leader_lease_ms();
         let ends = |lease: &NodeLease| {
@@ -450,9 +455,7 @@ impl Liveness {
             let all = counts.chain([lease.counted_ms.saturating_add(leader_lease_ms)]).chain(behind);
             all.filter(|at_ms| *at_ms > now_ms).min()
         };
-        let reported = self.suspicions.reported().filter_map(|node| self.nodes.get(node));
-        let late = reported.map(|lease| late_at_ms(lease.heard_ms, self.heartbeat_interval_ms));
-        self.nodes.values().filter_map(ends).chain(late.filter(|at_ms| *at_ms > now_ms)).min()
+        self.nodes.values().filter_map(ends).min()
     }
 }
 

@@ -202,7 +202,12 @@ impl Coordinator {
         let (answer, grant) = record_heartbeat(&metadata, &mut leading.leader_view, node, request, received)?;
         shared.checkpoints.observe_positions(&metadata, &leading.leader_view, node);
         let may_end = |row: &MigrationRow| row.phase == Phase::HandingOver;
-        if grant == Grant::Returning || (is_progress && metadata.active_migrations().any(may_end)) {
+        // The heartbeat shows that there is a quorum, so another node's heartbeat may now count as late.
+        let may_suspect = leading.leader_view.liveness.suspicions().has_open_reports();
+        if grant == Grant::Returning
+            || may_suspect
+            || (is_progress && metadata.active_migrations().any(may_end))
+        {
             shared.wake_up.notify_one();
         }
         Ok(answer)

@@ -7,6 +7,7 @@ mod load;
 mod only_copy;
 mod resume;
 mod stale_plans;
+mod suspicion;
 mod throttle;
 mod unfit;
 mod world;

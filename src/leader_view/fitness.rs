@@ -140,8 +140,13 @@ impl LeaderView {
         shard: &'a ShardRow,
         is_alive: impl Fn(&NodeId) -> bool + 'a,
     ) -> impl Iterator<Item = &'a NodeId> + 'a {
-        let is_cooldown = |fault| matches!(fault, Fault::Suspected(suspicion) if !suspicion.is_current());
-        shard.heirs(is_alive).filter(move |node| self.fault(node, shard.id).is_none_or(is_cooldown))
+        shard.heirs(is_alive).filter(|node| self.works(node, shard.id))
+    }
+
+    /// Returns whether the node's copy of `shard` is fit, or only in a cooldown. A cooldown delays no repair.
+    pub(crate) fn works(&self, node: &NodeId, shard: ShardId) -> bool {
+        self.fault(node, shard)
+            .is_none_or(|fault| matches!(fault, Fault::Suspected(suspicion) if !suspicion.is_current()))
     }
 
     /// Returns the reports about the node if it is, or may be, unreachable.

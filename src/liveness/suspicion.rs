@@ -4,7 +4,7 @@
 //! (docs/reference/protocol.md, "Fencing"), so only nodes that follow those rules are ever suspected. A wrong suspicion then costs
 //! one change of primary. To keep that rare, a node is suspected only if another data node reports it, and a second sign agrees:
 //!
-//! - The node's heartbeat is late. This sign confirms any report.
+//! - The node's heartbeat is late, although the leader has a quorum. This sign confirms any report.
 //! - The report says that connections are *refused*, and a second node says so too, or the node's poll for assignments broke.
 //!   A later heartbeat refutes these signs. `reach.rs` handles a node that sends heartbeats although others can't reach it.
 //!
@@ -40,8 +40,16 @@ pub(super) struct Contact {
 }
 
 /// Returns when the heartbeat after one at `heard_ms` counts as late: a quarter of an interval after it was due.
-pub(super) fn late_at_ms(heard_ms: u64, interval_ms: u64) -> u64 {
+fn late_at_ms(heard_ms: u64, interval_ms: u64) -> u64 {
     heard_ms.saturating_add(interval_ms).saturating_add(interval_ms / 4)
+}
+
+/// The latest period in which the leader is known to have had a quorum. It records no heartbeat without one, so a heartbeat can be
+/// late only within this period.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Quorum {
+    since_ms: u64,
+    until_ms: u64,
 }
 
 /// One node's report about another.
@@ -105,12 +113,13 @@ impl Suspicion {
     }
 }
 
-/// The reports of failed nodes, and the leader's conclusions. Empty while no node fails.
+/// The reports of failed nodes, and the leader's conclusions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Suspicions {
     /// By reported node, then by reporter.
     reports: BTreeMap<NodeId, BTreeMap<NodeId, Report>>,
     nodes: BTreeMap<NodeId, Suspicion>,
+    quorum: Quorum,
 }
 
 impl Suspicions {
@@ -129,9 +138,17 @@ impl Suspicions {
         self.nodes.get(node).is_some_and(Suspicion::is_current)
     }
 
-    /// Returns the nodes that some node reports.
-    pub(super) fn reported(&self) -> impl Iterator<Item = &NodeId> {
-        self.reports.keys()
+    /// Returns whether a second sign could still confirm a report.
+    pub(crate) fn has_open_reports(&self) -> bool {
+        self.reports.keys().any(|node| !self.is_suspected(node))
+    }
+
+    /// Records that the leader had a quorum at `at_ms`.
+    pub(super) fn observe_quorum(&mut self, at_ms: u64, interval_ms: u64) {
+        if at_ms >= late_at_ms(self.quorum.until_ms, interval_ms) {
+            self.quorum.since_ms = at_ms;
+        }
+        self.quorum.until_ms = self.quorum.until_ms.max(at_ms);
     }
 
     /// Replaces the reports of the node `by`. Returns whether they changed.
@@ -168,14 +185,15 @@ impl Suspicions {
         let is_running = |by: &NodeId, report: &Report| {
             metadata.node(by).is_some_and(|row| row.incarnation == report.incarnation && !row.is_down())
         };
-        self.reports.retain(|_, reports| {
+        self.reports.retain(|node, reports| {
             reports.retain(|by, report| is_running(by, report));
-            !reports.is_empty()
+            !reports.is_empty() && metadata.is_alive(node) && metadata.is_fenced_by_copies(node)
         });
         let mut confirmed = BTreeMap::new();
         for (node, reports) in &self.reports {
-            let row = metadata.node(node).filter(|row| !row.is_down() && metadata.is_fenced_by_copies(node));
-            if let Some(reporters) = row.and_then(|row| confirm(row, reports, &contact, time)) {
+            if let Some(reporters) =
+                metadata.node(node).and_then(|row| confirm(row, reports, &contact, (self.quorum, time.1)))
+            {
                 self.nodes.entry(node.clone()).or_default();
                 confirmed.insert(node, reporters);
             }
@@ -193,9 +211,10 @@ fn confirm(
     row: &NodeRow,
     reports: &BTreeMap<NodeId, Report>,
     contact: impl Fn(&NodeId) -> Option<Contact>,
-    (now_ms, interval_ms): (u64, u64),
+    (quorum, interval_ms): (Quorum, u64),
 ) -> Option<Vec<NodeId>> {
-    let is_late = |contact: Contact| now_ms >= late_at_ms(contact.heard_ms, interval_ms);
+    let is_late =
+        |contact: Contact| quorum.until_ms >= late_at_ms(contact.heard_ms.max(quorum.since_ms), interval_ms);
     let own = contact(&row.id)?;
     // A reporter whose own heartbeat is late may be the one that failed, and its report may be outdated.
     let counts = |(by, report): &(&NodeId, &Report)| {

@@ -309,7 +309,7 @@ impl Source<'_> {
             Some(Copy { node: index(nodes, node)?, in_sync })
         };
         let mut copies: Copies = shard.full_copies().filter_map(copy).collect();
-        let failing = shard.learners.iter().filter(|node| !is_fit(node));
+        let failing = shard.learners.iter().filter(|node| !self.leader_view.works(node, shard.id));
         let barred = failing.filter_map(|node| index(nodes, node)).collect();
         let mut idle: Vec<NodeIndex> = shard.learners.iter().filter_map(|node| index(nodes, node)).collect();
         if let Some(migration) = shard.migration.and_then(|id| self.metadata.migration(id)) {
@@ -353,7 +353,7 @@ impl Source<'_> {
                 .metadata
                 .node(node)
                 .is_some_and(|row| !row.is_down() && row.intent == Intent::Schedulable);
-            keeps && !shard.in_sync.contains(node) && self.leader_view.fitness(node, shard.id) == Fitness::Fit
+            keeps && !shard.in_sync.contains(node) && self.leader_view.works(node, shard.id)
         };
         shard.full_copies().count() > self.metadata.replication_factor()
             && shard.full_copies().any(catches_up)

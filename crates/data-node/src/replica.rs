@@ -348,16 +348,19 @@ impl Replica {
         self.hand_over();
         self.answer_writes();
         let now_ms = self.out.now_ms;
-        // Without the control cluster, a proposal would stay undecided, and its members would stay required.
-        let may_grow = self.fencing.is_none() || now_ms < self.granted_until_ms;
+        // Without the control cluster, a proposal would stay undecided. Its members would stay required, and it would be outdated when
+        // it is committed.
+        let may_propose = self.fencing.is_none() || !(1..=now_ms).contains(&self.granted_until_ms);
         if let (Some(lead), Some(assignment)) = (&mut self.lead, &self.assignment) {
             lead.try_open(&self.node);
             lead.in_sync.joining =
-                if may_grow { lead.joining(assignment, now_ms, &self.limits) } else { [].into() };
+                if may_propose { lead.joining(assignment, now_ms, &self.limits) } else { [].into() };
         }
         let reads = self.release_held();
         self.request_confirmations(reads);
-        self.propose();
+        if may_propose {
+            self.propose();
+        }
         self.store_committed();
         self.pump_peers();
         self.pump_fill();

@@ -196,7 +196,12 @@ impl Driver {
                 && self.shared.control.confirm(leadership).await.is_ok()
                 && let Some(leading) = self.shared.leading().as_mut()
             {
-                leading.observe_confirmation(self.shared.clock.boot_ms());
+                let now_ms = self.shared.clock.boot_ms();
+                leading.observe_confirmation(now_ms);
+                leading.leader_view.liveness.observe_quorum(now_ms);
+                if leading.leader_view.liveness.suspicions().has_open_reports() {
+                    self.shared.wake_up.notify_one();
+                }
             }
             tokio::time::sleep(Duration::from_millis(wait_ms.unwrap_or(0)).max(ROUND_EVERY)).await;
         }

@@ -12,8 +12,8 @@ use super::super::driver::record_heartbeat;
 use super::super::{LeaderView, Now, Scope, decide};
 use crate::liveness::Grant;
 use crate::metadata::{
-    Answer, COMMAND_VERSION, Change, Command, Envelope, Metadata, MigrationRow, Register, Rejection,
-    Settings, ShardRow, Wish, apply, view,
+    Answer, COMMAND_VERSION, Change, Command, Entry, Envelope, Extension, Metadata, MigrationRow,
+    RaiseCheckpoints, Register, Rejection, Settings, ShardRow, Wish, apply, apply_entry, view,
 };
 
 pub(super) const TICK_MS: u64 = 250;
@@ -97,6 +97,14 @@ impl World {
         self.index += 1;
         let envelope = Envelope { version: COMMAND_VERSION, actor: "test".to_owned(), key: None, command };
         apply(&mut self.metadata, self.index, self.now_ms, &envelope).outcome.result
+    }
+
+    /// Commits that the node's current incarnation is fenced by copies.
+    pub(super) fn fence(&mut self, name: &str) {
+        let fenced = vec![(id(name), self.nodes[&id(name)].incarnation)];
+        let raise = Extension::RaiseCheckpoints(RaiseCheckpoints { fenced, ..RaiseCheckpoints::default() });
+        self.index += 1;
+        apply_entry(&mut self.metadata, self.index, self.now_ms, &Entry::new("test", None, raise));
     }
 
     pub(super) fn join(&mut self, name: &str, rack: &str) {

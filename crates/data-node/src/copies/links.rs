@@ -19,13 +19,13 @@ use super::{Parts, unpoison};
 use crate::replica::fencing::{ConfirmationRequest, ConfirmationResult};
 use crate::replica::wire::{Answer, Request};
 
-/// The timeout of a message with requests for confirmation. A primary abandons its request after the same time.
+/// The timeout of a message with requests for confirmation. A primary drops a silent copy after the same time.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the requests in one message have in common: the receiver, its address, its incarnation, and the sender's incarnation.
 type Route = (NodeId, String, Incarnation, Incarnation);
 
-/// The requests that wait for the next message on one route. A shard's new request replaces its abandoned one.
+/// The requests that wait for the next message on one route. A shard's new request replaces one of an earlier epoch.
 struct Batch {
     requests: BTreeMap<ShardId, (ConfirmationRequest, mpsc::UnboundedSender<Input>)>,
     /// The earliest due time of the requests.

@@ -1,5 +1,6 @@
 //! Tests of `Copies`, which runs a node's replication state machines, with in-memory stores and virtual time.
 
+mod fencing;
 mod world;
 
 use std::sync::Arc;

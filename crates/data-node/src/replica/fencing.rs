@@ -18,7 +18,10 @@
 //!    Until then it also adds no copy to the in-sync set, because that copy has promised nothing and could be promoted next.
 //! 4. Promises are not persisted. A process that finds a copy on its disk assumes that it has just made a promise.
 //! 5. A copy without an assignment may be on an old disk, which has missed a promotion. It responds only to a primary that names
-//!    the incarnation of that disk.
+//!    the node's incarnation: the current one or, until the node has registered, the one on the disk.
+//!
+//! Caveat: until it has registered, a node can't notice that its disk was rolled back. If the disk has lost a promotion, the copy
+//! confirms the replaced primary.
 //!
 //! Confirmations don't use [`Effect`]s, because they must not wait behind a write. The shell collects them with
 //! [`Replica::take_confirmation_requests`] after each step, and may send those of many shards in one message.
@@ -42,7 +45,8 @@ const RENEW_BELOW_MS: u64 = 70;
 /// A renewal must be sent while the promise has this time left. Until then it waits for those of other shards.
 const SEND_BELOW_MS: u64 = 30;
 
-/// A primary's request for one copy's confirmation. Pass the result to [`Replica::confirmed`].
+/// A primary's request for one copy's confirmation. The shell must pass a result to [`Replica::confirmed`], within about a second of
+/// sending the request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct ConfirmationRequest {
@@ -117,8 +121,8 @@ pub(super) struct Confirmations {
     promised_until_ms: u64,
     /// The request in flight, and when it was issued.
     call: Option<(CallId, u64)>,
-    /// When the first request since the last confirmation was issued.
-    pub(super) silent_since_ms: Option<u64>,
+    /// When the first request that failed since the last confirmation was issued.
+    silent_since_ms: Option<u64>,
     quiet_until_ms: u64,
     is_unsupported: bool,
     /// The copy should be sent a `forward`, even an empty one.
@@ -130,6 +134,20 @@ impl Confirmations {
     fn cover(&self, after: CallId, now_ms: u64) -> bool {
         let is_older_round = is_on(Mutant::OlderRoundConfirms) && self.latest > CallId(0);
         self.latest > after || now_ms < self.promised_until_ms || is_older_round
+    }
+
+    /// Whether the primary waits for a confirmation.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.call.is_some() || self.silent_since_ms.is_some()
+    }
+
+    /// Whether all requests have failed for `silence_ms`. A request in flight doesn't count, since it may not have been sent yet.
+    pub(super) fn have_failed(&self, now_ms: u64, silence_ms: u64) -> bool {
+        self.silent_since_ms.is_some_and(|since_ms| now_ms >= since_ms.saturating_add(silence_ms))
+    }
+
+    fn fail(&mut self, issued_ms: Option<u64>, retry_at_ms: u64) {
+        (self.silent_since_ms, self.quiet_until_ms) = (self.silent_since_ms.or(issued_ms), retry_at_ms);
     }
 
     /// Records that the copy responded to `call` under the primary's epoch.
@@ -177,7 +195,8 @@ impl Replica {
         let Some(fencing) = self.fencing.as_ref().filter(|_| self.assignment.is_none()) else { return true };
         // A copy that was deleted and created again knows no epoch until it has adopted its assignment's.
         let is_blank = self.copy.as_ref().is_some_and(|copy| copy.adopted == Epoch(0));
-        (!is_blank && [fencing.found_under, registered].contains(&named)) || is_on(Mutant::AnyDiskResponds)
+        let own = if registered == Incarnation(0) { fencing.found_under } else { registered };
+        (!is_blank && named == own) || is_on(Mutant::AnyDiskResponds)
     }
 
     /// Responds to a primary's request to confirm `epoch`. `from` is the primary's node and incarnation.
@@ -207,7 +226,7 @@ impl Replica {
         let Some(waiting) = all.find(|of_peer| of_peer.call.is_some_and(|(id, _)| id == call)) else {
             return Vec::new();
         };
-        waiting.call = None;
+        let issued_ms = waiting.call.take().map(|(_, issued_ms)| issued_ms);
         match result {
             ConfirmationResult::Response {
                 sent_ms,
@@ -222,10 +241,10 @@ impl Replica {
             ConfirmationResult::Response { confirmation: Confirmation::Refused, .. } => {
                 // The response to a `forward` shows what the copy lacks.
                 waiting.needs_forward = true;
-                waiting.quiet_until_ms = now_ms.saturating_add(self.limits.retry_ms);
+                waiting.fail(issued_ms, now_ms.saturating_add(self.limits.retry_ms));
             }
             ConfirmationResult::Failed => {
-                waiting.quiet_until_ms = now_ms.saturating_add(self.limits.retry_ms)
+                waiting.fail(issued_ms, now_ms.saturating_add(self.limits.retry_ms))
             }
             ConfirmationResult::Unsupported => {
                 (waiting.is_unsupported, waiting.silent_since_ms) = (true, None)
@@ -304,7 +323,6 @@ impl Replica {
                 known.needs_forward |= is_needed;
                 continue;
             }
-            known.call.take_if(|(_, issued_ms)| now_ms >= issued_ms.saturating_add(self.limits.silence_ms));
             let left_ms = known.promised_until_ms.saturating_sub(now_ms);
             let renews = is_required && reads.any_started && left_ms < RENEW_BELOW_MS;
             let is_wanted = is_needed || renews || known.silent_since_ms.is_some();
@@ -313,7 +331,6 @@ impl Replica {
             }
             let call = CallId(self.out.next());
             known.call = Some((call, now_ms));
-            known.silent_since_ms.get_or_insert(now_ms);
             fencing.requests.push(ConfirmationRequest {
                 call,
                 to: peer.at.clone(),

@@ -32,7 +32,8 @@ impl Replica {
         let Some(lead) = &mut self.lead else { return };
         if is_handing {
             lead.handing_since_ms = lead.handing_since_ms.or(is_fenced.then_some(now_ms));
-            lead.handed |= is_over || lead.pending.is_empty();
+            // A new primary first makes sure that the target responds. Otherwise the role could keep returning to a failed target.
+            lead.handed |= is_over || (lead.pending.is_empty() && (lead.opened || !is_fenced));
         } else if is_fenced {
             lead.handed = false;
         }

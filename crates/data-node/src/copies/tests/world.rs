@@ -1,6 +1,6 @@
 //! Data nodes for tests of `Copies`, with in-memory disks and an in-memory network. The test acts as the coordinator.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -16,8 +16,10 @@ use tokio::time::Instant;
 
 use crate::agent::{AssignmentUpdate, HostError, LeaseWatch, Outbox, ShardHost};
 use crate::copies::{
-    Blocking, BlockingStore, Copies, CopySize, Failing, Messenger, NodeStore, Outcome, Parts, Spawn,
+    Addressee, Blocking, BlockingStore, ConfirmCall, ConfirmError, Copies, CopySize, DiskAge, Failing,
+    Messenger, NodeStore, Outcome, Parts, Spawn,
 };
+use crate::replica::fencing::Confirmation;
 use crate::replica::memory::{MemoryCopy, MemoryStore};
 use crate::replica::store::{ReplicaStore, StoreAction, StoreError, StoreResult, StoreState};
 use crate::replica::wire::{Alignment, Answer, Chunk, Request, Write};
@@ -128,6 +130,8 @@ pub(super) struct TestDisk {
     generation: AtomicU64,
     /// The copy that an earlier process left.
     left: Option<MemoryCopy>,
+    /// The incarnation that an earlier process stored.
+    pub(super) incarnation: Option<Incarnation>,
 }
 
 impl TestDisk {
@@ -154,14 +158,49 @@ impl NodeStore for TestDisk {
         self.generation.store(generation, Ordering::SeqCst);
         Ok(())
     }
+    fn age(&self) -> Option<DiskAge> {
+        self.incarnation.map(|incarnation| DiskAge { incarnation, ..DiskAge::default() })
+    }
     fn free_bytes(&self) -> Option<u64> {
         None
     }
 }
 
-/// The nodes by address.
+/// The nodes by address. By default, the transport implements only the method that released transports have.
 #[derive(Clone, Default)]
-pub(super) struct Net(Arc<Mutex<BTreeMap<String, Weak<Copies<TestDisk>>>>>);
+pub(super) struct Net {
+    nodes: Arc<Mutex<BTreeMap<String, Weak<Copies<TestDisk>>>>>,
+    is_complete: bool,
+    frozen: Arc<Mutex<BTreeSet<String>>>,
+    /// The number of calls of any kind.
+    pub(super) calls: Arc<AtomicU64>,
+}
+
+impl Net {
+    /// A transport that implements all methods.
+    pub(super) fn complete() -> Self {
+        Self { is_complete: true, ..Self::default() }
+    }
+
+    /// Makes calls to node `n` fail at once.
+    pub(super) fn refuse(&self, n: u64) {
+        self.nodes.lock().unwrap().remove(&format!("d{n}:1"));
+    }
+
+    /// Makes calls to node `n` hang, or lets them continue.
+    pub(super) fn set_frozen(&self, n: u64, is_frozen: bool) {
+        let (mut frozen, addr) = (self.frozen.lock().unwrap(), format!("d{n}:1"));
+        _ = if is_frozen { frozen.insert(addr) } else { frozen.remove(&addr) };
+    }
+
+    async fn reach(&self, to: &NodeAddr) -> Option<Arc<Copies<TestDisk>>> {
+        self.calls.fetch_add(1, Ordering::SeqCst);
+        while self.frozen.lock().unwrap().contains(&to.addr) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        self.nodes.lock().unwrap().get(&to.addr)?.upgrade()
+    }
+}
 
 #[async_trait]
 impl Messenger for Net {
@@ -172,8 +211,30 @@ impl Messenger for Net {
         from: &NodeId,
         request: Request,
     ) -> Option<Answer> {
-        let copies = self.0.lock().unwrap().get(&to.addr)?.upgrade()?;
-        Some(copies.message(shard, from.clone(), request).await)
+        Some(self.reach(to).await?.message(shard, from.clone(), request).await)
+    }
+
+    async fn message_to(
+        &self,
+        to: &NodeAddr,
+        addressee: Option<Addressee>,
+        shard: ShardId,
+        from: &NodeId,
+        request: Request,
+    ) -> Option<Answer> {
+        let addressee = addressee.filter(|_| self.is_complete);
+        Some(self.reach(to).await?.message_for(addressee, shard, from.clone(), request).await)
+    }
+
+    async fn confirm(&self, to: &NodeAddr, call: ConfirmCall) -> Result<Vec<Confirmation>, ConfirmError> {
+        if !self.is_complete {
+            return Err(ConfirmError::Unsupported);
+        }
+        Ok(self.reach(to).await.ok_or(ConfirmError::NoResponse)?.confirm(call).await)
+    }
+
+    async fn probe(&self, to: &NodeAddr) -> bool {
+        !self.is_complete || self.reach(to).await.is_some()
     }
 }
 
@@ -218,7 +279,7 @@ impl Node {
             spawn,
         };
         let copies = Copies::open(parts, disk).await.unwrap();
-        net.0.lock().unwrap().insert(format!("d{n}:1"), Arc::downgrade(&copies));
+        net.nodes.lock().unwrap().insert(format!("d{n}:1"), Arc::downgrade(&copies));
         let node = Self { copies, lease, trouble, outbox, clock, name: name(n), revision: 0 };
         node.begin(1).await;
         node
