@@ -21,6 +21,7 @@ mod probe;
 mod rebalance;
 mod repeated;
 mod security;
+mod settings;
 mod shards;
 mod snapshot;
 mod status;
@@ -61,6 +62,8 @@ enum Group {
     Members(Invocation<members::Verb>),
     /// Transfer leadership to another control node
     Leader(Invocation<members::Leader>),
+    /// Show or change the cluster's settings, such as whether data nodes serve without a quorum of control nodes
+    Settings(Invocation<settings::Verb>),
     /// Resume the cluster after a restore
     Cluster(Invocation<cluster::Verb>),
     /// Set up and enforce TLS and roles, and rotate the CA
@@ -163,6 +166,7 @@ impl Group {
             Self::Rebalance(Invocation { verb, target }) => verb.run(&target).await,
             Self::Members(Invocation { verb, target }) => verb.run(&target).await,
             Self::Leader(Invocation { verb, target }) => verb.run(&target).await,
+            Self::Settings(Invocation { verb, target }) => verb.run(&target).await,
             Self::Cluster(Invocation { verb, target }) => verb.run(&target).await,
             Self::Security(Invocation { verb, target }) => verb.run(&target).await,
             Self::Tokens(Invocation { verb, target }) => verb.run(&target).await,

@@ -14,6 +14,7 @@ pub(crate) mod control_nodes;
 pub(crate) mod data_nodes;
 pub(crate) mod drain_plan;
 pub(crate) mod drains;
+pub(crate) mod must_stop;
 mod remedy;
 mod rolled_back;
 pub(crate) mod safe_to_stop;

@@ -57,10 +57,12 @@
 //!   epoch, so a caller with a stale map gets an error and does no harm.
 //! - **Revision.** The map's revision is the Raft log index of the map's last change. Responses carry the revision, and a watch
 //!   can resume from a given revision ([`Cluster::watch`]).
-//! - **Lease.** A primary serves only while its node's lease is valid. Each heartbeat renews the lease for 0.8 times
-//!   [`failure_timeout`](ClusterConfig::failure_timeout). The leader runs a slightly longer timer for each lease, and declares a
-//!   silent node `down` once that timer expires. Only then may replicas replace the primaries on that node. Control nodes without
-//!   a quorum renew no leases.
+//! - **Lease.** Each heartbeat renews a node's lease for 0.8 times [`failure_timeout`](ClusterConfig::failure_timeout). The leader
+//!   runs a slightly longer timer for each lease, and declares a silent node `down` once that timer expires. Control nodes
+//!   without a quorum renew no leases.
+//! - **Fencing.** A replaced primary must not serve. The primaries of a [`ShardHandler`] therefore serve only while their node's
+//!   lease is valid, and are replaced only after it has expired. The primaries of a node built on [`client::node`] are *fenced by
+//!   copies*: the other in-sync copies take part in each write and confirm each read. The leader may replace those at once.
 //! - **Control node and data node.** Control nodes (the [`Cluster`] in each process, or the `ruvector-cluster` binary) hold the
 //!   map, and Raft elects one of them as *leader*. The first [`max_voters`](ClusterConfig::max_voters) control nodes are voters,
 //!   and further ones are learners. Data nodes hold the vectors. They register, send heartbeats, pull their assignments and
@@ -88,8 +90,9 @@
 //! # What is not guaranteed
 //!
 //! [`Cluster::new`] creates a Cluster that serves any client that can reach its ports. Use [`Cluster::secure`] for TLS, tokens
-//! and roles. If the control nodes lack a quorum for longer than a lease, all primaries stop serving. Leases are safe only if the
-//! machines' clock rates differ by at most 5 %.
+//! and roles. If the control nodes lack a quorum for longer than a lease, the primaries of a [`ShardHandler`] stop serving.
+//! Primaries that are fenced by copies keep serving if the cluster's setting `without_quorum` is `serve`, but nothing fails over.
+//! Both kinds of fencing are safe only if the machines' clock rates differ by at most 5 %.
 
 #[doc(hidden)]
 pub mod admin;

@@ -3,7 +3,7 @@
 //! All commands enter the Raft log through this module, so the module also checks each command's *version*. A control node stops
 //! if it has to apply a command whose version its build doesn't support. To prevent that, the cluster records one version that
 //! all control nodes support: the version *in force*. This module rejects any command whose version is above the version in
-//! force. Only [`propose_upgrade`] and the bootstrap of a secure cluster raise the version in force.
+//! force. Only [`propose_upgrade`] and the bootstrap of a cluster raise the version in force.
 
 use bytes::Bytes;
 use ruvector_cluster_protocol::ids::{NodeId, Revision};
@@ -60,7 +60,15 @@ pub async fn propose_entry(
 /// # Errors
 /// The same as for [`propose`].
 pub async fn propose_upgrade(node: &Node, leadership: Leadership) -> Result<Outcome, ProposeError> {
-    let command = Command::Coordinate { changes: Vec::new() };
+    propose_in_newest_version(node, leadership, Command::Coordinate { changes: Vec::new() }).await
+}
+
+/// Like [`propose_upgrade`], with `command` in place of the no-op.
+pub(crate) async fn propose_in_newest_version(
+    node: &Node,
+    leadership: Leadership,
+    command: Command,
+) -> Result<Outcome, ProposeError> {
     let envelope = Envelope { version: COMMAND_VERSION, ..Envelope::new("coordinator", None, command) };
     outcome(node.propose_fenced(leadership, encoded(&envelope.into())?).await?)
 }

@@ -18,6 +18,7 @@ use super::terminal::Consent;
 use super::tokens::Tokens;
 use super::waiting;
 use crate::config::parse_duration_ms;
+use crate::health::must_stop;
 
 const RESUME: &str = "/v1/cluster/resume";
 
@@ -66,6 +67,8 @@ struct Progress {
     refusals: Vec<Finding>,
     #[serde(default)]
     not_serving: u64,
+    #[serde(default)]
+    must_stop: Vec<NodeId>,
 }
 
 impl Verb {
@@ -138,7 +141,8 @@ impl Resume {
         let ResumeResponse { missing, unheld_total, .. } = &before.resumed;
         if self.accept_data_loss || !self.without.is_empty() {
             let absent = list(self.without.iter().chain(missing.iter().filter(|_| self.accept_data_loss)));
-            self.consent.confirm(&format!("Writes that only these data nodes have will be lost: {absent}. Shards without any copy: {unheld_total}."))?;
+            let warning = must_stop::warning(&before.must_stop);
+            self.consent.confirm(&format!("Writes that only these data nodes have will be lost: {absent}. Shards without any copy: {unheld_total}.{warning}"))?;
         }
         match self.obstacle(target, before) {
             Some(obstacle) => Err(Failure::failed(format!("the cluster stays suspended.\n{obstacle}"))),
@@ -169,9 +173,10 @@ impl Resume {
                 .map(|one| format!("{}. {}\n  {}\n", one.detail, one.advice, target.aimed(&one.remedy)));
             Some(format!(
                 "{}Start {}, with the address of a control node in --coordinators. Running nodes reconnect within seconds; then repeat \
-                 this command. If they are permanently lost, resume without them, which discards the writes that only they have:\n  {}",
+                 this command.{} If they are permanently lost, resume without them, which discards the writes that only they have:\n  {}",
                 refusals.collect::<String>(),
                 list(missing),
+                must_stop::warning(&progress.must_stop),
                 self.command(target, missing, "")
             ))
         } else if !unheld.is_empty() && !self.accept_data_loss {

@@ -14,6 +14,7 @@ use super::output::{View, list, maybe, word, yes_or_no};
 use super::repeated;
 use super::target::Target;
 use super::terminal::Consent;
+use crate::health::must_stop;
 use crate::text::bytes;
 
 #[derive(clap::Subcommand)]
@@ -82,7 +83,8 @@ impl Verb {
                 target.output.print_all(&json, &explained(&explanation, node.as_ref())?)
             }
             Self::ForcePrimary { id, node, accept_data_loss, consent } => {
-                let (before, shard) = cluster.get::<Shard>(&format!("/v1/shards/{id}")).await?;
+                let (before, ShardDetails { shard, must_stop, .. }) =
+                    cluster.get(&format!("/v1/shards/{id}")).await?;
                 let loss = match shard.replicas.contains(&node) {
                     true => format!("Writes that only {} have will be lost permanently", list(&shard.in_sync)),
                     false if shard.learners.contains(&node) => {
@@ -95,8 +97,9 @@ impl Verb {
                     ),
                 };
                 consent.confirm(&format!(
-                    "Shard {id} is {}. {node} will become its primary. {loss}.",
-                    word(&shard.status)
+                    "Shard {id} is {}. {node} will become its primary. {loss}.{}",
+                    word(&shard.status),
+                    must_stop::warning(&must_stop)
                 ))?;
                 let request = ForcePrimaryRequest { node: node.clone(), accept_data_loss };
                 let json = match cluster

@@ -88,6 +88,7 @@ fn summary(status: &ClusterStatus, nodes: &[NodeDetails]) -> View {
         nodes.iter().filter_map(drain::progress).take(MAX_NAMED).map(|(step, figures)| step + &figures),
     );
     lines.push(format!("Control nodes that may still fail: {}", status.health.failures_tolerated));
+    lines.extend(status.without_quorum.map(|value| format!("Settings: without_quorum={value}")));
     lines.push(format!(
         "Last backup: {}",
         status.last_backup_at.map_or("none since the control nodes started".to_owned(), time)

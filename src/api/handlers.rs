@@ -25,6 +25,7 @@ pub(crate) mod row_views;
 mod rows;
 pub(crate) mod scrape;
 pub(crate) mod security;
+pub(crate) mod settings;
 pub(crate) mod shards;
 pub(crate) mod status;
 pub(crate) mod tokens;

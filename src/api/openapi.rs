@@ -118,7 +118,11 @@ fn parameters(route: &Route, generator: &mut SchemaGenerator) -> Vec<Value> {
     }
     match route.name {
         "map::get" => header("If-None-Match", "^.*$", "The ETag of the map that the client has"),
-        "nodes::patch" | "nodes::delete" | "rebalance::set_policy" | "migrations::cancel" => {
+        "nodes::patch"
+        | "nodes::delete"
+        | "rebalance::set_policy"
+        | "migrations::cancel"
+        | "settings::patch" => {
             header("If-Match", r#"^("[0-9]{1,18}"|\*)$"#, "The ETag that the resource must still have");
         }
         _ => {}

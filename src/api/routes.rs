@@ -22,9 +22,9 @@ use ruvector_cluster_protocol::wire::security::{
 use ruvector_cluster_protocol::wire::{
     AddMemberRequest, AssignmentsResponse, ClusterView, CurrentGeneration, DrainRequest, Explanation,
     ForcePrimaryRequest, FullHeartbeat, Hotspots, MaintenanceRequest, Member, MigrateRequest,
-    MigrationDetails, NodeHistory, PatchNodeRequest, Plan, RebalancePolicy, RebalanceRequest,
-    RegisterRequest, Route as KeyRoute, RouteRequest, RouteResponse, ShardDetails, ShardMap, TransferRequest,
-    WatchResponse,
+    MigrationDetails, NodeHistory, PatchNodeRequest, PatchSettingsRequest, Plan, RebalancePolicy,
+    RebalanceRequest, RegisterRequest, Route as KeyRoute, RouteRequest, RouteResponse, RuntimeSettings,
+    ShardDetails, ShardMap, TransferRequest, WatchResponse,
 };
 use ruvector_cluster_security::{Issued, Need};
 use schemars::SchemaGenerator;
@@ -37,8 +37,8 @@ use crate::api::extract::Handler;
 use crate::api::handlers::health::{leader_report, self_report};
 use crate::api::handlers::{
     assignments, backup, certificates, cluster, dashboard, events, explain, health, hotspots, map, members,
-    migrations, nodes, probes, rebalance, reports, resume, row_views, scrape, security, shards, status,
-    tokens, watch,
+    migrations, nodes, probes, rebalance, reports, resume, row_views, scrape, security, settings, shards,
+    status, tokens, watch,
 };
 use crate::api::limits::Place::{LeaderRead, NodeWrite, Registration, Write};
 use crate::api::openapi;
@@ -149,6 +149,10 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/debug",                     Admin,    Any,                  NOTHING, () => DebugReport, status::debug;
     /// Returns the leader, the members and the bootstrap settings
     GET    "/v1/cluster",                   Routing,  Any,                  Only(&["consistency", "state_hash"]), () => ClusterView, cluster::cluster;
+    /// Returns the settings that can be changed at run time
+    GET    "/v1/settings",                  Reader,   Any,                  READ,    () => RuntimeSettings, settings::get;
+    /// Changes the given settings
+    PATCH  "/v1/settings",                  Admin,    Leader(Write),        NOTHING, PatchSettingsRequest => RuntimeSettings, settings::patch;
     /// Resumes service after a restore
     POST   "/v1/cluster/resume",            Admin,    Leader(Write),        NOTHING, resume::ResumeOptions => resume::Resumed, resume::resume;
     /// Lets a restored cluster accept the data nodes of an earlier restore

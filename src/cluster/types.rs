@@ -23,7 +23,7 @@ pub struct Node {
     pub id: NodeId,
     /// Its address. If it registered a host name that doesn't resolve yet, this is `0.0.0.0` with its port.
     pub addr: SocketAddr,
-    /// Alive, suspect (the leader sees late heartbeats) or down (its lease expired, and that is committed).
+    /// Alive, suspect (its heartbeats are late, or other data nodes report it as failed) or down (its lease expired, and that is committed).
     pub status: NodeStatus,
     /// The shards of which it holds or is assigned a copy, in ascending order.
     pub shards: Vec<ShardId>,

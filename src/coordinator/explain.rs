@@ -265,8 +265,13 @@ impl Case<'_> {
             }
             ShardStatus::Active | ShardStatus::Degraded | ShardStatus::Migrating => {
                 let alive = row.in_sync.iter().filter(|node| metadata.is_alive(node)).count();
-                let leads =
-                    if metadata.is_alive(primary) { "is the primary" } else { "was the primary and is down" };
+                let leads = if !metadata.is_alive(primary) {
+                    "was the primary and is down"
+                } else if self.view.liveness.suspicions().is_suspected(primary) {
+                    "is the primary but does not respond"
+                } else {
+                    "is the primary"
+                };
                 format!(
                     "Shard {shard} has {alive} of {wanted} copies in sync and alive: {primary} {leads}{others}."
                 )

@@ -3,9 +3,10 @@
 use ruvector_cluster_protocol::ids::NodeId;
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
 use ruvector_cluster_protocol::wire::operator::Finding;
-use ruvector_cluster_protocol::wire::{Member, MemberRole};
+use ruvector_cluster_protocol::wire::{Member, MemberRole, WithoutQuorum};
 
 use super::Remedy;
+use crate::metadata::Metadata;
 use crate::text::some;
 
 /// A control node counts as gone after this long without contact with the leader. This is many Raft heartbeats.
@@ -40,7 +41,7 @@ pub(crate) fn redundancy(members: &[Member], failures_tolerated: u64, most_voter
             ),
             _ => (format!("the number of voters has fallen from {most_voters} to {voters}"), add),
         };
-        let detail = format!("if one more control node fails, the cluster stops: {cause}");
+        let detail = format!("if one more control node fails, the control cluster loses its quorum: {cause}");
         notices.push(
             Finding::new(Healthy, "no_spare_voter", detail)
                 .remedy(&format!("{advice}. Then check"), "members list"),
@@ -80,17 +81,33 @@ pub(super) fn gone(gone: &[&Member]) -> Option<Finding> {
     Some(finding.remedy_for_nodes(&advice, "members remove").about(gone[1..].iter().map(|member| &member.id)))
 }
 
-/// Returns the finding for a cluster without a leader. `silent` are the members that this control node can't reach.
-pub(crate) fn no_leader(why: &str, unresponsive: &[&Member]) -> Finding {
+/// Returns the finding for a cluster without a leader. `unresponsive` are the members that this control node can't reach.
+pub(crate) fn no_leader(state: &Metadata, why: &str, unresponsive: &[&Member]) -> Finding {
     let detail = match unresponsive {
         [] => why.to_owned(),
         _ => format!("{why}; control nodes that do not respond: {}", describe(unresponsive)),
     };
+    let detail = detail + data_nodes_without_leader(state);
     Finding::new(Unavailable, "no_leader", detail).about(unresponsive.iter().map(|member| &member.id)).remedy(
         "Start the missing control nodes with their data directories; no data is lost. If a majority of the disks is \
          lost, save a surviving node's state for `snapshot restore`",
         "snapshot save survivor.snapshot --stale",
     )
+}
+
+/// Says what the data nodes do without a leader, as a clause that starts with its separator.
+fn data_nodes_without_leader(state: &Metadata) -> &'static str {
+    let fenced = state.nodes().filter(|row| state.is_fenced_by_copies(&row.id)).count();
+    if state.num_nodes() == 0 || state.is_suspended() {
+        ""
+    } else if fenced == 0 || state.without_quorum() != WithoutQuorum::Serve {
+        "; without a leader, data nodes stop serving when their leases expire"
+    } else if fenced < state.num_nodes() {
+        "; without a leader, data nodes that depend on leases stop serving, and the others serve a shard only while all its \
+         in-sync copies respond"
+    } else {
+        "; without a leader, data nodes serve a shard only while all its in-sync copies respond, because nothing can fail over"
+    }
 }
 
 pub(crate) fn bootstrapping(code: &str, detail: String) -> Finding {

@@ -1,7 +1,7 @@
 //! Finds those health problems that are visible only in the leader view, such as a full disk or a failing copy on a live data
 //! node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ruvector_cluster_protocol::ids::{NodeId, ShardId};
 use ruvector_cluster_protocol::wire::HealthStatus::{Degraded, Healthy, Unavailable};
@@ -20,6 +20,7 @@ pub(crate) fn findings(state: &Metadata, leader_view: &LeaderView) -> Vec<Findin
     let mut all = Vec::from_iter(unserved(state, leader_view));
     all.extend(super::rolled_back::rolled_back_copies(state, leader_view));
     all.extend(not_restarted(state, leader_view));
+    all.extend(suspected(state, leader_view));
     let targets = eligible_targets(state, leader_view);
     let full = over_watermark(state, leader_view, targets);
     let blocker = Blocker::of(state, targets, full.as_slice());
@@ -74,8 +75,15 @@ pub(crate) fn behind(state: &Metadata, leader_view: &LeaderView, wall_ms: u64) -
 /// Reports shards that no in-sync copy can serve, although some are on live nodes.
 fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     let has_candidate = |shard| leader_view.fit_heirs(shard, |node| state.is_alive(node)).next().is_some();
-    let stuck: Vec<ShardId> =
+    let mut stuck: BTreeSet<ShardId> =
         leader_view.badly_led(state).filter(|row| !has_candidate(row)).map(|row| row.id).collect();
+    let responds =
+        |node: &NodeId| state.is_alive(node) && !leader_view.liveness.suspicions().is_suspected(node);
+    for node in suspected_nodes(state, leader_view) {
+        let rows = state.shards_of(&node.id).filter_map(|shard| state.shard(shard));
+        let led = rows.filter(|row| row.primary.as_ref() == Some(&node.id) && !row.founding && !row.lost);
+        stuck.extend(led.filter(|row| row.heirs(responds).next().is_none()).map(|row| row.id));
+    }
     let explain = format!("shards explain {}", stuck.first()?);
     let detail = format!(
         "shards whose primary can't serve and that have no in-sync copy to promote ({} in total): {}",
@@ -84,6 +92,33 @@ fn unserved(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
     );
     let advice = "Fix the problems in the other findings. To see the copies of the first shard";
     Some(Finding::new(Unavailable, "shards_not_served", detail).remedy(advice, &explain))
+}
+
+/// Returns the nodes that the leader suspects of having failed, and has not declared down yet.
+fn suspected_nodes<'a>(
+    state: &'a Metadata,
+    leader_view: &'a LeaderView,
+) -> impl Iterator<Item = &'a NodeRow> {
+    leader_view
+        .suspected(state)
+        .filter_map(|suspected| state.node(&suspected.node))
+        .filter(|row| !row.is_down())
+}
+
+/// Reports suspected nodes that hold copies. `not_restarted` reports those that announced their shutdown.
+fn suspected(state: &Metadata, leader_view: &LeaderView) -> Option<Finding> {
+    let stopped = stopped(state, leader_view);
+    let rows: Vec<&NodeRow> = suspected_nodes(state, leader_view)
+        .filter(|row| state.copies_of(&row.id) > 0 && !stopped.contains(&row.id))
+        .collect();
+    rows.first()?;
+    let detail = format!(
+        "data nodes that don't respond to other data nodes, and have probably failed: {}",
+        some(rows.iter().map(|row| format!("{} at {}", row.id, row.addr)))
+    );
+    let advice = "Other in-sync copies take over their shards where possible. Check that these nodes are running. Then";
+    let finding = Finding::new(Degraded, "nodes_suspected", detail).about(rows.iter().map(|row| &row.id));
+    Some(finding.remedy(advice, "health --wait healthy"))
 }
 
 /// Reports failing copies, with one finding per cause.

@@ -9,7 +9,7 @@ use ruvector_cluster_protocol::wire::operator::{Finding, HealthReport};
 use ruvector_cluster_protocol::wire::{Intent, Member, ShardStatus};
 
 use super::remedy::{Blocker, RAISE_WATERMARK};
-use super::{Remedy, control_nodes};
+use super::{Remedy, control_nodes, must_stop};
 use crate::leader_view::HeardOf;
 use crate::metadata::view::awaited;
 use crate::metadata::{ChangedPlace, Metadata, NodeRow, view};
@@ -49,6 +49,7 @@ pub(crate) fn assess(
     health.extend(shards(state, targets, blocker));
     health.extend(control_nodes::gone(&gone));
     health.extend(paused(state));
+    health.extend(without_quorum_unset(state));
     health
         .extend(state.changed_places(now_ms, MAX_NAMED).iter().map(|change| changed_location(state, change)));
     health
@@ -91,8 +92,11 @@ fn shards(state: &Metadata, targets: usize, blocker: Option<Blocker>) -> impl It
     let unavailable = unavailable.map(|finding| match state.is_suspended() {
         true => finding.remedy("They serve again once the cluster is resumed", "cluster resume --dry-run"),
         false => finding.remedy(
-            "Bring their in-sync nodes back with their disks. Only if those are permanently lost, see \
-             `shards force-primary --help`. To list the shards and nodes",
+            &format!(
+                "Bring their in-sync nodes back with their disks. Only if those are permanently lost, see \
+                 `shards force-primary --help`.{} To list the shards and nodes",
+                must_stop::warning(must_stop::for_unavailable_shards(state))
+            ),
             "shards list --status unavailable",
         ),
     });
@@ -125,7 +129,7 @@ fn shards(state: &Metadata, targets: usize, blocker: Option<Blocker>) -> impl It
         }
         None => {
             let first = state.shard_statuses().find(|(_, status)| *status == ShardStatus::Degraded);
-            let advice = "They are still serving. Copies catch up or are rebuilt automatically. To see when";
+            let advice = "Those that no other finding names are still serving. Copies catch up or are rebuilt automatically. To see when";
             finding.remedy(advice, &format!("shards explain {}", first.map_or(0, |(shard, _)| shard.0)))
         }
     });
@@ -215,6 +219,19 @@ fn paused(state: &Metadata) -> Option<Finding> {
         Finding::new(Healthy, "rebalancing_paused", detail)
             .remedy("Unless the pause is still needed", "rebalance resume")
     })
+}
+
+/// Tells the operator of an upgraded cluster about `without_quorum`, once the setting would affect a data node.
+fn without_quorum_unset(state: &Metadata) -> Option<Finding> {
+    if state.is_without_quorum_set() || !state.nodes().any(|row| state.is_fenced_by_copies(&row.id)) {
+        return None;
+    }
+    let detail = "data nodes stop serving when the control cluster loses its quorum, because nobody has set `without_quorum` \
+                  since the upgrade";
+    let advice = "With `serve` they keep serving, but you must stop cut-off nodes yourself before you accept a loss of data, and \
+                  such nodes don't learn of revoked tokens. Setting `stop` also ends this notice. To keep serving";
+    let finding = Finding::new(Healthy, "without_quorum_unset", detail.to_owned());
+    Some(finding.remedy(advice, "settings set without_quorum=serve"))
 }
 
 fn changed_location(state: &Metadata, change: &ChangedPlace<'_>) -> Finding {

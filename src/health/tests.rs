@@ -1,3 +1,5 @@
+mod fencing;
+
 use std::collections::BTreeMap;
 
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, ShardId, Thousandths};

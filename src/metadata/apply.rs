@@ -23,6 +23,7 @@ mod registration;
 mod reports;
 mod resume;
 mod roles;
+mod runtime_settings;
 mod security;
 mod shards;
 mod tx;
@@ -84,8 +85,11 @@ fn apply_unchecked(state: &mut Metadata, index: u64, time_ms: u64, entry: &Entry
     tx.adopt(entry.version);
     let result = tx.run(&entry.operation);
     let (mut rows, changes) = tx.commit();
-    let outcome =
-        Outcome { revision: state.head.revision, result: result.map(|answer| as_stored(state, answer)) };
+    let result = match entry.operation {
+        Operation::Command(_) => result.map(|answer| as_stored(state, answer)),
+        Operation::Extension(_) => result,
+    };
+    let outcome = Outcome { revision: state.head.revision, result };
     if let Some(key) = entry.key.as_ref().filter(|_| is_final(&entry.operation, &outcome)) {
         idempotency::remember(state, Revision(index), key, &outcome, &mut rows);
     }
@@ -136,6 +140,7 @@ impl Tx<'_> {
             self.upgraded = true;
             let detail = format!("commands are applied by the rules of version {version}");
             self.event("upgraded", About::default(), detail);
+            self.default_settings();
         }
     }
 
@@ -160,6 +165,7 @@ impl Tx<'_> {
             }
             Extension::Recovery(command) => self.recover(command).map(|()| Answer::Done),
             Extension::RaiseCheckpoints(raise) => self.raise_checkpoints(raise).map(|()| Answer::Done),
+            Extension::Settings(command) => self.change_settings(command),
         }
     }
 

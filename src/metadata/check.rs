@@ -30,7 +30,8 @@
 //! 7. Shards, retiring copies and active migrations refer only to registered nodes.
 //! 8. A retiring copy is not among its shard's copies, and the retiring copy's epoch is not above the shard's epoch.
 //! 9. The derived shard statuses, counts and lookup indexes agree with the records.
-//! 10. No record has a later revision or log time than the state as a whole, and all retention limits hold.
+//! 10. No record has a later revision or log time than the state as a whole, and all retention limits hold. Run-time
+//!     settings exist only from command version 6 on.
 //!
 //! Invariants of the transition that one command causes ([`check_step`]):
 //!
@@ -48,6 +49,7 @@
 //!     - An operator forced a copy to become primary.
 //!     - An operator accepted the loss of the shard's data.
 //! 15. Revision, log time, command version and a node's incarnation never decrease. The revision rises only if something changed.
+//!     Changed run-time settings have the revision of the command.
 
 mod derived;
 mod shard;

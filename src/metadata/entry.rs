@@ -16,6 +16,7 @@ use super::checkpoints::RaiseCheckpoints;
 use super::command::{Command, Envelope, RequestKey};
 use super::members::RecordMembers;
 use super::recovery::RecoveryCommand;
+use super::runtime_settings::SettingsCommand;
 
 /// The commands from version 5 on, by subject. Each subject has a `#[non_exhaustive]` enum in a module of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +29,8 @@ pub enum Extension {
     Recovery(RecoveryCommand),
     /// What the data nodes are known to have on disk.
     RaiseCheckpoints(RaiseCheckpoints),
+    /// Changes the run-time settings.
+    Settings(SettingsCommand),
 }
 
 /// The operation that an entry requests.

@@ -39,9 +39,9 @@ pub enum Answer {
         /// The row.
         shard: super::ShardRow,
     },
-    /// The policy was set.
+    /// The policy or the run-time settings were set.
     Policy {
-        /// The revision of the policy's row.
+        /// The revision of the policy, or of the settings.
         revision: Revision,
     },
     /// Migrations were requested.

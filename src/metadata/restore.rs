@@ -28,6 +28,7 @@ use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::recovery::{KNOWS_RECOVERY, Recovery};
 use super::rows::RowsError;
+use super::runtime_settings::SettingsRow;
 use super::shard::ShardRow;
 use super::state::{Founded, Head, Metadata, PolicyRow, Restored, ShardEntry};
 
@@ -107,6 +108,10 @@ impl Metadata {
         state.policy = Arc::new(PolicyRow {
             revision: raise.revision(self.policy.revision),
             members: self.members().map(|row| Arc::new(row.restored())),
+            settings: self
+                .policy
+                .settings
+                .map(|row| SettingsRow { revision: raise.revision(row.revision), ..row }),
             ..self.policy.as_ref().clone()
         });
         for row in self.nodes() {

@@ -8,7 +8,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `head`, `founded`, `policy` | the counters, the bootstrap record, the rebalance policy |
+//! | `head`, `founded`, `policy` | the counters, the bootstrap record, the rebalance policy and run-time settings |
 //! | `restored` | the record of a restore, if any; from version 5 on, also what data nodes reported after the restore |
 //! | `command_version` | from version 2 on: the version in effect; from 3 on, older builds reject this row's format tag |
 //! | `day` | from version 3 on: the offsets between log time and wall-clock time |

@@ -14,6 +14,7 @@ use super::command::{
 use super::entry::{Extension, Operation};
 use super::members::RECORDS_MEMBERS;
 use super::recovery::KNOWS_RECOVERY;
+use super::runtime_settings::{KNOWS_SETTINGS, SettingsCommand};
 use super::security::{FirstTokens, KNOWS_SECURITY, SecurityChange, TokenRow};
 use super::wall_clock::{DayOffset, KNOWS_DAYTIME};
 
@@ -43,6 +44,7 @@ impl Extension {
             Self::RaiseCheckpoints(RaiseCheckpoints { shards: _, stores: _, fenced }) => {
                 if fenced.is_empty() { KEEPS_CHECKPOINTS } else { KNOWS_FENCING }
             }
+            Self::Settings(SettingsCommand::SetWithoutQuorum { value: _, if_match: _ }) => KNOWS_SETTINGS,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
-use ruvector_cluster_protocol::wire::{RebalancePolicy, Role, ShardCounts, ShardStatus, WithoutQuorum};
+use ruvector_cluster_protocol::wire::{RebalancePolicy, Role, ShardCounts, ShardStatus};
 use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Checkpoints;
@@ -15,6 +15,7 @@ use super::migration::MigrationRow;
 use super::node::NodeRow;
 use super::outcome::Outcome;
 use super::recovery::Recovery;
+use super::runtime_settings::SettingsRow;
 use super::security::SecurityState;
 use super::settings::Settings;
 use super::shard::{RetiringRow, ShardRow};
@@ -108,15 +109,8 @@ pub(super) struct PolicyRow {
     pub(super) members: Option<Arc<MembersRow>>,
     /// From command version 6 on. Shares the row for the same reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) without_quorum: Option<WithoutQuorum>,
+    pub(super) settings: Option<SettingsRow>,
     pub(super) revision: Revision,
-}
-
-impl Metadata {
-    /// Returns what data nodes that are fenced by copies do once their lease has expired.
-    pub fn without_quorum(&self) -> WithoutQuorum {
-        self.policy.without_quorum.unwrap_or_default()
-    }
 }
 
 /// A shard's row, and the status derived from it and its nodes' liveness.

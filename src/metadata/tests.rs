@@ -6,6 +6,7 @@ mod golden;
 mod properties;
 mod recovery;
 mod restored;
+mod runtime_settings;
 mod script;
 mod security;
 mod wall_clock;

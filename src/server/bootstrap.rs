@@ -1,17 +1,27 @@
 //! Bootstraps the cluster: the first leader commits the cluster's id and settings.
+//!
+//! If all control nodes support this build's command version, the bootstrap command puts that version in force. The cluster then
+//! has the defaults of a new cluster from its first entry on (`metadata/runtime_settings.rs`). Otherwise `upgrade.rs` raises the
+//! version later, and the cluster gets those defaults only if it has assigned no shard by then.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ruvector_cluster_raft::Node;
+use ruvector_cluster_raft::{Leadership, Node};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::upgrade::{Blocker, upgrade};
 use crate::metadata::{Command, Envelope, FirstTokens, Metadata, Settings};
 use crate::proposer;
 
 /// The retry interval while neither the state nor the leadership changes.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
+
+/// How long the leader waits for a control node to report its command version. A node that is only slow responds within this
+/// time, and a dead one must not block the bootstrap.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Proposes the bootstrap command whenever this node leads, until the cluster is bootstrapped. A duplicate is harmless. With
 /// `first`, the cluster enforces security from the start.
@@ -22,7 +32,7 @@ pub(super) async fn run(
     first: Option<FirstTokens>,
     ending: CancellationToken,
 ) {
-    let mut leadership = node.leadership();
+    let (mut leadership, mut first_attempt) = (node.leadership(), None);
     loop {
         if let Some(founded) = state.borrow_and_update().founded() {
             let ignored = ignored_flags(&settings, &founded.settings);
@@ -40,12 +50,8 @@ pub(super) async fn run(
                 Some(first) => Command::FoundSecure { cluster_id, settings: settings.clone(), first },
                 None => Command::Found { cluster_id, settings: settings.clone() },
             };
-            let envelope = Envelope::new("coordinator", None, command);
-            match proposer::propose_fenced(&node, mine, &envelope).await.map(|outcome| outcome.result) {
-                Ok(Ok(_)) => tracing::info!("bootstrapped the cluster"),
-                Ok(Err(refusal)) => tracing::warn!(%refusal, "the bootstrap command was rejected"),
-                Err(error) => tracing::info!(%error, "bootstrap failed; retrying"),
-            }
+            let deadline = *first_attempt.get_or_insert_with(Instant::now) + VERSION_TIMEOUT;
+            ending.run_until_cancelled(attempt(&node, mine, &mut state.clone(), command, deadline)).await;
         }
         tokio::select! {
             () = ending.cancelled() => return,
@@ -53,6 +59,28 @@ pub(super) async fn run(
             _ = leadership.changed() => {}
             () = tokio::time::sleep(RETRY_EVERY) => {}
         }
+    }
+}
+
+/// Proposes the bootstrap command, unless a control node has not reported its version and `deadline` has not passed.
+async fn attempt(
+    node: &Node,
+    leadership: Leadership,
+    state: &mut watch::Receiver<Arc<Metadata>>,
+    command: Command,
+    deadline: Instant,
+) {
+    let proposed = match upgrade(node, leadership, state, command.clone()).await {
+        Ok(proposed) => proposed,
+        Err(Blocker::Unresponsive(_)) if Instant::now() < deadline => return,
+        Err(Blocker::Unresponsive(_) | Blocker::Older(_)) => {
+            proposer::propose_fenced(node, leadership, &Envelope::new("coordinator", None, command)).await
+        }
+    };
+    match proposed.map(|outcome| outcome.result) {
+        Ok(Ok(_)) => tracing::info!("bootstrapped the cluster"),
+        Ok(Err(refusal)) => tracing::warn!(%refusal, "the bootstrap command was rejected"),
+        Err(error) => tracing::info!(%error, "bootstrap failed; retrying"),
     }
 }
 

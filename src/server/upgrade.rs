@@ -17,7 +17,7 @@ use ruvector_cluster_raft::{Leadership, Node, ProposeError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::metadata::{COMMAND_VERSION, Metadata};
+use crate::metadata::{COMMAND_VERSION, Command, Metadata, Outcome};
 use crate::proposer;
 
 /// How often the other members are queried.
@@ -39,7 +39,7 @@ pub(super) async fn run(node: Node, mut state: watch::Receiver<Arc<Metadata>>, e
         if let Some(mine) = mine.filter(|_| founded) {
             let waits_for = tokio::select! {
                 () = ending.cancelled() => return,
-                done = upgrade(&node, mine, &mut state) => done.err(),
+                done = upgrade(&node, mine, &mut state, Command::Coordinate { changes: Vec::new() }) => done.err(),
             };
             if let Some(why) = waits_for.as_ref().filter(|_| waits_for != logged) {
                 tracing::info!(
@@ -51,7 +51,7 @@ pub(super) async fn run(node: Node, mut state: watch::Receiver<Arc<Metadata>>, e
         tokio::select! {
             () = ending.cancelled() => return,
             () = tokio::time::sleep(POLL_EVERY) => {}
-            // Upgrade a new cluster right after its bootstrap.
+            // Try again right after a bootstrap that had to use an older version.
             Ok(_) = state.wait_for(|state| state.founded().is_some()), if !founded => {}
         }
     }
@@ -59,7 +59,7 @@ pub(super) async fn run(node: Node, mut state: watch::Receiver<Arc<Metadata>>, e
 
 /// Why the version can't be put in force yet.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum Blocker {
+pub(super) enum Blocker {
     #[error(
         "control node {0} does not respond; if it is permanently lost, run `ruvector-cluster members remove {0}`"
     )]
@@ -68,19 +68,20 @@ enum Blocker {
     Older(u32),
 }
 
-/// Commits the version's first command, which is a no-op. The caller retries if that fails.
-async fn upgrade(
+/// Proposes `first` as the version's first command, if all control nodes support the version. Returns the result of the proposal.
+pub(super) async fn upgrade(
     node: &Node,
     leadership: Leadership,
     state: &mut watch::Receiver<Arc<Metadata>>,
-) -> Result<(), Blocker> {
+    first: Command,
+) -> Result<Result<Outcome, ProposeError>, Blocker> {
     // Keep a node of an older build from joining between the query and the command.
     let _members = node.hold_members().await;
     let known = node.command_version().await.map_err(|silent| Blocker::Unresponsive(silent.name))?;
     if known < COMMAND_VERSION {
         return Err(Blocker::Older(known));
     }
-    let proposed = proposer::propose_upgrade(node, leadership).await;
+    let proposed = proposer::propose_in_newest_version(node, leadership, first).await;
     if matches!(proposed, Err(ProposeError::Unknown)) {
         // It may still be committed, as long as this node leads.
         let mut leads = node.leadership();
@@ -89,5 +90,5 @@ async fn upgrade(
             _ = leads.wait_for(|now| now.mine != Some(leadership)) => {}
         }
     }
-    Ok(())
+    Ok(proposed)
 }

@@ -109,7 +109,7 @@ fn history_before_a_restore_is_compacted() {
 }
 
 #[test]
-#[should_panic(expected = "run a build whose `command_version` (GET /version) is at least 6")]
+#[should_panic(expected = "run a build whose `command_version` (GET /version) is at least 7")]
 fn an_entry_of_a_newer_version_stops_the_process() {
     let (mut state_machine, _, _) = founded();
     let command = Command::SetPaused { paused: true };
@@ -174,8 +174,9 @@ fn state_of_newer_command_version_is_rejected() {
     version(2, "3").unwrap();
     version(2, "4").unwrap();
     version(2, "5").unwrap();
-    let refused = version(2, "6").unwrap_err().to_string();
-    assert!(refused.contains("uses command version 6"), "{refused}");
+    version(2, "6").unwrap();
+    let refused = version(2, "7").unwrap_err().to_string();
+    assert!(refused.contains("uses command version 7"), "{refused}");
 }
 
 /// Rows from an older build or a snapshot would otherwise stay beside the new format, and be loaded again at each start.

@@ -36,6 +36,7 @@ const WITH_BODY: &[(&str, &str, bool)] = &[
     ("POST", "/v1/rebalance", true),
     ("PUT", "/v1/rebalance/policy", true),
     ("POST", "/v1/rebalance/pause", true),
+    ("PATCH", "/v1/settings", true),
     ("POST", "/v1/members", true),
     ("POST", "/v1/leader/transfer", true),
 ];

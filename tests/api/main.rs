@@ -25,6 +25,7 @@ mod refused_moves;
 mod repeats;
 mod routes;
 mod semantics;
+mod settings;
 mod signals;
 mod streams;
 

@@ -150,6 +150,7 @@ async fn a_used_key_is_refused_on_every_write(served: &Served) {
         ("PUT", "/v1/rebalance/policy", policy),
         ("POST", "/v1/rebalance/pause", json!({})),
         ("POST", "/v1/rebalance/resume", json!({})),
+        ("PATCH", "/v1/settings", json!({"without_quorum": "stop"})),
         ("POST", "/v1/members", json!({"id": "n9", "client_url": "http://a:1", "peer_url": "http://a:2"})),
         ("DELETE", "/v1/members/n9", json!({})),
         ("POST", "/v1/leader/transfer", json!({})),

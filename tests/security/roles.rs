@@ -36,6 +36,7 @@ const CONTROL_NODE: &str = "
     GET    /v1/migrations                 reader writer operator admin control
     GET    /v1/migrations/{id}            reader writer operator admin control
     GET    /v1/rebalance/policy           reader writer operator admin control
+    GET    /v1/settings                   reader writer operator admin control
     GET    /v1/hotspots                   reader writer operator admin control
     GET    /v1/events                     reader writer operator admin control
     GET    /v1/members                    reader writer operator admin control
@@ -62,6 +63,7 @@ const CONTROL_NODE: &str = "
     POST   /v1/rebalance/resume           operator admin control
     POST   /v1/leader/transfer            operator admin control
     POST   /v1/shards/{id}/force-primary  admin control
+    PATCH  /v1/settings                   admin control
     POST   /v1/cluster/resume             admin control
     POST   /v1/cluster/adopt              admin control
     GET    /v1/snapshot                   admin control

@@ -68,8 +68,9 @@ async fn upgrade_data_nodes(cluster: &ControlCluster, nodes: &mut [DataNode], lo
     }
 }
 
-/// Starts a cluster with the binaries in `old` and the default lease, and restarts each node with this build.
-async fn upgrade_from(old: &Path) {
+/// Starts a cluster with the binaries in `old` and the default lease, and restarts each node with this build. Returns
+/// the value of `without_quorum` afterwards.
+async fn upgrade_from(old: &Path) -> Value {
     println!("from {}", old.display());
     let mut cluster = ControlCluster::prepare(Options { flags: Vec::new(), ..Options::default().shards(12) });
     for node in 0..cluster.len() {
@@ -87,16 +88,17 @@ async fn upgrade_from(old: &Path) {
     for (id, first) in load.stop().await {
         assert_eq!(nodes[first % nodes.len()].read(&id).await, Ok(vec![first as f32, 0.0, 0.0, 1.0]));
     }
+    cluster.any().get_as::<Value>("/v1/settings").await.unwrap()["without_quorum"].take()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_upgrade_from_each_release_fails_and_stalls_no_request() {
     for release in crate::releases() {
-        upgrade_from(&release).await;
+        assert_eq!(upgrade_from(&release).await, "stop");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_of_this_build_fails_and_stalls_no_request() {
-    upgrade_from(program("vector-node").parent().unwrap()).await;
+    assert_eq!(upgrade_from(program("vector-node").parent().unwrap()).await, "serve");
 }

@@ -64,6 +64,21 @@ impl Stored {
         }
     }
 
+    /// Requires `without_quorum` to be `stop`, with a notice in health that ends once the setting is chosen.
+    async fn assert_stop_until_chosen(&self) {
+        let api = Api::new(&self.control.addr());
+        let notice = async || {
+            let health = self.get(&self.control, "/v1/health").await;
+            let mut reasons = health["reasons"].as_array().unwrap().iter();
+            reasons.find(|reason| reason["code"] == "without_quorum_unset").cloned().ok_or(health.to_string())
+        };
+        assert_eq!(wait_for("the notice", DEADLINE, &notice).await["status"], "healthy");
+        assert_eq!(self.get(&self.control, "/v1/settings").await["without_quorum"], "stop");
+        let chosen = api.send("PATCH", "/v1/settings", &[], Some(&json!({"without_quorum": "stop"}))).await;
+        assert_eq!(chosen.unwrap().status, 200);
+        notice().await.unwrap_err();
+    }
+
     async fn assert_vectors(&self) {
         let vectors = self.expected["vectors"].as_array().unwrap();
         assert!(!vectors.is_empty());
@@ -96,6 +111,7 @@ async fn the_directories_of_each_release_open_whole() {
         assert!(count >= stored.expected["events"].as_u64().unwrap(), "{count} events");
         let _data = stored.spawn_data_node();
         stored.assert_vectors().await;
+        stored.assert_stop_until_chosen().await;
     }
 }
 
@@ -114,5 +130,6 @@ async fn the_backup_of_each_release_is_restored_whole() {
         stored.assert_fields("/v1/rebalance/policy", "policy", &["revision"]).await;
         stored.assert_fields("/v1/nodes/ghost", "ghost", &["revision"]).await;
         stored.assert_vectors().await;
+        stored.assert_stop_until_chosen().await;
     }
 }

@@ -42,7 +42,7 @@ use ruvector_cluster_protocol::control::Exchange;
 use ruvector_cluster_protocol::control::{ControlClient, ControlError, ControlOptions};
 use ruvector_cluster_protocol::ids::{Incarnation, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
-    Assignment, HeldShard, Migration, Node, Problem, Report, ReportResult, Shard,
+    Assignment, HeldShard, Migration, Node, Problem, Report, ReportResult, Shard, WithoutQuorum,
 };
 
 /// Timeout of [`Coordinator::until`], far longer than any machine needs.
@@ -176,6 +176,11 @@ impl Coordinator {
     /// Invalidates the node's incarnation. Its next request is rejected, and it must register again.
     pub fn forget_run(&self, node: &NodeId) {
         self.change(|rows| rows.forget_run(node));
+    }
+
+    /// Sets `without_quorum`, which nodes learn from their next heartbeat. The mock starts with `stop`.
+    pub fn set_without_quorum(&self, without_quorum: WithoutQuorum) {
+        self.rows().without_quorum = without_quorum;
     }
 
     /// Drops the history of changes. Requests for changes since an earlier revision then fail with 410.

@@ -174,7 +174,7 @@ pub(crate) fn leaderless(app: &App, why: &str, unresponsive: &[&Member]) -> Find
     } else if let Phase::Waiting { why } = &*app.node.phase().borrow() {
         control_nodes::bootstrapping("no_leader", why.clone())
     } else {
-        control_nodes::no_leader(why, unresponsive)
+        control_nodes::no_leader(&app.published(), why, unresponsive)
     }
 }
 

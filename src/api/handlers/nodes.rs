@@ -24,7 +24,7 @@ use crate::api::handlers::resume::recovery;
 use crate::api::handlers::rows;
 use crate::api::peers::read_queue::RowView;
 use crate::api::response::{self, HandlerResult, Page};
-use crate::health::drain_plan;
+use crate::health::{drain_plan, must_stop};
 use crate::metadata::{
     Answer, Command, DRAIN_OUTLASTS_MAINTENANCE, Register, Rejection, RejectionCode, RequestKey, Wish,
     end_the_drain,
@@ -98,11 +98,12 @@ pub(crate) async fn register(
         Box::pin(check_existence(&app, &write.caller, &id, existence, write.key.as_ref())).await?;
     }
     // Scoped, so that the request doesn't pin this state while it waits for the commit.
-    let another_store = {
+    let (another_store, must_stop_addr) = {
         let state = app.published();
         let row = state.node(&id);
         check_node_limit(row.is_some(), state.num_nodes())?;
-        row.is_some_and(|row| row.store_id != body.store_id)
+        let replaced = row.filter(|row| row.store_id != body.store_id);
+        (replaced.is_some(), replaced.and_then(|row| must_stop::for_new_store(&state, row)))
     };
     let lease_over = if another_store { app.coordinator.lease_over(&id) } else { None };
     let (fence, lease_over_of) = lease_over.unzip();
@@ -120,7 +121,8 @@ pub(crate) async fn register(
         lease_over_of,
         if_match: write.if_match,
     });
-    let (revision, answer) = app.propose_fenced(&caller, write.key, fence, command).await?;
+    let proposed = app.propose_fenced(&caller, write.key, fence, command).await;
+    let (revision, answer) = proposed.map_err(|error| name_old_process(error, must_stop_addr.as_deref()))?;
     let Answer::Registered { node: row } = answer else {
         return Err(ApiError::unexpected("a registration"));
     };
@@ -141,10 +143,17 @@ pub(crate) async fn register(
         assigned_revision: row.assigned_revision,
     };
     let checkpoints = app.coordinator.checkpoints_of(&row.id);
-    response::tagged(
-        row.revision,
-        response::ok(revision, &Registered { response, checkpoints, ignored: write.ignored }),
-    )
+    let registered = Registered { response, checkpoints, must_stop_addr, ignored: write.ignored };
+    response::tagged(row.revision, response::ok(revision, &registered))
+}
+
+/// Adds the process that must be stopped to a `last_copy` error, which suggests accepting the loss of data.
+fn name_old_process(mut error: ApiError, addr: Option<&str>) -> ApiError {
+    if error.code == Code::Rejected(RejectionCode::LastCopy) {
+        let process = addr.map(|addr| format!("the node's previous process, which had the address {addr}"));
+        error.detail = must_stop::with_warning(&error.detail, process);
+    }
+    error
 }
 
 /// The response to a registration. It lists the ignored fields, so that a misspelled field is noticed.
@@ -154,6 +163,10 @@ pub(crate) struct Registered {
     response: RegisterResponse,
     /// What the node must have on disk, unless its disk was rolled back.
     checkpoints: Checkpoints,
+    /// After an accepted data loss: the address of the node's previous process. If that process still runs, cut off from the
+    /// control cluster, it acknowledges writes that are lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    must_stop_addr: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     ignored: Vec<String>,
 }

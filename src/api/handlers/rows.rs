@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::wire::{HeldShard, MigrationDetails, ShardDetails}
 use crate::api::app::App;
 use crate::api::extract::parameters::Params;
 use crate::api::peers::read_queue::NodeView;
+use crate::health::must_stop;
 use crate::leader_view::LeaderView;
 use crate::metadata::view::{self, MigrationSoft, NodeSoft, ShardSoft, awaited};
 use crate::metadata::{Metadata, MigrationRow, NodeRow, ShardRow};
@@ -71,7 +72,9 @@ pub(crate) fn of_node(row: &NodeRow, leader_view: &LeaderView, boot_ms: u64) -> 
 
 /// Returns a shard with the given soft fields.
 pub(crate) fn shard(state: &Metadata, row: &ShardRow, soft_fields: ShardSoft) -> ShardDetails {
-    ShardDetails::new(view::shard(state, row, soft_fields), awaited::by_shard(state, row))
+    let mut shard = ShardDetails::new(view::shard(state, row, soft_fields), awaited::by_shard(state, row));
+    shard.must_stop = must_stop::for_shard(state, row);
+    shard
 }
 
 /// Extracts a shard's soft fields from the leader view.

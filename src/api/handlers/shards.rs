@@ -16,6 +16,7 @@ use crate::api::extract::{JsonBody, Write};
 use crate::api::handlers::rows;
 use crate::api::peers::read_queue::RowView;
 use crate::api::response::{self, HandlerResult, Page};
+use crate::health::must_stop;
 use crate::metadata::{Answer, Command, Metadata, view};
 
 /// The maximum number of keys in one `POST /v1/route`.
@@ -96,16 +97,21 @@ pub(crate) async fn force_primary(
 ) -> HandlerResult {
     let id = shard_id(&id)?;
     if !write.body.accept_data_loss {
-        return Err(ApiError::invalid(
+        let state = app.published();
+        return Err(ApiError::invalid(must_stop::with_warning(
             "forcing a primary loses every write that only other copies have: confirm with \"accept_data_loss\": true",
-        ));
+            state.shard(id).map(|row| must_stop::for_shard(&state, row)).unwrap_or_default(),
+        )));
     }
     let command = Command::ForcePrimary { shard: id, node: write.body.node };
     let (revision, Answer::Shard { shard: row }) = app.propose_for(&write.caller, write.key, command).await?
     else {
         return Err(ApiError::unexpected("a forced primary"));
     };
-    let shard = rows::shard_now(&app, &app.published(), &row);
+    let state = app.published();
+    let mut shard = rows::shard_now(&app, &state, &row);
+    // The old in-sync set is gone, but its members are still among the shard's copies.
+    shard.must_stop = must_stop::among(&state, row.copies());
     response::tagged(row.revision, response::ok(revision, &shard))
 }
 

@@ -28,6 +28,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>) -> HandlerResult {
     status.num_shards = state.num_shards();
     status.replication_factor = state.founded().map_or(0, |founded| founded.settings.replication_factor);
     status.paused = state.paused();
+    status.without_quorum = state.founded().map(|_| state.without_quorum());
     status.last_backup_at =
         reports.iter().flatten().filter_map(|report| report.last_backup_ms).max().map(view::time);
     status.moving = moving;

@@ -67,6 +67,7 @@ impl Tx<'_> {
         self.state.add_unassigned_shards(&founded);
         self.state.founded = Some(Arc::new(founded));
         self.founded = true;
+        self.default_settings();
         self.event("founded", About::default(), format!("cluster {cluster_id}"));
         Ok(())
     }

@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::ids::{NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Role, ShardCounts};
 
 use super::super::bounds::{MAX_CACHED_OUTCOMES, MAX_HISTORY};
+use super::super::runtime_settings::KNOWS_SETTINGS;
 use super::super::state::{Metadata, counts_of};
 use super::Findings;
 
@@ -77,10 +78,13 @@ fn check_bounds(state: &Metadata, findings: &mut Findings) {
     let shards = state.shards().map(|row| row.revision);
     let migrations = state.migrations().map(|row| row.revision);
     let rows = nodes.chain(shards).chain(migrations).chain(state.retiring().map(|row| row.revision));
-    let newest = rows.chain([state.policy_revision()]).max().unwrap_or(Revision(0));
+    let newest =
+        rows.chain([state.policy_revision(), state.settings_revision()]).max().unwrap_or(Revision(0));
     findings.require(newest <= state.revision(), 10, || {
         format!("a row has revision {newest}, above the state's")
     });
+    let is_known = !state.is_without_quorum_set() || state.command_version() >= KNOWS_SETTINGS;
+    findings.require(is_known, 10, || "the state has settings that its command version lacks".to_owned());
     let times = state.migrations().map(|row| row.updated_ms).max();
     findings.require(times <= Some(state.log_time_ms()), 10, || {
         "a migration's timestamp is after the log time".to_owned()

@@ -37,6 +37,9 @@ pub(super) fn check_heads(before: &Metadata, after: &Metadata, unchanged: bool, 
         && now.last_migration >= was.last_migration
         && now.incarnation_floor >= was.incarnation_floor;
     findings.require(rises, 15, || format!("{was:?} became {now:?}"));
+    let (old, new) = (before.policy.settings, after.policy.settings);
+    let is_stamped = old == new || new.is_some_and(|row| row.revision == now.revision);
+    findings.require(is_stamped, 15, || format!("{old:?} became {new:?}"));
     let stays = !unchanged || was.revision == now.revision;
     findings.require(stays, 15, || format!("the revision rose to {} although nothing changed", now.revision));
 }

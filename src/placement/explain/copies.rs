@@ -157,9 +157,14 @@ impl Case<'_> {
                 });
             return ("stuck", format!("{why}, but no other node can take the copy: {}", infeasible.detail));
         }
-        if let Some(fault) = self.describer.leader_view.fault(node, self.row.id) {
+        // A down node has a cooldown too, but that starts only when the node returns.
+        let applies = |fault: &Fault<'_>| {
+            !matches!(fault, Fault::Suspected(_)) || self.describer.metadata.is_alive(node)
+        };
+        if let Some(fault) = self.describer.leader_view.fault(node, self.row.id).filter(applies) {
             let (code, text) = match (fault, state) {
                 (Fault::Unreached(_), Some(state)) => state,
+                (Fault::Suspected(_), _) if role == Role::Primary => (fault.code(), fault.sentence()),
                 (fault, _) => {
                     (fault.code(), format!("{}, so it is not chosen as a primary", fault.sentence()))
                 }
@@ -182,6 +187,8 @@ impl Case<'_> {
         let Describer { metadata, leader_view, .. } = self.describer;
         let primary = self.row.primary.as_ref();
         let fault = primary.and_then(|node| Some((node, leader_view.fault(node, self.row.id)?)));
+        // Neither a suspicion nor a cooldown pins a shard.
+        let fault = fault.filter(|(_, fault)| !matches!(fault, Fault::Suspected(_)));
         if fault.is_none() && primary.is_some_and(|node| metadata.is_alive(node)) {
             return "the shard has a surplus copy, which is removed once all copies are in sync".to_owned();
         }

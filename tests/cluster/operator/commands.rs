@@ -57,6 +57,11 @@ async fn each_command_answers_and_mistakes_are_named() {
         ("rebalance policy set disk_watermark=0,8", 2, "the default is 0.9"),
         ("rebalance policy set max_bytes_per_s=10GiB hot_factor=250% enabled=off", 0, "10737418240"),
         ("rebalance policy set max_migrations=0", 1, "from 1"),
+        ("settings show", 0, "keep serving"),
+        ("settings set without_quorum=maybe", 2, "neither serve nor stop"),
+        ("settings set quorum=stop", 2, "the only key is without_quorum"),
+        ("settings set Without-Quorum=stop", 0, "stop serving"),
+        ("status", 0, "without_quorum=stop"),
         ("nodes set d1 --label a=1 --label b=2", 0, "a=1,b=2"),
         ("nodes set d1 --label a= --label c=3 --capacity 2", 0, " b=2,c=3"),
         ("nodes set d1", 2, "--capacity"),
@@ -75,6 +80,34 @@ async fn each_command_answers_and_mistakes_are_named() {
     ] {
         world.until(line, exit, &[part]).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn accepting_data_loss_names_the_node_to_stop_first() {
+    let options = Options { count: 1, ..Options::default() }.shards(2).flags(&["--replication-factor", "1"]);
+    let cluster = ControlCluster::start_with(options).await;
+    let mut world = World { nodes: vec![DataNode::start(&cluster, "d1", None)], cluster };
+    world.cluster.wait_for_healthy(1).await;
+    world.nodes[0].kill();
+    world.until("health", 3, &["shards_unavailable", "stop d1."]).await;
+    world.run("shards force-primary 0 --node d2 --accept-data-loss", 2, &["stop d1.", "needs --yes"]).await;
+
+    let api = world.cluster.any();
+    let register = async |name: &str, accept_data_loss: bool| {
+        let body = json!({"addr": "127.0.0.1:9", "store_id": "new", "accept_data_loss": accept_data_loss});
+        api.send("PUT", &format!("/v1/nodes/{name}"), &[], Some(&body)).await.unwrap().body
+    };
+    register("d2", false).await;
+    let force = json!({"node": "d2", "accept_data_loss": true});
+    let forced: Value = api.post_as("/v1/shards/0/force-primary", &force).await.unwrap();
+    assert_eq!(forced["must_stop"], json!(["d1"]));
+
+    let (refused, addr) = (register("d1", false).await, world.nodes[0].addr());
+    assert!(
+        refused["code"] == "last_copy" && refused["detail"].as_str().unwrap().contains(&addr),
+        "{refused}"
+    );
+    assert_eq!(register("d1", true).await["must_stop_addr"], addr);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use ruvector_cluster_protocol::clock::{Clock, SystemClock};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, MigrationId, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{
     Assignment, HeldShard, Migration, MigrationKind, Node, Phase, RegisterRequest, Shard, Time, WatchEvent,
+    WithoutQuorum,
 };
 use tokio::time::Instant;
 
@@ -105,6 +106,7 @@ pub(super) struct Rows {
     pub(super) compacted: Revision,
     pub(super) answered: BTreeMap<String, Answered>,
     pub(super) taken: Vec<Taken>,
+    pub(super) without_quorum: WithoutQuorum,
 }
 
 impl Rows {
@@ -122,6 +124,7 @@ impl Rows {
             compacted: Revision(1),
             answered: BTreeMap::new(),
             taken: Vec::new(),
+            without_quorum: WithoutQuorum::Stop,
         };
         rows.refresh();
         rows

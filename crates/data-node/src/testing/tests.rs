@@ -8,7 +8,7 @@ use nodes::{Cluster, name};
 use ruvector_cluster_protocol::control::{Call, ControlError, StaleReads};
 use ruvector_cluster_protocol::router::Router;
 use ruvector_cluster_protocol::wire::{
-    AssignmentsResponse, ClusterView, MigrateRequest, NodeStatus, Phase, RegisterRequest, Role,
+    AssignmentsResponse, ClusterView, FullHeartbeat, MigrateRequest, NodeStatus, Phase, RegisterRequest, Role,
 };
 
 use super::*;
@@ -224,4 +224,18 @@ async fn retried_write_takes_effect_once() {
     };
     coordinator.fault(|faults| faults.lose_answers("/v1/nodes/d1", 1));
     assert_eq!((send().await, send().await), (Incarnation(2), Incarnation(2)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeat_response_has_the_setting_without_quorum() {
+    let coordinator = Coordinator::new(CoordinatorOptions::default());
+    let (client, node) = (coordinator.client().unwrap(), name(1));
+    let request = serde_json::from_str(r#"{"addr": "d1:1", "store_id": "s"}"#).unwrap();
+    client.send::<serde_json::Value>(&ControlClient::registration(&node, &request).unwrap()).await.unwrap();
+    let heartbeat = FullHeartbeat::new(Incarnation(1), Revision(0), Vec::new());
+    let setting =
+        async || client.send_heartbeat(&node, &heartbeat, 100, 100).await.unwrap().body.without_quorum;
+    assert_eq!(setting().await, WithoutQuorum::Stop);
+    coordinator.set_without_quorum(WithoutQuorum::Serve);
+    assert_eq!(setting().await, WithoutQuorum::Serve);
 }

@@ -12,8 +12,8 @@ use super::attempt::Attempt;
 use super::{Answered, Call, ClusterName, ControlClient, ControlError};
 use crate::ids::{NodeId, Revision};
 use crate::wire::{
-    AssignmentsResponse, ClusterView, FullHeartbeat, FullHeartbeatResponse, RebalancePolicy, RegisterRequest,
-    ReportsRequest, ShardMap, WatchResponse,
+    AssignmentsResponse, ClusterView, FullHeartbeat, FullHeartbeatResponse, PatchSettingsRequest,
+    RebalancePolicy, RegisterRequest, ReportsRequest, RuntimeSettings, ShardMap, WatchResponse,
 };
 
 /// How often the member list is refreshed, in milliseconds. Only operators change the membership.
@@ -112,6 +112,30 @@ impl ControlClient {
         let revision = raw.tag.and_then(|tag| tag.trim_start_matches("W/").trim_matches('"').parse().ok());
         let untagged = || ControlError::Malformed { url: self.url_of(by), why: "it has no ETag".to_owned() };
         Ok((self.parse(&raw.body, by)?, Revision(revision.ok_or_else(untagged)?)))
+    }
+
+    /// Sends `GET /v1/settings`.
+    ///
+    /// # Errors
+    /// [`ControlError`].
+    pub async fn settings(&self) -> Result<RuntimeSettings, ControlError> {
+        Ok(self.send(&Call::get("/v1/settings")).await?.body)
+    }
+
+    /// Sends `PATCH /v1/settings`, and returns the new settings. With `if_match`, the settings must still have that revision.
+    ///
+    /// # Errors
+    /// [`ControlError`]: 412 if the settings have another revision, and 409 until all control nodes support the settings.
+    pub async fn set_settings(
+        &self,
+        patch: &PatchSettingsRequest,
+        if_match: Option<Revision>,
+    ) -> Result<RuntimeSettings, ControlError> {
+        let mut call = Call::write(Method::PATCH, "/v1/settings", patch)?;
+        if let Some(revision) = if_match {
+            call = call.if_match(revision);
+        }
+        Ok(self.send(&call).await?.body)
     }
 
     /// Long-polls `GET /v1/watch`. Returns the changes after `from` as soon as there are any, or when `wait_ms` has passed.

@@ -38,12 +38,16 @@ pub struct ShardDetails {
     /// The reports that the shard is waiting for, including those of its migration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting_for: Vec<AwaitedReport>,
+    /// Down data nodes that may still serve the shard, cut off from the control cluster. Stop them before you force a primary:
+    /// the writes that they acknowledge are lost.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub must_stop: Vec<NodeId>,
 }
 
 impl ShardDetails {
     /// Combines a shard with the reports that it is waiting for.
     pub fn new(shard: Shard, waiting_for: Vec<AwaitedReport>) -> Self {
-        Self { shard, waiting_for }
+        Self { shard, waiting_for, must_stop: Vec::new() }
     }
 }
 

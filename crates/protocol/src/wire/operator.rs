@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::security::CertificateEnd;
-use super::{Event, HealthStatus, Member, Node, ShardCounts, Time};
+use super::{Event, HealthStatus, Member, Node, ShardCounts, Time, WithoutQuorum};
 use crate::ids::{NodeId, Revision, ShardId};
 
 /// A health problem and its remedy.
@@ -62,7 +62,7 @@ pub struct HealthReport {
     pub shards: ShardCounts,
     /// The id of the Raft leader.
     pub leader: Option<NodeId>,
-    /// How many more control nodes may fail before writes stop.
+    /// How many more control nodes may fail before the control cluster loses its quorum.
     pub failures_tolerated: u64,
 }
 
@@ -116,6 +116,9 @@ pub struct ClusterStatus {
     pub replication_factor: u32,
     /// Whether automatic migrations are paused.
     pub paused: bool,
+    /// The cluster's setting `without_quorum`. Null until the cluster is bootstrapped.
+    #[serde(default)]
+    pub without_quorum: Option<WithoutQuorum>,
     /// The cluster's health, including the problems that each control node reports about itself.
     pub health: HealthReport,
     /// When a control node last sent a complete backup. Each control node remembers this only until it restarts.

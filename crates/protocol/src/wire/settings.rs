@@ -1,6 +1,10 @@
 //! The cluster settings that an operator can change at run time.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
+
+use crate::ids::Revision;
 
 /// What a data node does once its lease has expired, for example because the control cluster has no quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -13,4 +17,48 @@ pub enum WithoutQuorum {
     /// The node stops serving until its lease is renewed.
     #[default]
     Stop,
+}
+
+impl fmt::Display for WithoutQuorum {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Serve => "serve",
+            Self::Stop => "stop",
+        })
+    }
+}
+
+/// The response of `GET` and `PATCH /v1/settings`. Later versions may add settings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct RuntimeSettings {
+    /// Whether data nodes keep serving while they can't reach a quorum of control nodes.
+    pub without_quorum: WithoutQuorum,
+    /// The revision at which the settings last changed. It is also their ETag.
+    pub revision: Revision,
+}
+
+impl RuntimeSettings {
+    /// Creates a response from its fields.
+    pub fn new(without_quorum: WithoutQuorum, revision: Revision) -> Self {
+        Self { without_quorum, revision }
+    }
+}
+
+/// The request body of `PATCH /v1/settings`. It must have at least one setting.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct PatchSettingsRequest {
+    /// Whether data nodes keep serving while they can't reach a quorum of control nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub without_quorum: Option<WithoutQuorum>,
+}
+
+impl From<WithoutQuorum> for PatchSettingsRequest {
+    fn from(without_quorum: WithoutQuorum) -> Self {
+        Self { without_quorum: Some(without_quorum) }
+    }
 }

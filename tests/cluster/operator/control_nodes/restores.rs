@@ -73,7 +73,8 @@ async fn resume_waits_for_a_stopped_node_that_joined_after_the_backup() {
     world.nodes[..3].iter_mut().for_each(DataNode::spawn);
     world.until("cluster resume --dry-run", 0, &["Missing data nodes: d4\n"]).await;
     world.until("health", 3, &["joined after the backup: d4"]).await;
-    world.run("cluster resume", 1, &["Start d4", "--without=d4"]).await;
+    world.run("cluster resume", 1, &["Start d4", "stop d4.", "--without=d4"]).await;
+    world.run("cluster resume --without=d4", 2, &["stop d4.", "needs --yes"]).await;
     // Its volume is not mounted.
     let disk = world.nodes[3].folder().to_owned();
     std::fs::rename(&disk, disk.with_extension("current")).unwrap();

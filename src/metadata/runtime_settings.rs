@@ -1,0 +1,81 @@
+//! The cluster settings that an operator can change at run time. `settings.rs` has those that are fixed at bootstrap.
+//!
+//! The setting `without_quorum` says whether data nodes keep serving after their leases expire. A new cluster starts with
+//! `serve`. A cluster that assigned shards under an older command version has no stored settings, and behaves as with `stop`.
+
+use ruvector_cluster_protocol::ids::Revision;
+use ruvector_cluster_protocol::wire::WithoutQuorum;
+use serde::{Deserialize, Serialize};
+
+use super::node::{NodeRow, Verdict};
+use super::state::Metadata;
+
+/// The first command version with run-time settings.
+pub(super) const KNOWS_SETTINGS: u32 = 6;
+
+/// The commands that change the run-time settings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[non_exhaustive]
+pub enum SettingsCommand {
+    /// Sets `without_quorum`. The answer is [`Answer::Policy`](super::Answer::Policy), with the revision of the settings.
+    SetWithoutQuorum {
+        /// The new value.
+        value: WithoutQuorum,
+        /// The revision that the settings must still have.
+        if_match: Option<Revision>,
+    },
+}
+
+/// The stored settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SettingsRow {
+    pub(super) without_quorum: WithoutQuorum,
+    /// The log time at which `without_quorum` changed from `serve` to its current value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) serve_ended_ms: Option<u64>,
+    pub(super) revision: Revision,
+}
+
+impl Metadata {
+    /// Returns what data nodes that are fenced by copies do once their lease has expired.
+    pub fn without_quorum(&self) -> WithoutQuorum {
+        self.policy.settings.map(|row| row.without_quorum).unwrap_or_default()
+    }
+
+    /// Returns the revision at which the run-time settings last changed.
+    pub fn settings_revision(&self) -> Revision {
+        let bootstrap = self.founded().map_or(Revision(0), |founded| founded.revision);
+        self.policy.settings.map_or(bootstrap, |row| row.revision)
+    }
+
+    /// Returns whether `without_quorum` was set, by an operator or as the default of a new cluster.
+    pub(crate) fn is_without_quorum_set(&self) -> bool {
+        self.policy.settings.is_some()
+    }
+
+    /// Returns whether `without_quorum` is `serve`, or ever was.
+    pub(crate) fn has_allowed_serving(&self) -> bool {
+        self.without_quorum() == WithoutQuorum::Serve || self.serve_ended_ms().is_some()
+    }
+
+    /// Returns whether the node's current incarnation keeps serving if it is cut off from the control cluster.
+    ///
+    /// A node learns the setting from heartbeat responses. So a node that was cut off before the change to `stop` still serves.
+    /// The leader declares such a node down within one failure timeout of the change, or within two if the leader changes.
+    pub(crate) fn serves_when_cut_off(&self, node: &NodeRow) -> bool {
+        let margin_ms =
+            self.founded().map_or(0, |founded| founded.settings.failure_timeout_ms.saturating_mul(2));
+        let has_missed_stop = self.serve_ended_ms().is_some_and(|ended_ms| match node.verdict {
+            Verdict::Down { since_ms } => since_ms <= ended_ms.saturating_add(margin_ms),
+            Verdict::Alive => false,
+        });
+        self.is_fenced_by_copies(&node.id)
+            && (self.without_quorum() == WithoutQuorum::Serve || has_missed_stop)
+    }
+
+    fn serve_ended_ms(&self) -> Option<u64> {
+        self.policy.settings?.serve_ended_ms
+    }
+}
