@@ -12,7 +12,8 @@ spec:
   ports:
     - {name: client, port: 7000, targetPort: client}
 ---
-# For clients: the control nodes that are ready.
+# For clients: the control nodes that are ready. Without a quorum none is, so a client that must be able to start during such an
+# outage uses the pods' names in the headless service.
 apiVersion: v1
 kind: Service
 metadata:

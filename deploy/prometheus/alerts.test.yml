@@ -82,6 +82,23 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: ruvector_cluster_node_without_lease_seconds{cluster="bad",instance="d1"}
+        values: 0 30+60x8
+      - series: ruvector_cluster_node_without_lease_seconds{cluster="good",instance="d1"}
+        values: 0 3 0x8
+    alert_rule_test:
+      - {alertname: RuvectorServingWithoutLease, eval_time: 1m, exp_alerts: []}
+      - alertname: RuvectorServingWithoutLease
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: bad, instance: d1}
+            exp_annotations:
+              summary: "Data node d1 has been serving without the control cluster for 1m 30s"
+              remedy: ruvector-cluster status
+              runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#serving-without-lease
+
+  - interval: 1m
+    input_series:
       - series: ruvector_cluster_raft_has_leader{cluster="bad",instance="n1"}
         values: 0x9
       - series: ruvector_cluster_raft_has_leader{cluster="bad",instance="n2"}

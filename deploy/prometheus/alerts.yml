@@ -34,7 +34,8 @@ groups:
           remedy: *remedy_of_health
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#needs-attention
 
-      # Based on `up`, so that it also fires when all control nodes are dead.
+      # Based on `up`, so that it also fires when all control nodes are dead. It is critical even if the data nodes keep serving
+      # (without_quorum=serve): nothing can fail over, so the next failure of a data node stops its shards.
       - alert: RuvectorNoLeader
         expr: count by (cluster) (up{job="ruvector-cluster"}) unless on (cluster) ruvector_cluster_raft_has_leader == 1
         for: 30s
@@ -43,6 +44,16 @@ groups:
           summary: "No control node of cluster {{ $labels.cluster }} reports a leader"
           remedy: ruvector-cluster status
           runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#no-leader
+
+      # Data nodes report this themselves, so it also fires for a node that only the control nodes can't reach.
+      - alert: RuvectorServingWithoutLease
+        expr: ruvector_cluster_node_without_lease_seconds > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Data node {{ $labels.instance }} has been serving without the control cluster for {{ $value | humanizeDuration }}"
+          remedy: ruvector-cluster status
+          runbook_url: file:///usr/share/doc/ruvector-cluster/docs/operating/monitoring.md#serving-without-lease
 
       - alert: RuvectorControlNodeCutOff
         expr: ruvector_cluster_raft_has_leader == 0 and on (cluster) ruvector_cluster_raft_has_leader == 1
