@@ -12,7 +12,8 @@
 //! The rest of the node consists of these components:
 //! - The *agent* talks to the control nodes. It renews the lease, and passes assignments to the copies.
 //! - The *gateway* routes each client request using the cached map. If this node is the shard's primary, the gateway executes the
-//!   request on the local copy. Otherwise it forwards the request to the primary over HTTP/2.
+//!   request on the local copy. Otherwise it forwards the request to the primary over HTTP/2. A stale read or search
+//!   goes to any in-sync copy.
 //! - The *copies* replicate writes. Each copy stores its data in a `Kept`, the type that puts a write-ahead journal in front of
 //!   your `ShardStore`.
 //!
@@ -79,13 +80,13 @@ pub use crate::security::SecurityConfig;
 pub use compat::CopyError;
 pub use dir::{DataDir, DataDirError, Identity};
 use gateway::Gateway;
-pub use gateway::{HOLD_MS, MAX_VALUE_BYTES};
+pub use gateway::{HOLD_MS, MAX_VALUE_BYTES, PointRead};
 pub use journaled::Kept;
 pub use limits::{ReceivedBody, raise_open_files};
 use node_store::NodeCopies;
 pub use node_store::{keep_cluster_id, keep_generation};
 pub use opening::OpenError;
-use peers::Peers;
+use peers::{Consistency, Peers};
 pub use request_error::{BatchError, GatewayError, Misdirected, RequestError};
 pub use row::{Row, Stamp, StoreFault};
 use shutdown::ServerState;
@@ -292,7 +293,29 @@ impl<S: ShardStore> DataNode<S> {
         key: &Key,
         epoch: Option<Epoch>,
     ) -> Result<(Epoch, Option<Value>), RequestError> {
+        self.inner.gateway.read(key, epoch).await.map(|read| (read.epoch, read.value))
+    }
+
+    /// Like [`DataNode::try_read`], but the result also names the node that served the read.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub async fn try_read_linearizable(
+        &self,
+        key: &Key,
+        epoch: Option<Epoch>,
+    ) -> Result<PointRead, RequestError> {
         self.inner.gateway.read(key, epoch).await
+    }
+
+    /// Reads `key` at any in-sync copy of its shard, preferably this node's. The read needs no primary, so it takes no epoch.
+    ///
+    /// The result may lack the latest writes, or show a write that is not acknowledged yet. A later read may return an older value.
+    ///
+    /// # Errors
+    /// [`RequestError`], with [`GatewayError::Unavailable`] if no in-sync copy responded in time.
+    pub async fn try_read_stale(&self, key: &Key) -> Result<PointRead, RequestError> {
+        self.inner.gateway.read_stale(key).await
     }
 
     /// Searches all shards, and returns each shard's result. Never returns partial results.
@@ -300,7 +323,15 @@ impl<S: ShardStore> DataNode<S> {
     /// # Errors
     /// [`RequestError`], with [`GatewayError::Unavailable`] if a shard could not be searched in time.
     pub async fn try_search(&self, query: S::Query) -> Result<Vec<S::Found>, RequestError> {
-        self.inner.gateway.search(query).await
+        self.inner.gateway.search(query, Consistency::Linearizable).await
+    }
+
+    /// Like [`DataNode::try_search`], but searches any in-sync copy of each shard, as [`DataNode::try_read_stale`] does.
+    ///
+    /// # Errors
+    /// The same as for `try_search`.
+    pub async fn try_search_stale(&self, query: S::Query) -> Result<Vec<S::Found>, RequestError> {
+        self.inner.gateway.search(query, Consistency::Stale).await
     }
 
     /// Returns the node's TLS credentials, for its listener. Returns `None` in an open (unsecured) cluster.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::chance;
 use crate::control::ControlClient;
 use crate::ids::{Revision, ShardId};
 use crate::map::{self, Freshness, MapCache, Routed};
@@ -70,6 +71,19 @@ impl Router {
         let map = self.cache.load()?;
         let primary = map::shard_of(&map, shard)?.primary()?;
         primary.to_wire().filter(|_| primary.status() != Some(NodeStatus::Down))
+    }
+
+    /// Returns the nodes that can serve a stale read of `shard`: those that have an in-sync copy and are not down. The order is
+    /// random, so that reads spread evenly. Send the read to the first node, and to the next one if that fails.
+    pub fn in_sync_copies(&self, shard: ShardId) -> Vec<RouteNode> {
+        let Some(map) = self.cache.load() else { return Vec::new() };
+        let in_sync = map::shard_of(&map, shard).into_iter().flat_map(|row| row.in_sync());
+        let alive = in_sync.filter(|node| node.status() != Some(NodeStatus::Down));
+        let mut nodes: Vec<RouteNode> = alive.filter_map(|node| node.to_wire()).collect();
+        for last in 1..nodes.len() {
+            nodes.swap(last, usize::try_from(chance::in_range(0..=last as u64)).unwrap_or(last));
+        }
+        nodes
     }
 
     /// Waits up to `wait_ms` for a map newer than `seen`, and returns whether there is one. Does not request a map.

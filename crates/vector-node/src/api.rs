@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 
 use axum::body::{Body, Bytes};
 use axum::extract::rejection::PathRejection;
-use axum::extract::{DefaultBodyLimit, Path, State};
+use axum::extract::{DefaultBodyLimit, Path, Query, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use ruvector_cluster_data_node::node::DataNode;
+use ruvector_cluster_data_node::node::{DataNode, PointRead};
 use ruvector_cluster_data_node::replica::Key;
 use ruvector_cluster_process::log::last_lines;
 use ruvector_cluster_protocol::ids::{Epoch, ShardId};
@@ -33,6 +33,8 @@ pub use problem::ApiError;
 
 /// The header with the shard's epoch. In a request, it is the epoch that the client routed by.
 pub const SHARD_EPOCH: &str = "x-shard-epoch";
+/// The response header that names the node whose copy served a point read.
+pub const SERVED_BY: &str = "x-served-by";
 /// Maximum length of an id.
 const MAX_ID_BYTES: usize = 512;
 /// Maximum number of results of a search.
@@ -127,6 +129,20 @@ pub struct Stats {
     pub shards: Vec<ShardStats>,
 }
 
+/// The query parameters of reads and searches.
+#[derive(Deserialize)]
+struct ReadParameters {
+    consistency: Option<String>,
+}
+
+/// Which copies may serve a read or a search.
+enum Consistency {
+    /// Only the primary.
+    Linearizable,
+    /// Any in-sync copy.
+    Stale,
+}
+
 /// Builds the router with all routes.
 pub fn router(app: App) -> Router {
     Router::new()
@@ -173,17 +189,30 @@ async fn write_points(State(app): State<App>, headers: HeaderMap, body: Bytes) -
 async fn read_point(
     State(app): State<App>,
     id: Result<Path<String>, PathRejection>,
+    uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let Path(id) = id?;
     check_id(&id)?;
-    let (epoch, value) = app.node.try_read(&Key::from(id.as_str()), requested_epoch(&headers)?).await?;
-    let value = value.ok_or_else(|| ApiError::not_found(&format!("vector {id}")).with_epoch(epoch))?;
-    let (vector, metadata) = value::decode(&value).map_err(|cause| {
-        let error = DamagedRow { id: id.clone(), cause: cause.to_string() };
-        ApiError::damaged(error.to_string()).with_epoch(epoch)
+    let (key, epoch) = (Key::from(id.as_str()), requested_epoch(&headers)?);
+    let read = match requested_consistency(&uri)? {
+        Consistency::Linearizable => app.node.try_read_linearizable(&key, epoch).await?,
+        // The client's epoch only says which primary it expects, and a stale read needs no primary.
+        Consistency::Stale => app.node.try_read_stale(&key).await?,
+    };
+    let mut response = with_epoch(Some(read.epoch), point_response(id, &read));
+    if let Ok(node) = HeaderValue::from_str(read.served_by.as_str()) {
+        response.headers_mut().insert(SERVED_BY, node);
+    }
+    Ok(response)
+}
+
+fn point_response(id: String, read: &PointRead) -> Result<Response, ApiError> {
+    let value = read.value.as_ref().ok_or_else(|| ApiError::not_found(&format!("vector {id}")))?;
+    let (vector, metadata) = value::decode(value).map_err(|cause| {
+        ApiError::damaged(DamagedRow { id: id.clone(), cause: cause.to_string() }.to_string())
     })?;
-    Ok(with_epoch(Some(epoch), Json(RawPoint { id, vector, metadata })))
+    Ok(Json(RawPoint { id, vector, metadata }).into_response())
 }
 
 async fn delete_point(
@@ -209,9 +238,11 @@ async fn delete_points(
 
 async fn search(
     State(app): State<App>,
+    uri: Uri,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Json<Answer<SearchResponse>>, ApiError> {
+    let consistency = requested_consistency(&uri)?;
     let take = move |request: SearchRequest| {
         check_vector(&request.vector, app.dimensions)?;
         if request.k > MAX_RESULTS {
@@ -221,7 +252,10 @@ async fn search(
     };
     let (query, ignored) = parse_request(&headers, body, take).await?;
     let k = query.k;
-    let by_shard = app.node.try_search(query).await?;
+    let by_shard = match consistency {
+        Consistency::Linearizable => app.node.try_search(query).await?,
+        Consistency::Stale => app.node.try_search_stale(query).await?,
+    };
     let shards_searched = u32::try_from(by_shard.len()).unwrap_or(u32::MAX);
     let results = nearest_of(by_shard.into_iter().flatten().collect(), k);
     Ok(Json(Answer { answer: SearchResponse { results, shards_searched }, ignored }))
@@ -266,6 +300,21 @@ fn requested_epoch(headers: &HeaderMap) -> Result<Option<Epoch>, ApiError> {
     let Some(value) = headers.get(SHARD_EPOCH) else { return Ok(None) };
     let epoch = value.to_str().ok().and_then(|text| text.parse().ok()).map(Epoch);
     epoch.map(Some).ok_or_else(|| ApiError::invalid(format!("the {SHARD_EPOCH} header must be a number")))
+}
+
+fn requested_consistency(uri: &Uri) -> Result<Consistency, ApiError> {
+    if uri.query().is_none() {
+        return Ok(Consistency::Linearizable);
+    }
+    let Query(ReadParameters { consistency }) =
+        Query::try_from_uri(uri).map_err(|rejection| ApiError::malformed(rejection.body_text()))?;
+    match consistency.as_deref() {
+        None | Some("linearizable") => Ok(Consistency::Linearizable),
+        Some("stale") => Ok(Consistency::Stale),
+        Some(other) => Err(ApiError::malformed(format!(
+            "the query parameter `consistency` must be `linearizable` or `stale`, but is {other:?}"
+        ))),
+    }
 }
 
 fn with_epoch(epoch: Option<Epoch>, body: impl IntoResponse) -> Response {

@@ -171,6 +171,17 @@ impl Suspects {
         result
     }
 
+    /// Whether the node at this address is a suspect. The check counts as a use of the node, so the detector keeps probing a
+    /// suspect that callers avoid.
+    pub(crate) fn check(&self, at: &NodeAddr) -> bool {
+        let is_suspect = || self.0.suspected.borrow().contains(&at.node);
+        if !is_suspect() {
+            return false;
+        }
+        self.update(&at.node, Some(&at.addr), |link, now_ms| link.used_ms = now_ms);
+        is_suspect()
+    }
+
     /// Subscribes to the set of suspects.
     pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.0.suspected.subscribe()

@@ -19,6 +19,7 @@
 //! - Otherwise the caller falls back only if `GET /v1/nodes/d2` shows that d2 is not down, still has that address, and has
 //!   registered again. That is, d2's `revision` must be above the map's revision at the time of the last named call that d2
 //!   accepted. If not, the 404 counts as no response.
+//! - While no control node responds, the caller keeps the result of its last look-up, so that a downgraded d2 stays reachable.
 //!
 //! Caveat: if two nodes both run an older build, and one takes over the other's address, the caller doesn't notice.
 
@@ -56,6 +57,8 @@ struct Named {
     revision: Revision,
     /// When the node was last looked up in the control cluster.
     looked_up: Option<Instant>,
+    /// The node's address, if the last look-up showed that the node was downgraded.
+    downgraded_at: Option<String>,
 }
 
 /// The part of a call's path that names its cluster and its node.
@@ -126,7 +129,11 @@ impl Addressing {
         if let Some(answered_at) = answered_at {
             let has_restarted =
                 |row: Node| row.revision > answered_at && row.addr == addr && row.status != NodeStatus::Down;
-            if !look_up.await.is_some_and(has_restarted) {
+            let Some(is_downgraded) = look_up.await.map(has_restarted) else { return false };
+            if let Some(named) = self.state().named.get_mut(node) {
+                named.downgraded_at = is_downgraded.then(|| addr.to_owned());
+            }
+            if !is_downgraded {
                 return false;
             }
         }
@@ -137,13 +144,24 @@ impl Addressing {
         true
     }
 
+    /// Like [`Addressing::is_older`], for a caller that can't reach the control cluster. Repeats the result of the last look-up.
+    pub(super) fn stays_older(&self, node: &NodeId, addr: &str) -> bool {
+        let mut state = self.state();
+        let is_downgraded =
+            state.named.get(node).is_some_and(|named| named.downgraded_at.as_deref() == Some(addr));
+        if is_downgraded {
+            state.older.insert(addr.to_owned(), Instant::now());
+        }
+        is_downgraded
+    }
+
     /// Records that `node` accepted a named call. `revision` is the map's revision before the call was sent.
     pub(super) fn answered_named(&self, node: &NodeId, revision: Revision) {
         let mut state = self.state();
         if let Some(named) = state.named.get_mut(node) {
-            named.revision = named.revision.max(revision);
+            (named.revision, named.downgraded_at) = (named.revision.max(revision), None);
         } else {
-            state.named.insert(node.clone(), Named { revision, looked_up: None });
+            state.named.insert(node.clone(), Named { revision, ..Named::default() });
         }
     }
 }
@@ -196,6 +214,19 @@ mod tests {
         assert_eq!(own.prefix_for(&d1, "a:1"), Prefix::Plain);
         tokio::time::advance(OLDER_FOR).await;
         assert!(!own.is_older(&d1, "a:1", ready(row("a:1", "down", 9))).await, "it has died since");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn downgraded_node_stays_reachable_without_control_nodes() {
+        let (own, d1) = of_cluster();
+        own.answered_named(&d1, Revision(7));
+        assert!(!own.stays_older(&d1, "a:1"), "no look-up has shown a downgrade");
+        assert!(own.is_older(&d1, "a:1", ready(row("a:1", "alive", 8))).await);
+        tokio::time::advance(OLDER_FOR).await;
+        assert!(own.stays_older(&d1, "a:1") && !own.stays_older(&d1, "b:1"));
+        assert_eq!(own.prefix_for(&d1, "a:1"), Prefix::Plain);
+        own.answered_named(&d1, Revision(9));
+        assert!(!own.stays_older(&d1, "a:1"), "it was upgraded again");
     }
 
     #[tokio::test(start_paused = true)]

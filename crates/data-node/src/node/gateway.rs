@@ -6,8 +6,12 @@
 //! write is unknown, the client gets an error that says so, and may repeat the write. The gateway always retries reads. So a
 //! request survives a handover or failover, provided that the new primary serves before the request's deadline. The exception is
 //! a write that was in flight when its primary died.
+//!
+//! Any in-sync copy serves a *stale* read or search. The gateway never waits for a control node once it has a map.
 
+mod forward;
 mod search;
+mod stale;
 mod write;
 
 use std::io;
@@ -17,18 +21,20 @@ use std::time::Duration;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::map;
 use ruvector_cluster_protocol::router::Router;
-use ruvector_cluster_protocol::wire::NodeStatus;
+use ruvector_cluster_protocol::wire::{NodeAddr, NodeStatus};
 
 use crate::copies::Outcome;
+use crate::replica::wire::Write;
 use crate::replica::{Key, Value};
 use tokio::time::{Instant, timeout_at};
 
 use super::limits::{self, Limits, StoreThreads};
 use super::node_store::{self, NodeCopies};
-use super::peers::{Peers, ReadCall};
+use super::peers::{Consistency, Peers, ReadCall};
 use super::request_error::{GatewayError, RequestError};
 use super::shutdown::ServerState;
 use super::store::ShardStore;
+use forward::Abandon;
 
 /// The maximum size of a value with its key, in bytes. It must reach every copy within the 1 s after which a primary drops an
 /// unresponsive copy.
@@ -42,9 +48,21 @@ const MAP_WAIT_MS: u64 = 50;
 /// The wait if a refusal names another primary for the same epoch, since two nodes may name each other until both have newer
 /// assignments. A primary that is named for a higher epoch is tried immediately.
 const HINT_WAIT_MS: u64 = 5;
-/// How much longer to wait for the response of a node that is no longer primary, in milliseconds. Without this, a call to a hung
-/// or partitioned node would wait until its connection is declared dead.
-const SUPERSEDED_WAIT_MS: u64 = 300;
+/// How many refusals that name a primary a request follows without that wait. A hand-over causes two: the old primary first names
+/// the new epoch, and then its successor.
+const PROMPT_HINTS: u32 = 2;
+
+/// The result of reading one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PointRead {
+    /// The key's value, or `None` if the key does not exist.
+    pub value: Option<Value>,
+    /// The shard's epoch, as the copy that served the read knows it.
+    pub epoch: Epoch,
+    /// The node whose copy served the read.
+    pub served_by: NodeId,
+}
 
 /// Routes clients' requests.
 pub(super) struct Gateway<S: ShardStore> {
@@ -57,21 +75,10 @@ pub(super) struct Gateway<S: ShardStore> {
     pub(super) limits: Limits,
 }
 
-/// When a call to a node that is no longer primary is abandoned.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Abandon {
-    /// For reads, which can be retried at the new primary.
-    OnceSuperseded,
-    /// For writes, whose outcome would be unknown. A node that has handed over and is merely slow still refuses or acknowledges
-    /// them.
-    OnceDown,
-}
-
 /// The node to send a request for a shard to.
 #[derive(Clone, Debug)]
 struct Target {
-    node: NodeId,
-    addr: String,
+    at: NodeAddr,
     epoch: Epoch,
 }
 
@@ -80,7 +87,7 @@ impl Target {
     fn after<T>(&self, refusal: &Outcome<T>) -> Option<Self> {
         match refusal {
             Outcome::NotPrimary { epoch, primary: Some(primary) } => {
-                Some(Self { node: primary.node.clone(), addr: primary.addr.clone(), epoch: *epoch })
+                Some(Self { at: primary.clone(), epoch: *epoch })
             }
             Outcome::StaleEpoch { epoch } if *epoch > self.epoch => {
                 Some(Self { epoch: *epoch, ..self.clone() })
@@ -103,6 +110,8 @@ struct Attempts {
     seen: Option<Revision>,
     /// A primary that a refusal named, which may be newer than the map's.
     hint: Option<Target>,
+    /// How many refusals have named a primary.
+    hints: u32,
     /// The epoch of the last attempt.
     last_epoch: Epoch,
     /// The last attempt had no effect.
@@ -116,6 +125,7 @@ impl Attempts {
             deadline: Instant::now() + Duration::from_millis(HOLD_MS),
             seen: None,
             hint: None,
+            hints: 0,
             last_epoch: Epoch(0),
             has_failed: false,
         }
@@ -127,6 +137,17 @@ impl Attempts {
 
     fn have_lasted(&self, time: Duration) -> bool {
         self.left_ms() + u64::try_from(time.as_millis()).unwrap_or(u64::MAX) <= HOLD_MS
+    }
+
+    /// Records an attempt without effect. Returns how long to wait for a newer map before the next one, in milliseconds.
+    fn back_off_ms(&mut self) -> Option<u64> {
+        self.has_failed = true;
+        self.hints = self.hints.saturating_add(self.hint.is_some().into());
+        match &self.hint {
+            Some(hint) if hint.epoch > self.last_epoch || self.hints <= PROMPT_HINTS => None,
+            Some(_) => Some(HINT_WAIT_MS),
+            None => Some(MAP_WAIT_MS),
+        }
     }
 
     fn is_over(&self) -> bool {
@@ -151,82 +172,45 @@ impl<S: ShardStore> Gateway<S> {
         Ok(Self { node, router, copies, peers, threads, server_state, limits })
     }
 
-    /// Reads `key` at its shard's primary. Returns the epoch of the read, and the value.
+    /// Reads `key` at its shard's primary.
     ///
     /// # Errors
     /// [`RequestError`].
-    pub(super) async fn read(
-        &self,
-        key: &Key,
-        epoch: Option<Epoch>,
-    ) -> Result<(Epoch, Option<Value>), RequestError> {
+    pub(super) async fn read(&self, key: &Key, epoch: Option<Epoch>) -> Result<PointRead, RequestError> {
         let _permit = self.limits.reads.take()?;
         let mut attempts = Attempts::new(&self.server_state);
         let shard = ruvector_cluster_protocol::hashing::shard_of_key(key, self.num_shards(&attempts).await?);
         while !attempts.is_over() {
-            let target = self.target(shard, &mut attempts, epoch)?;
-            let outcome = match &target {
-                None => Outcome::Unavailable,
-                Some(target) if target.node == self.node => {
-                    let read = node_store::read(&self.copies, shard, Some(target.epoch), key.clone());
-                    timeout_at(attempts.deadline, self.threads.read(read))
-                        .await
-                        .unwrap_or(Outcome::Unavailable)
-                }
-                Some(target) => {
-                    let call = ReadCall { epoch: Some(target.epoch), key: key.clone() };
-                    let read = self.peers.read(&target.node, &target.addr, shard, &call, attempts.left_ms());
-                    let read = self.while_primary(shard, target, Abandon::OnceSuperseded, read).await;
+            if let Some(target) = self.target(shard, &mut attempts, epoch)? {
+                let (at, consistency) = (&target.at, Consistency::Linearizable);
+                let call = ReadCall { epoch: Some(target.epoch), key: key.clone(), consistency };
+                let outcome = if at.node == self.node {
+                    self.read_here(shard, call, attempts.deadline).await
+                } else {
+                    let read = self.peers.read(&at.node, &at.addr, shard, &call, attempts.left_ms());
+                    let shards = [(shard, call.epoch)];
+                    let read = self.forward(at, &shards, Abandon::OnceSuperseded, read).await;
                     read.and_then(Result::ok).unwrap_or(Outcome::Unavailable)
+                };
+                if let Outcome::Done { epoch, body } = outcome {
+                    return Ok(PointRead { value: body.value, epoch, served_by: target.at.node });
                 }
-            };
-            if let Outcome::Done { epoch, body } = outcome {
-                return Ok((epoch, body.value));
+                attempts.hint = target.after(&outcome);
             }
-            attempts.hint = target.and_then(|target| target.after(&outcome));
             self.wait_for_map(&mut attempts).await;
         }
         Err(unavailable(shard).into())
     }
 
+    /// Reads from this node's copy.
+    async fn read_here(&self, shard: ShardId, call: ReadCall, deadline: Instant) -> Outcome<Write> {
+        let read = self.threads.read(node_store::read(&self.copies, shard, call));
+        timeout_at(deadline, read).await.unwrap_or(Outcome::Unavailable)
+    }
+
     /// Handles another node's request, running its store reads on the read pool.
     pub(super) async fn run_answer<T>(&self, answer: impl Future<Output = T>) -> T {
         self.threads.read(answer).await
-    }
-
-    /// Waits for `call` to `target`. Returns `None` if the call is abandoned.
-    async fn while_primary<T>(
-        &self,
-        shard: ShardId,
-        target: &Target,
-        abandon: Abandon,
-        call: impl Future<Output = T>,
-    ) -> Option<T> {
-        let superseded = async {
-            let mut held = self.router.cache().subscribe();
-            let is_abandoned = || {
-                let map = self.router.cache().get()?;
-                let row = map::shard_of(&map, shard)?;
-                let primary = row.primary();
-                let is_superseded =
-                    row.epoch > target.epoch && primary.is_none_or(|primary| *primary.id != target.node);
-                let is_down = || {
-                    let status = map.node(&target.node).and_then(|node| node.status());
-                    status.is_none_or(|status| status == NodeStatus::Down)
-                };
-                Some(is_superseded && (abandon == Abandon::OnceSuperseded || is_down()))
-            };
-            if held.wait_for(|_| is_abandoned() == Some(true)).await.is_err() {
-                // The map is no longer updated, because the node is shutting down.
-                std::future::pending::<()>().await;
-            }
-            tokio::time::sleep(Duration::from_millis(SUPERSEDED_WAIT_MS)).await;
-        };
-        tokio::select! {
-            biased;
-            answered = call => Some(answered),
-            () = superseded => None,
-        }
     }
 
     /// Returns the target of the next attempt, if a primary is known.
@@ -236,17 +220,18 @@ impl<S: ShardStore> Gateway<S> {
         attempts: &mut Attempts,
         client_epoch: Option<Epoch>,
     ) -> Result<Option<Target>, GatewayError> {
-        let held = self.router.cache().get();
+        let held = self.router.cache().load();
         attempts.seen = held.as_ref().map(|map| map.revision);
-        let known = held.and_then(|map| map::shard_of(&map, shard).map(|row| row.epoch)).unwrap_or_default();
+        let row = held.as_ref().and_then(|map| map::shard_of(map, shard));
+        let known = row.map(|row| row.epoch).unwrap_or_default();
         if let Some(older) = client_epoch.filter(|epoch| *epoch < known) {
             tracing::debug!(%shard, %older, %known, "rejected a request with a stale epoch");
             return Err(GatewayError::StaleEpoch(known));
         }
         let hint = attempts.hint.take().filter(|hint| hint.epoch >= known);
         let routed = || {
-            let primary = self.router.primary(shard)?;
-            Some(Target { node: primary.id, addr: primary.addr, epoch: known })
+            let primary = row?.primary().filter(|node| node.status() != Some(NodeStatus::Down))?.to_wire()?;
+            Some(Target { at: NodeAddr { node: primary.id, addr: primary.addr }, epoch: known })
         };
         let target = hint.or_else(routed);
         attempts.last_epoch = target.as_ref().map_or(attempts.last_epoch, |target| target.epoch);
@@ -255,20 +240,16 @@ impl<S: ShardStore> Gateway<S> {
 
     /// Backs off before the next attempt. Returns early if a newer map arrives.
     async fn wait_for_map(&self, attempts: &mut Attempts) {
-        attempts.has_failed = true;
-        let wait_ms = match &attempts.hint {
-            Some(hint) if hint.epoch > attempts.last_epoch => return,
-            Some(_) => HINT_WAIT_MS,
-            None => MAP_WAIT_MS,
-        };
-        self.router.refresh(attempts.seen, wait_ms.min(attempts.left_ms())).await;
+        if let Some(wait_ms) = attempts.back_off_ms() {
+            self.router.refresh(attempts.seen, wait_ms.min(attempts.left_ms())).await;
+        }
     }
 
     /// Returns the number of shards. A node that has just started waits for its first map.
     async fn num_shards(&self, attempts: &Attempts) -> Result<u32, GatewayError> {
         loop {
-            if let Some(map) = self.router.cache().get() {
-                return Ok(map.num_shards);
+            if let Some(count) = self.router.cache().load().map(|map| map.num_shards) {
+                return Ok(count);
             }
             if attempts.is_over() {
                 return Err(GatewayError::Unavailable(
@@ -287,6 +268,22 @@ fn unavailable(shard: ShardId) -> GatewayError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn request_follows_a_hand_over_without_waiting() {
+        let at = |name| NodeAddr { node: NodeId::new(name).unwrap(), addr: "h:1".to_owned() };
+        let (mut attempts, mut target) =
+            (Attempts::new(&ServerState::default()), Target { at: at("d1"), epoch: Epoch(1) });
+        let mut refuse = |refusal: Outcome<()>| {
+            (attempts.last_epoch, attempts.hint) = (target.epoch, target.after(&refusal));
+            target = attempts.hint.clone().unwrap();
+            attempts.back_off_ms()
+        };
+        let names = |name| Outcome::NotPrimary { epoch: Epoch(2), primary: Some(at(name)) };
+        assert_eq!(refuse(Outcome::StaleEpoch { epoch: Epoch(2) }), None);
+        assert_eq!(refuse(names("d2")), None);
+        assert_eq!(refuse(names("d1")), Some(HINT_WAIT_MS), "the nodes name each other");
+    }
 
     /// Requests for a shard without a primary must not delay a node's shutdown by their 10 s deadline.
     #[tokio::test(start_paused = true)]

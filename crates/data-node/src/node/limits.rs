@@ -5,7 +5,8 @@
 //! Replication messages are limited only by their total size. Those messages don't share that limit with client requests, so
 //! replication never waits for clients. Client reads and searches run on dedicated threads ([`threads`]).
 //!
-//! Each kind of request has its own limit, and a running request holds one *permit* from that limit.
+//! Each kind of request has its own limit, and a running request holds one *permit* from that limit. Stale reads and searches
+//! are kinds of their own, so they continue while linearizable ones wait for a copy that has failed.
 //!
 //! Invariant: while a request holds a permit, it never waits for a permit of the same kind at another node, so nodes can't
 //! deadlock. For example, a search holds a search permit only on the node that received it from the client. The search then waits
@@ -92,6 +93,9 @@ pub(super) struct Limits {
     /// Held while shards are being searched, but not while the search waits for a primary.
     pub(super) running_searches: Permits,
     pub(super) reads: Permits,
+    pub(super) stale_searches: Permits,
+    pub(super) running_stale_searches: Permits,
+    pub(super) stale_reads: Permits,
     pub(super) writes: Permits,
     /// One permit for each key being written.
     pub(super) keys: Permits,
@@ -107,6 +111,9 @@ impl Limits {
             searches: Permits::new(HELD_SEARCHES_PER_CORE * cores, "searches"),
             running_searches: Permits::new(SEARCHES_PER_CORE * cores, "searches"),
             reads: Permits::new(HELD_REQUESTS, "reads"),
+            stale_searches: Permits::new(HELD_SEARCHES_PER_CORE * cores, "searches"),
+            running_stale_searches: Permits::new(SEARCHES_PER_CORE * cores, "searches"),
+            stale_reads: Permits::new(HELD_REQUESTS, "reads"),
             writes: Permits::new(HELD_REQUESTS, "writes"),
             keys: Permits::new(HELD_KEYS as usize, "writes"),
             forwarded: Permits::new(HELD_REQUESTS, "forwarded requests"),

@@ -15,10 +15,10 @@ use tokio::task::spawn_blocking;
 use super::dir::DataDir;
 use super::journaled::Kept;
 use super::limits::StoreThreads;
+use super::peers::{Consistency, ReadCall};
 use super::store::ShardStore;
 use crate::agent::HostError;
 use crate::copies::{Blocking, Copies, DiskAge, NodeStore, Outcome};
-use crate::replica::Key;
 use crate::replica::store::StoreError;
 use crate::replica::wire::Write;
 
@@ -125,36 +125,42 @@ fn failed(error: impl std::fmt::Display) -> HostError {
     HostError(error.to_string())
 }
 
-/// Reads the last write of `key`, if this node is primary.
+/// Reads the last write of a key, if this node's copy may serve the call.
 pub(super) async fn read<S: ShardStore>(
     copies: &NodeCopies<S>,
     shard: ShardId,
-    epoch: Option<Epoch>,
-    key: Key,
+    ReadCall { epoch, key, consistency }: ReadCall,
 ) -> Outcome<Write> {
     let read = move |store: &Kept<S>| logged(shard, store, store.read(&key)).flatten();
     let on_thread = |store: Arc<Blocking<Kept<S>>>| {
         let read = read.clone();
         async move { store.run(read).await.flatten() }
     };
-    copies.read_with(shard, epoch, on_thread).await
+    match consistency {
+        Consistency::Linearizable => copies.read_with(shard, epoch, on_thread).await,
+        Consistency::Stale => copies.read_stale_with(shard, on_thread).await,
+    }
 }
 
-/// Searches `shard`, if this node is primary. The search takes a thread only once the copy may serve, so a shard without a
-/// lease delays no other.
+/// Searches `shard`, if this node's copy may serve the search. The search takes a thread only once the copy may serve, so a
+/// shard that has to wait delays no other.
 pub(super) async fn search<S: ShardStore>(
     copies: &NodeCopies<S>,
     threads: &StoreThreads,
     shard: ShardId,
     epoch: Option<Epoch>,
     query: Arc<S::Query>,
+    consistency: Consistency,
 ) -> Outcome<S::Found> {
     let search = move |store: &Kept<S>| logged(shard, store, store.try_search(&query));
     let on_thread = |store: Arc<Blocking<Kept<S>>>| {
         let search = search.clone();
         async move { threads.search(async move { store.run(search).await.flatten() }).await.flatten() }
     };
-    copies.read_with(shard, epoch, on_thread).await
+    match consistency {
+        Consistency::Linearizable => copies.read_with(shard, epoch, on_thread).await,
+        Consistency::Stale => copies.read_stale_with(shard, on_thread).await,
+    }
 }
 
 /// Returns the result of a read or search, and logs its error.

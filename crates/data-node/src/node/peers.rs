@@ -1,7 +1,7 @@
 //! Defines the calls between data nodes, and sends them over HTTP.
 //!
 //! There are two kinds of call: replication messages between the copies of a shard (docs/reference/protocol.md), and client
-//! requests that a node forwards to the primary. A request is forwarded at most one hop. Every call has a timeout, and its caller
+//! requests that a node forwards to another copy. A request is forwarded at most one hop. Every call has a timeout, and its caller
 //! decides what a failure means.
 //!
 //! A node's address may later pass to another node. So each call carries the target's cluster id and node name ([`Addressing`]).
@@ -66,6 +66,23 @@ pub(super) struct WriteCall {
 /// Outcomes of writes, in their order.
 pub(super) type WriteOutcomes = Vec<Outcome<Position>>;
 
+/// Which copies may serve a read or a search. Released builds ignore this field, and serve only as the primary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Consistency {
+    /// Only the primary, once the other copies have confirmed its epoch.
+    #[default]
+    Linearizable,
+    /// Any in-sync copy.
+    Stale,
+}
+
+impl Consistency {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 /// `POST /peer/v1/shards/{id}/reads`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ReadCall {
@@ -73,15 +90,21 @@ pub(super) struct ReadCall {
     pub(super) epoch: Option<Epoch>,
     /// The key to read.
     pub(super) key: Key,
+    /// Which copies may serve it.
+    #[serde(default, skip_serializing_if = "Consistency::is_default")]
+    pub(super) consistency: Consistency,
 }
 
-/// `POST /peer/v1/search`, for shards whose primary is the called node.
+/// `POST /peer/v1/search`, for shards that the called node can serve.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct SearchCall<Q> {
     /// The query.
     pub(super) query: Q,
     /// The shards, and the epochs that they were routed by.
     pub(super) shards: Vec<(ShardId, Option<Epoch>)>,
+    /// Which copies may serve it.
+    #[serde(default, skip_serializing_if = "Consistency::is_default")]
+    pub(super) consistency: Consistency,
 }
 
 /// The response to `POST /peer/v1/hello`.
@@ -142,6 +165,11 @@ impl Peers {
     fn map_revision(&self) -> Revision {
         let version = self.cluster.get().and_then(|(_, map)| map.version());
         version.map_or(Revision(0), |version| version.revision)
+    }
+
+    /// Whether the last attempt to update the map has failed.
+    fn is_cut_off(&self) -> bool {
+        self.cluster.get().is_some_and(|(_, map)| map.freshness().last_error.is_some())
     }
 
     async fn look_up(&self, node: &NodeId) -> Option<Node> {
@@ -232,7 +260,7 @@ impl Peers {
         self.post(to, addr, &format!("shards/{shard}/writes"), call, Timeouts::total(timeout_ms)).await
     }
 
-    /// Forwards a read to the primary.
+    /// Forwards a read.
     ///
     /// # Errors
     /// [`PeerError`].
@@ -247,7 +275,7 @@ impl Peers {
         self.post(to, addr, &format!("shards/{shard}/reads"), call, Timeouts::total(timeout_ms)).await
     }
 
-    /// Asks the primary of some shards to search them. Returns their outcomes in order.
+    /// Asks a node to search some of its shards. Returns their outcomes in order.
     ///
     /// # Errors
     /// [`PeerError`].
@@ -294,7 +322,8 @@ impl Peers {
             let mut answer = self.send(&prefix, addr, path, &body, timeouts).await?;
             if prefix != Prefix::Plain && answer.status() == StatusCode::NOT_FOUND && path != CONFIRM_PATH {
                 // The call had no effect: it went to an older build, or to another server at that address.
-                if !self.addressing.is_older(to, addr, Box::pin(self.look_up(to))).await {
+                let stays_older = self.is_cut_off() && self.addressing.stays_older(to, addr);
+                if !stays_older && !self.addressing.is_older(to, addr, Box::pin(self.look_up(to))).await {
                     return Err(PeerError::NotReached(Cause::Misdirected));
                 }
                 prefix = Prefix::Plain;
@@ -344,5 +373,20 @@ impl Peers {
             Some(Err(error)) => Err(PeerError::NoAnswer(error.into())),
             None => Err(PeerError::NoAnswer(Cause::Idle)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_stale_reads_differ_from_those_of_released_builds() {
+        let released = r#"{"epoch":3,"key":"a"}"#;
+        let mut call: ReadCall = serde_json::from_str(released).unwrap();
+        assert_eq!(call.consistency, Consistency::Linearizable);
+        assert_eq!(serde_json::to_string(&call).unwrap(), released);
+        call.consistency = Consistency::Stale;
+        assert_eq!(serde_json::to_string(&call).unwrap(), r#"{"epoch":3,"key":"a","consistency":"stale"}"#);
     }
 }

@@ -70,16 +70,13 @@ impl<S: ShardStore> Inner<S> {
                         self.check_layout(layout)?;
                         to_json(&self.gateway.write_here(shard, epoch, writes).await)
                     }
-                    "reads" => {
-                        let ReadCall { epoch, key } = read(body)?;
-                        to_json(&node_store::read(&self.copies, shard, epoch, key).await)
-                    }
+                    "reads" => to_json(&node_store::read(&self.copies, shard, read::<ReadCall>(body)?).await),
                     _ => Err(unknown()),
                 }
             }
             ["search"] => {
-                let SearchCall { query, shards } = read::<SearchCall<S::Query>>(body)?;
-                to_json(&self.gateway.search_here(shards, query.into()).await)
+                let SearchCall { query, shards, consistency } = read::<SearchCall<S::Query>>(body)?;
+                to_json(&self.gateway.search_here(shards, query.into(), consistency).await)
             }
             _ => Err(unknown()),
         }

@@ -99,3 +99,48 @@ async fn no_request_without_a_waiting_caller() {
     assert!(router.refresh(Some(Revision(9)), 50).await);
     assert_eq!(polls_for_changes(&node), 0);
 }
+
+/// Starts a router with one shard, whose only control node never responds. d4 is down, and d5 is not in sync.
+async fn router_without_control_nodes() -> Router {
+    let node =
+        |status: &str| serde_json::json!({ "addr": "h:1", "zone": null, "rack": null, "status": status });
+    let mut map: serde_json::Value = serde_json::from_str(&map_at(1, 10)).unwrap();
+    map["num_shards"] = 1.into();
+    map["nodes"] = serde_json::json!({
+        "d1": node("alive"), "d2": node("alive"), "d3": node("alive"), "d4": node("down"), "d5": node("alive"),
+    });
+    map["shards"] = serde_json::json!([
+        { "epoch": 1, "primary": "d1", "replicas": ["d2", "d3", "d4", "d5"], "in_sync": ["d1", "d2", "d3", "d4"] },
+    ]);
+    let silent = Scripted::start(|_| Response::Silence).await;
+    let control = ControlClient::new(ControlOptions::new(vec![silent.addr.to_string()])).unwrap();
+    let router = Router::start(control, CancellationToken::new());
+    assert!(router.cache().install(serde_json::from_value(map).unwrap()));
+    router
+}
+
+#[tokio::test]
+async fn stale_reads_spread_evenly_over_live_in_sync_copies() {
+    let router = router_without_control_nodes().await;
+    let mut firsts = std::collections::BTreeMap::<String, u32>::new();
+    let choose = async {
+        for _ in 0..3_000 {
+            let copies = router.in_sync_copies(ShardId(0));
+            assert_eq!(copies.len(), 3);
+            *firsts.entry(copies[0].id.to_string()).or_default() += 1;
+        }
+    };
+    chance::seeded(1, choose).await;
+    assert_eq!(firsts.keys().collect::<Vec<_>>(), ["d1", "d2", "d3"]);
+    assert!(firsts.values().all(|count| (850..1_150).contains(count)), "{firsts:?}");
+    assert!(router.in_sync_copies(ShardId(1)).is_empty());
+}
+
+#[tokio::test]
+async fn cached_map_never_expires() {
+    let router = router_without_control_nodes().await;
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(10 * 3_600)).await;
+    assert!(!router.refresh(Some(Revision(10)), 50).await);
+    assert_eq!(router.primary(router.route("k").unwrap().shard()).unwrap().id.as_str(), "d1");
+}

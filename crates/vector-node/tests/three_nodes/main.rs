@@ -1,6 +1,7 @@
 //! Three complete data nodes, each in its own runtime, under a coordinator that the test controls.
 #![allow(clippy::unwrap_used, reason = "a test's helpers panic as its tests do")]
 
+mod availability;
 mod coordinator;
 mod deletes;
 mod input;
@@ -115,11 +116,15 @@ impl Cluster {
     }
 
     async fn start_with(options: CoordinatorOptions) -> Self {
+        let options = CoordinatorOptions { num_shards: SHARDS as u32, ..options };
+        Self::start_under(Coordinator::start(options).await).await
+    }
+
+    async fn start_under(coordinator: Coordinator) -> Self {
         // RUST_LOG controls the nodes' logs. Another test in this process may have installed the subscriber already.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         tracing_subscriber::fmt().with_env_filter(filter).try_init().unwrap_or_default();
-        let options = CoordinatorOptions { num_shards: SHARDS as u32, ..options };
-        let (coordinator, dir) = (Coordinator::start(options).await, tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
         let ports = BTreeMap::from(NODES.map(|name| (name, PortPair::reserve())));
         let start = |name| (name, Process::start(name, &coordinator.addr, dir.path(), ports[name].port));
         let nodes: BTreeMap<_, _> = ["d1", "d2", "d3"].map(start).into();

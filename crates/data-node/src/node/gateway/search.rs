@@ -1,5 +1,6 @@
 //! Runs a client's search on all shards. One data node receives the search from the client. That node looks up each shard's
-//! primary, and makes one call to each node that holds any of the primaries.
+//! primary, and makes one call to each node that holds any of the primaries. A stale search chooses an in-sync copy of each shard
+//! instead, in the same order as a stale read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,22 +10,33 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use http::StatusCode;
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, ShardId};
+use ruvector_cluster_protocol::wire::NodeAddr;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target, unavailable};
+use super::stale::no_copy;
+use super::{Abandon, Attempts, Gateway, HOLD_MS, SHARDS_AT_A_TIME, Target, unavailable};
 use crate::copies::Outcome;
 use crate::node::limits::PERMIT_WAIT;
 use crate::node::node_store;
 use crate::node::peer_error::PeerError;
-use crate::node::peers::SearchCall;
+use crate::node::peers::{Consistency, SearchCall};
 use crate::node::request_error::{GatewayError, RequestError};
 use crate::node::store::ShardStore;
 
-/// The shards of one primary.
-struct PrimaryShards {
-    addr: String,
+/// The shards that one node is asked to search.
+struct NodeShards {
+    at: NodeAddr,
     /// The shards, and the epochs that the search was routed by.
     shards: Vec<(ShardId, Option<Epoch>)>,
+}
+
+/// What a search has learned about where to send its pending shards.
+#[derive(Default)]
+struct Routes {
+    /// For a linearizable search: the primaries that refusals have named.
+    hints: BTreeMap<ShardId, Target>,
+    /// For a stale search: the copies that it has not tried yet. The search backs off only after it has tried them all.
+    untried: BTreeMap<ShardId, Vec<NodeAddr>>,
 }
 
 /// The result of a call to one node.
@@ -40,27 +52,26 @@ impl<S: ShardStore> Gateway<S> {
     /// # Errors
     /// [`RequestError::Overloaded`] if this node or another has too many searches; [`GatewayError::Unavailable`] if a shard could
     /// not be searched in time.
-    pub(in crate::node) async fn search(&self, query: S::Query) -> Result<Vec<S::Found>, RequestError> {
-        let _permit = self.limits.searches.take()?;
+    pub(in crate::node) async fn search(
+        &self,
+        query: S::Query,
+        consistency: Consistency,
+    ) -> Result<Vec<S::Found>, RequestError> {
+        let (held, running) = match consistency {
+            Consistency::Linearizable => (&self.limits.searches, &self.limits.running_searches),
+            Consistency::Stale => (&self.limits.stale_searches, &self.limits.running_stale_searches),
+        };
+        let _permit = held.take()?;
         let mut attempts = Attempts::new(&self.server_state);
         let count = self.num_shards(&attempts).await?;
         let mut pending: Vec<ShardId> = (0..count).map(ShardId).collect();
-        let mut hints: BTreeMap<ShardId, Target> = BTreeMap::new();
-        let mut found = Vec::new();
-        let query = Arc::new(query);
+        let (mut routes, mut found, query) = (Routes::default(), Vec::new(), Arc::new(query));
         while !pending.is_empty() && !attempts.is_over() {
-            let Ok(permit) = timeout_at(attempts.deadline, self.limits.running_searches.take_waiting()).await
-            else {
-                break;
-            };
+            let Ok(permit) = timeout_at(attempts.deadline, running.take_waiting()).await else { break };
             let permit = permit?;
-            attempts.hint = None;
-            let (deadline, left_ms) = (attempts.deadline, attempts.left_ms());
+            let by_node = self.by_node(&pending, consistency, &mut routes, &mut attempts)?;
             let calls =
-                self.by_primary(&pending, &mut hints, &mut attempts)?.into_iter().map(|(node, at)| {
-                    let query = query.clone();
-                    async move { self.search_node(node, at, query, deadline, left_ms).await }
-                });
+                by_node.into_values().map(|shards| self.search_node(shards, &query, consistency, &attempts));
             let answers = join_all(calls).await;
             drop(permit);
             for answer in answers {
@@ -71,9 +82,11 @@ impl<S: ShardStore> Gateway<S> {
                     continue;
                 };
                 for (target, shard, outcome) in outcomes {
-                    if let Some(next) = target.after(&outcome) {
+                    if let Some(next) =
+                        target.after(&outcome).filter(|_| consistency == Consistency::Linearizable)
+                    {
                         attempts.hint = Some(next.clone());
-                        hints.insert(shard, next);
+                        routes.hints.insert(shard, next);
                     }
                     if let Outcome::Done { body, .. } = outcome {
                         found.push(body);
@@ -81,31 +94,43 @@ impl<S: ShardStore> Gateway<S> {
                     }
                 }
             }
-            if !pending.is_empty() {
+            let has_untried = |shard| routes.untried.get(shard).is_some_and(|nodes| !nodes.is_empty());
+            if !pending.is_empty() && !pending.iter().any(has_untried) {
+                routes.untried.clear();
                 self.wait_for_map(&mut attempts).await;
             }
         }
-        match pending.first() {
-            Some(shard) => Err(unavailable(*shard).into()),
-            None => Ok(found),
+        match (pending.first(), consistency) {
+            (Some(shard), Consistency::Linearizable) => Err(unavailable(*shard).into()),
+            (Some(shard), Consistency::Stale) => Err(no_copy(*shard).into()),
+            (None, _) => Ok(found),
         }
     }
 
-    /// Groups the shards that currently have a primary by that node.
-    fn by_primary(
+    /// Groups the shards by the node to ask next. Omits a shard that has no such node.
+    fn by_node(
         &self,
         shards: &[ShardId],
-        hints: &mut BTreeMap<ShardId, Target>,
+        consistency: Consistency,
+        routes: &mut Routes,
         attempts: &mut Attempts,
-    ) -> Result<BTreeMap<NodeId, PrimaryShards>, GatewayError> {
-        let mut by_node: BTreeMap<NodeId, PrimaryShards> = BTreeMap::new();
-        for shard in shards {
-            attempts.hint = hints.remove(shard);
-            if let Some(target) = self.target(*shard, attempts, None)? {
-                let led = by_node
-                    .entry(target.node)
-                    .or_insert(PrimaryShards { addr: target.addr, shards: Vec::new() });
-                led.shards.push((*shard, Some(target.epoch)));
+    ) -> Result<BTreeMap<NodeId, NodeShards>, GatewayError> {
+        let mut by_node: BTreeMap<NodeId, NodeShards> = BTreeMap::new();
+        for &shard in shards {
+            attempts.hint = routes.hints.remove(&shard);
+            let next = match consistency {
+                Consistency::Linearizable => {
+                    self.target(shard, attempts, None)?.map(|target| (target.at, Some(target.epoch)))
+                }
+                Consistency::Stale => {
+                    let untried =
+                        routes.untried.entry(shard).or_insert_with(|| self.copies_to_try(shard, attempts));
+                    untried.pop().map(|at| (at, None))
+                }
+            };
+            if let Some((at, epoch)) = next {
+                let asked = by_node.entry(at.node.clone()).or_insert(NodeShards { at, shards: Vec::new() });
+                asked.shards.push((shard, epoch));
             }
         }
         Ok(by_node)
@@ -116,8 +141,9 @@ impl<S: ShardStore> Gateway<S> {
         &self,
         shards: Vec<(ShardId, Option<Epoch>)>,
         query: Arc<S::Query>,
+        consistency: Consistency,
     ) -> Vec<Outcome<S::Found>> {
-        self.search_until(shards, query, Instant::now() + Duration::from_millis(HOLD_MS)).await
+        self.search_until(shards, query, consistency, Instant::now() + Duration::from_millis(HOLD_MS)).await
     }
 
     /// Searches shards on this node. A shard that is not searched by `deadline` counts as unavailable.
@@ -125,10 +151,12 @@ impl<S: ShardStore> Gateway<S> {
         &self,
         shards: Vec<(ShardId, Option<Epoch>)>,
         query: Arc<S::Query>,
+        consistency: Consistency,
         deadline: Instant,
     ) -> Vec<Outcome<S::Found>> {
         let each = shards.into_iter().map(|(shard, epoch)| {
-            let search = node_store::search(&self.copies, &self.threads, shard, epoch, query.clone());
+            let search =
+                node_store::search(&self.copies, &self.threads, shard, epoch, query.clone(), consistency);
             async move { timeout_at(deadline, search).await.unwrap_or(Outcome::Unavailable) }
         });
         stream::iter(each).buffered(SHARDS_AT_A_TIME).collect().await
@@ -136,28 +164,28 @@ impl<S: ShardStore> Gateway<S> {
 
     async fn search_node(
         &self,
-        node: NodeId,
-        PrimaryShards { addr, shards }: PrimaryShards,
-        query: Arc<S::Query>,
-        deadline: Instant,
-        left_ms: u64,
+        NodeShards { at, shards }: NodeShards,
+        query: &Arc<S::Query>,
+        consistency: Consistency,
+        attempts: &Attempts,
     ) -> NodeAnswer<S::Found> {
         let searched = shards.clone();
-        let outcomes = if node == self.node {
-            self.search_until(shards, query, deadline).await
+        let outcomes = if at.node == self.node {
+            self.search_until(shards, query.clone(), consistency, attempts.deadline).await
         } else {
-            let call = SearchCall { query: &*query, shards };
-            match self.peers.search(&node, &addr, &call, left_ms.min(HOLD_MS / 2)).await {
-                Ok(outcomes) => outcomes,
-                Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS)) => return NodeAnswer::Overloaded,
-                Err(_) => searched.iter().map(|_| Outcome::Unavailable).collect(),
+            let call = SearchCall { query: &**query, shards, consistency };
+            let search = self.peers.search(&at.node, &at.addr, &call, attempts.left_ms().min(HOLD_MS / 2));
+            let abandon = match consistency {
+                Consistency::Linearizable => Abandon::OnceSuperseded,
+                Consistency::Stale => Abandon::OnceSuspected,
+            };
+            match self.forward(&at, &searched, abandon, search).await {
+                Some(Ok(outcomes)) => outcomes,
+                Some(Err(PeerError::Status(StatusCode::TOO_MANY_REQUESTS))) => return NodeAnswer::Overloaded,
+                None | Some(Err(_)) => searched.iter().map(|_| Outcome::Unavailable).collect(),
             }
         };
-        let target = |epoch: Option<Epoch>| Target {
-            node: node.clone(),
-            addr: addr.clone(),
-            epoch: epoch.unwrap_or_default(),
-        };
+        let target = |epoch: Option<Epoch>| Target { at: at.clone(), epoch: epoch.unwrap_or_default() };
         let outcomes = searched.into_iter().zip(outcomes);
         NodeAnswer::Searched(
             outcomes.map(|((shard, epoch), outcome)| (target(epoch), shard, outcome)).collect(),

@@ -3,6 +3,9 @@
 //!
 //! A write that is in flight at the deadline gets a bounded grace period. The primary may be about to refuse the write, and a
 //! refusal tells the client that the write had no effect. Abandoning the write at the deadline would leave its outcome unknown.
+//!
+//! A write is not sent to a primary that the failure detector suspects, since its outcome would probably be unknown. The write
+//! waits until the map names another primary or the suspicion clears, and fails without effect at the deadline.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -105,6 +108,15 @@ impl<S: ShardStore> Gateway<S> {
                 Ok(target) => target,
                 Err(error) => break error,
             };
+            let is_suspected = |target: &&Target| self.copies.suspects().check(&target.at);
+            if let Some(suspect) = target.as_ref().filter(is_suspected) {
+                tokio::select! {
+                    biased;
+                    () = self.wait_for_map(&mut attempts) => {}
+                    () = self.until_cleared(&suspect.at.node) => {}
+                }
+                continue;
+            }
             let later = pending.split_off(count_at_a_time(&pending));
             let outcomes = self.try_writes(shard, &pending, &attempts, target.as_ref()).await;
             let mut refused = None;
@@ -144,15 +156,15 @@ impl<S: ShardStore> Gateway<S> {
         let all_unknown = || vec![Outcome::Unknown; writes.len()];
         let Some(target) = target else { return none_done() };
         let timeout_ms = attempts.left_ms() + SETTLE_MS;
-        if target.node == self.node {
+        if target.at.node == self.node {
             let written = self.copies.write(shard, Some(target.epoch), writes.to_vec());
             let until = Instant::now() + Duration::from_millis(timeout_ms);
             return timeout_at(until, written).await.unwrap_or_else(|_| all_unknown());
         }
         let layout = Some(self.peers.layout_hash());
         let call = WriteCall { layout, epoch: Some(target.epoch), writes: writes.to_vec() };
-        let written = self.peers.write(&target.node, &target.addr, shard, &call, timeout_ms);
-        match self.while_primary(shard, target, Abandon::OnceDown, written).await {
+        let written = self.peers.write(&target.at.node, &target.at.addr, shard, &call, timeout_ms);
+        match self.forward(&target.at, &[(shard, call.epoch)], Abandon::OnceDown, written).await {
             Some(Ok(outcomes)) if outcomes.len() == writes.len() => outcomes,
             Some(Err(PeerError::NotReached(_))) => none_done(),
             Some(Err(PeerError::Status(status))) if is_refusal(status) => none_done(),

@@ -1,0 +1,100 @@
+//! Routes stale reads. Any in-sync copy serves one without asking another node, so it needs neither a primary nor a control node.
+//!
+//! The gateway prefers its own node's copy. It tries the other copies in random order, and skips nodes that are down or suspected.
+//! A node of a released build refuses the read unless it is the primary, and the gateway then tries the next copy.
+
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt};
+use ruvector_cluster_protocol::hashing::shard_of_key;
+use ruvector_cluster_protocol::ids::ShardId;
+use ruvector_cluster_protocol::wire::NodeAddr;
+use tokio::time::timeout;
+
+use super::{Abandon, Attempts, Gateway, HOLD_MS, PointRead};
+use crate::copies::Outcome;
+use crate::node::peers::{Consistency, ReadCall};
+use crate::node::request_error::{GatewayError, RequestError};
+use crate::node::store::ShardStore;
+use crate::replica::Key;
+
+/// How long a read waits for a copy before it also asks the next one. This is longer than the 100 ms after which the failure
+/// detector probes a silent node, so a node that hangs becomes a suspect even though the read is served elsewhere.
+const HEDGE_AFTER: Duration = Duration::from_millis(150);
+
+impl<S: ShardStore> Gateway<S> {
+    /// Reads `key` at any in-sync copy of its shard.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub(in crate::node) async fn read_stale(&self, key: &Key) -> Result<PointRead, RequestError> {
+        let _permit = self.limits.stale_reads.take()?;
+        let mut attempts = Attempts::new(&self.server_state);
+        let shard = shard_of_key(key, self.num_shards(&attempts).await?);
+        while !attempts.is_over() {
+            let untried = self.copies_to_try(shard, &mut attempts);
+            if let Some(read) = self.read_any(untried, shard, key, &attempts).await {
+                return Ok(read);
+            }
+            self.wait_for_map(&mut attempts).await;
+        }
+        Err(no_copy(shard).into())
+    }
+
+    /// Returns the nodes that can serve a stale read of `shard`. The one to try first comes last.
+    pub(super) fn copies_to_try(&self, shard: ShardId, attempts: &mut Attempts) -> Vec<NodeAddr> {
+        attempts.seen = self.router.cache().version().map(|version| version.revision);
+        let in_sync = self.router.in_sync_copies(shard).into_iter();
+        let mut nodes: Vec<_> = in_sync.map(|node| NodeAddr { node: node.id, addr: node.addr }).collect();
+        nodes.retain(|at| !self.copies.suspects().check(at));
+        nodes.sort_by_key(|at| at.node == self.node);
+        nodes
+    }
+
+    /// Asks one copy after another, and returns the first result. A slow copy may still respond after the next one was asked.
+    async fn read_any(
+        &self,
+        mut untried: Vec<NodeAddr>,
+        shard: ShardId,
+        key: &Key,
+        attempts: &Attempts,
+    ) -> Option<PointRead> {
+        let mut in_flight = FuturesUnordered::new();
+        while let Some(at) = untried.pop() {
+            in_flight.push(self.read_copy(at, shard, key, attempts));
+            if let Ok(Some(Some(read))) = timeout(HEDGE_AFTER, in_flight.next()).await {
+                return Some(read);
+            }
+        }
+        while let Some(result) = in_flight.next().await {
+            if result.is_some() {
+                return result;
+            }
+        }
+        None
+    }
+
+    async fn read_copy(
+        &self,
+        at: NodeAddr,
+        shard: ShardId,
+        key: &Key,
+        attempts: &Attempts,
+    ) -> Option<PointRead> {
+        // The call names no epoch, since a released build would hold or refuse it if its own epoch differs.
+        let call = ReadCall { epoch: None, key: key.clone(), consistency: Consistency::Stale };
+        let outcome = if at.node == self.node {
+            self.read_here(shard, call, attempts.deadline).await
+        } else {
+            let read = self.peers.read(&at.node, &at.addr, shard, &call, attempts.left_ms());
+            self.forward(&at, &[], Abandon::OnceSuspected, read).await?.ok()?
+        };
+        let Outcome::Done { epoch, body } = outcome else { return None };
+        Some(PointRead { value: body.value, epoch, served_by: at.node })
+    }
+}
+
+/// Returns the error for a stale read or search that no copy has served.
+pub(super) fn no_copy(shard: ShardId) -> GatewayError {
+    GatewayError::Unavailable(format!("no in-sync copy of shard {shard} responded within {HOLD_MS} ms"))
+}

@@ -1,0 +1,147 @@
+//! Tests of stale reads, and of requests while a data node or the coordinator has failed.
+
+use std::collections::BTreeSet;
+use std::sync::mpsc;
+
+use ruvector_cluster_protocol::wire::WithoutQuorum;
+use serde_json::json;
+
+use super::*;
+
+/// The nodes of the shard of `point(0)`, which has two copies.
+struct Roles {
+    primary: &'static str,
+    replica: &'static str,
+    /// The node without a copy.
+    outsider: &'static str,
+}
+
+impl Cluster {
+    /// Starts a cluster that serves without the coordinator, and writes `point(0)`.
+    async fn with_one_point() -> (Self, Roles) {
+        let options = CoordinatorOptions { num_shards: SHARDS as u32, ..CoordinatorOptions::default() };
+        let coordinator = Coordinator::start(options).await;
+        coordinator.set_without_quorum(WithoutQuorum::Serve);
+        let cluster = Self::start_under(coordinator).await;
+        cluster.write("d1", vec![point(0)]).await;
+        let row = cluster.shard(shard_of_key(&point(0).id, SHARDS as u32).0 as usize);
+        let name = |node: &NodeId| NODES.into_iter().find(|name| id(name) == *node).unwrap();
+        let (primary, replica) = (name(row.primary.as_ref().unwrap()), name(&row.replicas[0]));
+        let outsider = NODES.into_iter().find(|node| ![primary, replica].contains(node)).unwrap();
+        (cluster, Roles { primary, replica, outsider })
+    }
+
+    fn get_point(&self, node: &str, query: &str) -> reqwest::RequestBuilder {
+        self.http.get(self.url(node, &format!("/v1/vectors/{}?{query}", path_of(0))))
+    }
+
+    /// Reads `point(0)` through `node`, and returns the node that served the read.
+    async fn served_by(&self, node: &str, consistency: &str) -> String {
+        let answer = self.get_point(node, &format!("consistency={consistency}")).send().await.unwrap();
+        assert_eq!(answer.status(), 200, "{}", answer.text().await.unwrap());
+        let served_by = answer.headers()["x-served-by"].to_str().unwrap().to_owned();
+        assert_eq!(answer.json::<IdPoint>().await.unwrap(), point(0));
+        served_by
+    }
+
+    async fn assert_stale_search(&self, node: &str) {
+        let query = json!({ "vector": point(0).vector, "k": 5 });
+        let (status, found) = self.post(node, "/v1/search?consistency=stale", &query).await;
+        assert_eq!((status, &found["shards_searched"]), (200, &json!(SHARDS)), "{found}");
+        assert_eq!(found["results"].as_array().unwrap().len(), 1, "{found}");
+    }
+
+    async fn until_metric(&self, node: &str, ending: &str) {
+        for _ in 0..1_500 {
+            let answer = self.http.get(self.url(node, "/metrics")).send().await.unwrap();
+            if answer.text().await.unwrap().lines().any(|line| line.ends_with(ending)) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        panic!("{node} never reported {ending}");
+    }
+
+    /// Blocks the node's only worker thread until the result is dropped. Its connections stay open, as after SIGSTOP.
+    async fn freeze(&self, node: &str) -> mpsc::Sender<()> {
+        let ((thaw, thawed), (freeze, frozen)) = (mpsc::channel(), tokio::sync::oneshot::channel());
+        self.nodes[node].runtime.as_ref().unwrap().spawn(async move {
+            freeze.send(()).unwrap();
+            thawed.recv().unwrap_or_default();
+        });
+        frozen.await.unwrap();
+        thaw
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stale_reads_prefer_the_local_copy_and_otherwise_spread() {
+    let (cluster, Roles { primary, replica, outsider }) = Cluster::with_one_point().await;
+    let mut servers = BTreeSet::new();
+    for _ in 0..40 {
+        servers.insert(cluster.served_by(outsider, "stale").await);
+    }
+    assert_eq!(servers, BTreeSet::from([primary, replica].map(str::to_owned)));
+    assert_eq!(cluster.served_by(replica, "stale").await, replica);
+    assert_eq!(cluster.served_by(replica, "linearizable").await, primary);
+    cluster.assert_stale_search(outsider).await;
+
+    let old_epoch = cluster.get_point(replica, "consistency=stale").header("x-shard-epoch", "0");
+    assert_eq!(old_epoch.send().await.unwrap().status(), 200);
+    let missing =
+        cluster.http.get(cluster.url("d1", "/v1/vectors/none?consistency=stale")).send().await.unwrap();
+    assert_eq!(missing.status(), 404);
+    assert!(missing.headers().contains_key("x-served-by") && missing.headers().contains_key("x-shard-epoch"));
+    for query in ["consistency=eventual", "consistency=", "consistency=stale&consistency=stale"] {
+        assert_eq!(cluster.get_point("d1", query).send().await.unwrap().status(), 400, "{query}");
+        let search = json!({ "vector": point(0).vector, "k": 1 });
+        let (status, problem) = cluster.post("d1", &format!("/v1/search?{query}"), &search).await;
+        assert!(status == 400 && problem["detail"].as_str().unwrap().contains("consistency"), "{problem}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stale_reads_continue_without_the_coordinator_and_the_primary() {
+    let (mut cluster, Roles { primary, replica, outsider }) = Cluster::with_one_point().await;
+    cluster.coordinator.fault(|faults| faults.unavailable = true);
+    for node in NODES {
+        cluster.until_metric(node, "node_has_lease 0.0").await;
+    }
+    cluster.write(outsider, vec![point(0)]).await;
+    assert_eq!(cluster.served_by(outsider, "linearizable").await, primary);
+    let frozen = cluster.freeze(primary).await;
+    for _ in 0..8 {
+        assert_eq!(cluster.served_by(outsider, "stale").await, replica);
+    }
+    cluster.assert_stale_search(outsider).await;
+    drop(frozen);
+    cluster.nodes.get_mut(primary).unwrap().kill();
+    for node in [replica, outsider].repeat(4) {
+        assert_eq!(cluster.served_by(node, "stale").await, replica);
+        cluster.assert_stale_search(node).await;
+    }
+}
+
+/// A write that was sent to the frozen primary would end with an unknown outcome, and a search would wait for its timeout.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_for_a_suspected_primary_go_to_its_successor() {
+    let (cluster, Roles { primary, replica, outsider }) = Cluster::with_one_point().await;
+    let _frozen = cluster.freeze(primary).await;
+    cluster.until_metric(outsider, "node_unreachable_peers 1.0").await;
+    let fail_over = async {
+        // This round trip lets the other requests reach the gateway first.
+        cluster.served_by(outsider, "stale").await;
+        cluster.coordinator.declare_down(&id(primary));
+    };
+    let requests = async {
+        tokio::join!(
+            cluster.write(outsider, vec![point(0)]),
+            cluster.search(outsider, point(0).vector, 5),
+            cluster.served_by(outsider, "linearizable"),
+            fail_over,
+        )
+    };
+    let ((), found, served_by, ()) =
+        tokio::time::timeout(Duration::from_millis(3_500), requests).await.unwrap();
+    assert_eq!((found.len(), served_by.as_str()), (1, replica));
+}
