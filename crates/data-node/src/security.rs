@@ -11,13 +11,16 @@
 //! - If the cluster no longer accepts the node's key, for example because the node was removed, the node generates a new key. The
 //!   node never asks for a new certificate for the old key.
 //!
-//! Caveat: a node that can't reach a control node keeps using its cached roster.
+//! Caveat: a node that can't reach a control node keeps using its cached roster. It accepts the tokens that it knows until they
+//! expire, and learns of no new or revoked ones. It can't renew its certificate either. A certificate is renewed 30 days before it
+//! expires, so only a longer outage makes other nodes and clients reject it.
 
 mod refresh;
 mod revocations;
 mod stored;
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -73,6 +76,8 @@ pub struct NodeSecurity {
     wanted: Arc<Notify>,
     /// When the last successful roster fetch started.
     fetched_at: watch::Sender<Instant>,
+    /// Whether the last roster fetch has failed.
+    has_failed: AtomicBool,
     waiting: Semaphore,
 }
 
@@ -113,6 +118,7 @@ impl NodeSecurity {
             refresher,
             wanted,
             fetched_at: watch::Sender::new(Instant::now()),
+            has_failed: AtomicBool::new(false),
             waiting: Semaphore::new(MAX_WAITING),
         }))
     }
@@ -149,6 +155,7 @@ impl NodeSecurity {
         loop {
             let begun = Instant::now();
             let round = self.refresher.lock().await.update().await;
+            self.has_failed.store(round == Round::Failed, Ordering::Relaxed);
             if round != Round::Failed {
                 self.fetched_at.send_replace(begun);
             }
@@ -164,6 +171,10 @@ impl NodeSecurity {
 
     /// Triggers a roster fetch, and returns whether the roster is now at least as new as this call.
     async fn catch_up(&self) -> bool {
+        if self.has_failed.load(Ordering::Relaxed) && !self.credentials.roster().enforced {
+            // The request is served either way, so it must not wait for control nodes that don't respond.
+            return false;
+        }
         let Ok(_permit) = self.waiting.try_acquire() else { return false };
         let (now, mut fetched_at) = (Instant::now(), self.fetched_at.subscribe());
         self.wanted.notify_one();
@@ -227,5 +238,46 @@ impl Exchange for WatchingTransport {
             self.wanted.notify_one();
         }
         Ok(answer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use ruvector_cluster_security::{Digest, Roster, SecurityDir};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn served_requests_never_wait_for_unreachable_control_nodes() {
+        let (dir, silent) =
+            (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let urls = [format!("https://{}", silent.local_addr().unwrap())];
+        let mut roster = Roster::default();
+        roster.tokens = SecurityDir::init(dir.path(), &urls, now_ms()).unwrap().tokens;
+        let (config, node) = (SecurityConfig::new(dir.path().join("join.json")), NodeId::new("d1").unwrap());
+        let security = NodeSecurity::open(config, &node, dir.path(), &[]).unwrap().unwrap();
+        let proof = |token| {
+            let mut proof = Proof::default();
+            (proof.is_tls, proof.token) = (true, Some(token));
+            proof
+        };
+        let (admin, unknown) = (proof(roster.tokens[0].sha256), proof(Digest::of(b"unknown")));
+        let requests = async {
+            while !security.has_failed.load(Ordering::Relaxed) {
+                sleep(MIN_PAUSE).await;
+            }
+            security.credentials.set_roster(Arc::new(roster.clone()));
+            assert_eq!(security.admit(&unknown, Need::Writer).now_or_never(), Some(Ok(None)), "not enforced");
+            roster.enforced = true;
+            security.credentials.set_roster(Arc::new(roster.clone()));
+            assert!(matches!(security.admit(&admin, Need::Writer).now_or_never(), Some(Ok(Some(_)))));
+            let denied = security.admit(&unknown, Need::Writer).await.unwrap_err();
+            assert_eq!(denied.status(), http::StatusCode::SERVICE_UNAVAILABLE);
+        };
+        tokio::select! {
+            () = security.run() => unreachable!("it never returns"),
+            () = requests => {}
+        }
     }
 }
