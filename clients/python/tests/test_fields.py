@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from datetime import datetime, timedelta, timezone
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-from ruvector_cluster import AwaitedReport, BadAnswer, BlockedCopy, Client, ConfigError, Drain, FieldChange, HealthReason
+from ruvector_cluster import AwaitedReport, BadAnswer, BlockedCopy, Client, ConfigError, Drain, FieldChange, HealthReason, Settings
 from support.scripted import Reply
 from test_parts import MIGRATION
 from test_retry import HEALTH, Scripted
@@ -56,6 +57,15 @@ class Fields(Scripted):
         old, new = self.told({"events": [EVENT, {**EVENT, **more}], "next_cursor": None}).events()
         self.assertEqual((old.changes, old.address), ((), None))
         self.assertEqual((new.changes, new.address), ((FieldChange("rack", "a", "b"), FieldChange("zone")), "::1"))
+
+    def test_settings(self) -> None:
+        client = self.told({"without_quorum": "stop", "revision": 4})
+        self.assertEqual(client.settings(consistency="stale"), Settings("stop", 4))
+        self.assertEqual(client.set_settings(without_quorum="stop", if_revision=3), Settings("stop", 4))
+        read, write = self.control.asked
+        self.assertEqual((read.method, read.target), ("GET", "/v1/settings?consistency=stale"))
+        self.assertEqual((write.method, write.target, json.loads(write.body)), ("PATCH", "/v1/settings", {"without_quorum": "stop"}))
+        self.assertEqual(write.headers["if-match"], '"3"')
 
     def test_filters_are_sent_only_if_given(self) -> None:
         client = self.told({"events": [], "nodes": [], "shards": [], "next_cursor": None})

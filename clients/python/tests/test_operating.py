@@ -55,6 +55,13 @@ class Operating(unittest.TestCase):
         self.assertEqual([node.id for node in self.client.nodes(zone="z3")], ["d3"])
         wait_for("the shards of d2", lambda: shards(rack="r2") == shards(zone="z2") == shards(node="d2"))
 
+    def test_settings_are_changed(self) -> None:
+        before = self.client.settings()
+        self.addCleanup(self.client.set_settings, without_quorum=before.without_quorum)
+        changed = self.client.set_settings(without_quorum="stop")
+        self.assertEqual((before.without_quorum, changed.without_quorum), ("serve", "stop"))
+        self.assertEqual(self.client.settings(), changed)
+
     def test_maintenance_has_an_end(self) -> None:
         until = self.client.maintenance("d2", 600_000).maintenance_until
         self.assertIsNone(self.client.end_maintenance("d2").maintenance_until)

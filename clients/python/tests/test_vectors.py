@@ -45,6 +45,8 @@ class Real(Scripted):
             self.vectors.put(id_, array.array("f", [-9, 0.5, 0]), {"tags": ["é"]})
             self.assertEqual(self.vectors.get(id_), Point(id_, (-9, 0.5, 0), {"tags": ["é"]}))
             self.assertEqual(self.vectors.search([-9, 0.5, 2], 1), (Hit(id_, 2.0),))
+            self.assertEqual(self.vectors.get(id_, consistency="stale"), self.vectors.get(id_))
+            self.assertEqual(self.vectors.search([-9, 0.5, 2], 1, consistency="stale"), (Hit(id_, 2.0),))
             self.vectors.delete(id_)
             self.assertIsNone(self.vectors.get(id_))
         self.assertRaisesRegex(Invalid, "3 components", self.vectors.put, "a", [1])

@@ -8,7 +8,7 @@ from typing import AsyncIterator, Optional
 from typing_extensions import assert_type
 
 from ruvector_cluster import (
-    AsyncClient, Client, Hit, MapNode, Migration, MigrationPhase, Node, Point, Route, Strategy, WatchEvent,
+    AsyncClient, Client, Hit, MapNode, Migration, MigrationPhase, Node, Point, Route, Settings, Strategy, WatchEvent, WithoutQuorum,
 )
 
 
@@ -16,6 +16,7 @@ def plain_strings_are_taken(client: Client, text: str) -> str:
     client.shards(status=text)
     client.health(wait_for=text)
     client.rebalance(strategy=text)
+    client.set_settings(without_quorum=text)
     client.put_policy(dataclasses.replace(client.policy(), strategy=text))
     dataclasses.replace(client.migration(1), phase=text, kind=text)
     return MapNode("a:1", None, None, text).status
@@ -24,6 +25,7 @@ def plain_strings_are_taken(client: Client, text: str) -> str:
 def fields_are_literals(client: Client) -> bool:
     assert_type(client.migration(1).phase, MigrationPhase)
     assert_type(client.policy().strategy, Strategy)
+    assert_type(client.settings().without_quorum, WithoutQuorum)
     return client.migration(1).phase == "finished"  # type: ignore[comparison-overlap]
 
 
@@ -35,6 +37,9 @@ async def asyncio_calls_are_precise() -> None:
         assert_type(await client.vectors.get("a"), Optional[Point])
         assert_type(await client.vectors.search([1, 2.5], k=3), tuple[Hit, ...])
         assert_type(await client.vectors.delete_many(node.id async for node in client.nodes()), int)
+        assert_type(await client.vectors.get("a", consistency="stale"), Optional[Point])
+        assert_type(await client.set_settings(without_quorum="serve"), Settings)
+        await client.vectors.search([1], 1, consistency="eventual")  # type: ignore[arg-type]
         async for event in watch:
             assert_type(event, WatchEvent)
         await client.migrate("1", "d2")  # type: ignore[arg-type]

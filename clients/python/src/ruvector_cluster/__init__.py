@@ -90,11 +90,13 @@ from .model import (
     Reason,
     ResumeReport,
     Route,
+    Settings,
     Shard,
     ShardCounts,
     ShardMap,
     ShardStatus,
     Strategy,
+    WithoutQuorum,
 )
 from .paths import Consistency
 from .vectors import Vectors
@@ -176,6 +178,7 @@ __all__ = [
     "Refused",
     "ResumeReport",
     "Route",
+    "Settings",
     "Shard",
     "ShardChanged",
     "ShardCounts",
@@ -191,5 +194,6 @@ __all__ = [
     "Vectors",
     "Watch",
     "WatchEvent",
+    "WithoutQuorum",
     "hashing",
 ]

@@ -141,7 +141,7 @@ class Batch:
         if not self._buffer:
             return
         groups: dict[Optional[NodeAddr], list[int]] = {}
-        for index, route in zip(self._buffer, self._router.routes([row.id for row in self._buffer.values()])):
+        for index, route in zip(self._buffer, self._router.cached_routes([row.id for row in self._buffer.values()])):
             groups.setdefault(route.primary, []).append(index)
         for group in groups.values():
             request, size = list[int](), 0

@@ -32,7 +32,7 @@ class Client(Reads, Writes):
     It is also fork-safe: a child gets its own connections and its own `follow` thread.
 
     `seeds` has the `host:port` of control nodes (IPv6 in brackets), as a list or a comma-separated string. The client discovers the
-    other members from them. `consistency` is the default for reads.
+    other members from them. `consistency` is the default for reads from the control nodes.
 
     Durations are positive and in seconds. `timeout` limits one attempt at one control node, `deadline` a call with all its attempts,
     and `max_map_age` the age of the cached map that routes keys.
@@ -78,7 +78,8 @@ class Client(Reads, Writes):
         """Returns the shard and the nodes for `key` from the cached map. Does no I/O while the map is fresh.
 
         A map older than `max_map_age` is reloaded with a conditional request, unless `follow` keeps it fresh. If no control node
-        responds, the stale map is used. That is safe, since each data request carries the shard's epoch.
+        responds, the stale map is used, and further reloads run in the background until one responds. That is safe, since each data
+        request carries the shard's epoch.
 
         The map first catches up with the newest revision that this client has seen in a response or a watch. So once a migration has
         been reported as done, the route names the new primary.

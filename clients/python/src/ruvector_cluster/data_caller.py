@@ -1,5 +1,8 @@
 """Sends requests to `vector-node`: first to the key's primary, and if that fails to other nodes, which forward them.
 
+A stale read goes to a random in-sync copy instead. A node that has recently failed to respond is tried last. Once the client has a
+map, no request waits for a control node.
+
 Requests carry no epoch. A node that has lost the shard then forwards the request instead of rejecting it, so a stale map costs one hop
 and no retry. A response with a newer epoch, and any failure, makes the router reload the map. Requests do carry the node id and the
 cluster id, since another node may have taken over the address.
@@ -11,7 +14,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
-from typing import Callable, Iterator, Optional, Union
+from typing import Callable, Optional, Union
 
 from . import cancellation
 from .caller import Backoff, Caller, Success, success_of
@@ -23,9 +26,13 @@ from .model import NodeAddr, Route
 from .origin import parse_origin
 from .revisions import number_in
 from .router import Router
+from .unresponsive import Unresponsive
 
 #: Nodes to try before checking the map again. It matches the usual replication factor.
 _NODES_PER_ROUND = 3
+
+#: The timeout of the first attempt of a stale point read, in seconds. The copy asks no other node, so it normally responds at once.
+_STALE_READ_S = 0.5
 
 _EPOCH = "x-shard-epoch"
 
@@ -40,6 +47,8 @@ class DataCall:
     key: Optional[str]
     body: Optional[bytes] = None
     is_write: bool = False
+    #: Whether any in-sync copy may serve the request.
+    is_stale: bool = False
 
 
 class DataCaller:
@@ -49,6 +58,7 @@ class DataCaller:
         self._caller = caller
         self._router = router
         self._pool = Pool(caller.credentials, "data")
+        self._unresponsive = Unresponsive()
         register(self)
 
     def after_fork(self) -> None:
@@ -65,14 +75,17 @@ class DataCaller:
         until = begun + self._caller.deadline_s
         backoff, attempts, may_be_done = Backoff(self._caller.chance), dict[str, str](), False
         while True:
-            # Limit the map refresh to half of the time, so that unreachable control nodes can't use up the deadline.
-            self._router.keep_fresh((time.monotonic() + until) / 2)
-            routes = self._router.held.routes([] if call.key is None else [call.key])
-            route, failures = routes[0] if routes else None, list[Elsewhere]()
-            for node in self._targets(route):
-                if time.monotonic() >= until:
+            tried, failures = list[NodeAddr](), list[Elsewhere]()
+            while len(tried) < _NODES_PER_ROUND:
+                # Route each attempt, since a failover may have changed the map during the previous one.
+                routes = self._router.cached_routes([] if call.key is None else [call.key])
+                route = routes[0] if routes else None
+                node = self._next_node(call, route, tried)
+                if node is None or time.monotonic() >= until:
                     break
-                attempt_until = min(until, time.monotonic() + within_s)
+                is_short = call.is_stale and route is not None and not attempts
+                attempt_until = min(until, time.monotonic() + (min(within_s, _STALE_READ_S) if is_short else within_s))
+                tried.append(node)
                 result = self._attempt(node, call, route, attempt_until)
                 cancellation.check()
                 if isinstance(result, Refused):
@@ -85,7 +98,7 @@ class DataCaller:
                 if call.is_write and result.may_be_done:
                     may_be_done = True
                     on_unknown()
-                if time.monotonic() >= attempt_until:
+                if time.monotonic() >= attempt_until and not is_short:
                     # The request may be large, or wait for a failover.
                     within_s *= 2
             if not failures:
@@ -97,12 +110,19 @@ class DataCaller:
                 raise (DataOutcomeUnknown if may_be_done else DataUnavailable)(time.monotonic() - begun, attempts)
             self._caller.pause(wait_s)
 
-    def _targets(self, route: Optional[Route]) -> Iterator[NodeAddr]:
-        primary = route.primary if route else None
-        if primary is not None:
-            yield primary
-        others = [node for node in self._router.held.alive_nodes() if node != primary]
-        yield from self._caller.chance.sample(others, min(len(others), _NODES_PER_ROUND - (primary is not None)))
+    def _next_node(self, call: DataCall, route: Optional[Route], tried: list[NodeAddr]) -> Optional[NodeAddr]:
+        """Chooses a node that has not been tried: preferably one that responds, and among those one that serves the call itself."""
+        held, serving = self._router.held, list[NodeAddr]()
+        if route is not None and call.is_stale:
+            serving = held.in_sync(route.shard)
+        elif route is not None and route.primary is not None:
+            serving = [route.primary]
+        serving = [node for node in serving if node not in tried]
+        nodes = [node for node in serving if node not in self._unresponsive]
+        if not nodes:
+            others = [node for node in held.alive_nodes() if node not in tried]
+            nodes = [node for node in others if node not in self._unresponsive] or serving or others
+        return self._caller.chance.choice(nodes) if nodes else None
 
     def _attempt(
         self, node: NodeAddr, call: DataCall, route: Optional[Route], until: float
@@ -114,7 +134,11 @@ class DataCaller:
         try:
             response = self._pool.exchange(origin, self._caller.identity.addressed(request), until)
         except ExchangeFailed as error:
+            # A cancelled call says nothing about the node.
+            cancellation.check()
+            self._unresponsive.note_failure(node)
             return Elsewhere(str(error), may_be_done=error.sent, is_untrusted=error.is_untrusted)
+        self._unresponsive.note_response(node)
         if route is not None and number_in(response.headers, _EPOCH) > route.epoch:
             self._router.doubt()
         # A 404 without an epoch means an unknown path: the node has a different API.

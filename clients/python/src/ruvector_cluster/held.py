@@ -158,6 +158,12 @@ class HeldMap:
                 routes.append(Route(key, shard, row.epoch, primary, replicas, generation, revision))
         return routes
 
+    def in_sync(self, shard: int) -> list[NodeAddr]:
+        """The data nodes that have an in-sync copy of `shard`, and are not down."""
+        with self._lock:
+            nodes = ((name, self._nodes.get(name)) for name in self._rows[shard].in_sync)
+            return [NodeAddr(name, node.addr) for name, node in nodes if node is not None and node.status != "down"]
+
     def alive_nodes(self) -> list[NodeAddr]:
         """The data nodes that are not down."""
         with self._lock:

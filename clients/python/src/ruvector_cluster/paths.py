@@ -10,7 +10,7 @@ from .errors import ConfigError
 from .scalars import plain
 
 #: Read consistency. `linearizable` sees every change that was acknowledged before the call. `stale` returns the local state of the
-#: responding control node, and needs no quorum.
+#: responding node, and needs no quorum.
 Consistency = Literal["linearizable", "stale"]
 
 

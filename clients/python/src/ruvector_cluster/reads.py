@@ -9,7 +9,7 @@ from typing import Any, Iterable, Iterator, Literal, Mapping, Optional, Union
 
 from .caller import Call, Caller, Success
 from .errors import BadAnswer, ConfigError
-from .model import Cluster, Event, Explanation, Health, Hotspots, Member, Migration, Node, Policy, Shard, ShardMap
+from .model import Cluster, Event, Explanation, Health, Hotspots, Member, Migration, Node, Policy, Settings, Shard, ShardMap
 from .model.enums import EventOrder, ShardStatus
 from .paths import Consistency, consistency_of, migration_path, node_path, number, shard_path, time_text
 
@@ -158,6 +158,10 @@ class Reads:
     def policy(self, *, consistency: Optional[Consistency] = None) -> Policy:
         """Returns the rebalance policy."""
         return policy_of(self._get("/v1/rebalance/policy", {}, consistency))
+
+    def settings(self, *, consistency: Optional[Consistency] = None) -> Settings:
+        """Returns the cluster settings."""
+        return self._get("/v1/settings", {}, consistency).read(Settings)
 
     def hotspots(self) -> Hotspots:
         """Returns the shards and nodes with more than their share of the load, as reported to the leader. Always linearizable."""

@@ -6,6 +6,9 @@ that was rejected for a stale epoch gets at least the epoch that the data node k
 Once a response has shown a newer revision than the map's, the next lookup catches up first. It requests only the changes. If they
 don't reach that revision, it reloads the whole map linearizably. If that fails, the cached map is used, and catching up is not retried
 until a control node has responded again.
+
+Two kinds of lookup use the cached map immediately, and leave the reload to a background thread: those for requests to data nodes, and
+all lookups while the control nodes are known to be unreachable.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ import threading
 import time
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from typing import Iterator, Optional
+from typing import Callable, Iterator, Optional
 
 from . import cancellation
 from .caller import Backoff, Call, Caller
@@ -51,6 +54,9 @@ class Router:
         self._caught_up_to = 0
         # `Revisions.answers` when a catch-up last failed.
         self._failed_at_answers = -1
+        # Whether the last failure was that no control node served the request.
+        self._was_unavailable = False
+        self._reload: Optional[BackgroundReload] = None
         self._may_be_outdated = False
         self._next_early_reload_at = 0.0
         self._follower: Optional[Follower] = None
@@ -62,7 +68,7 @@ class Router:
     def after_fork(self) -> None:
         """Keeps the map, and lets the next lookup reload it without delay."""
         self._lacks_follower |= self._follower is not None
-        self._follower, self._next_reload_at = None, 0.0
+        self._follower, self._reload, self._next_reload_at = None, None, 0.0
         self._reading, self._starting = threading.Lock(), threading.Lock()
         self.held.after_fork()
 
@@ -78,11 +84,36 @@ class Router:
         return self.held.freshness()
 
     def routes(self, keys: list[str]) -> list[Route]:
-        """Returns the routes of `keys` from one revision. Raises as `keep_fresh` does."""
-        self.keep_fresh()
+        """Returns the routes of `keys` from one revision. Raises as `_keep_fresh` does."""
+        return self._routes(keys, in_background=self._is_cut_off())
+
+    def cached_routes(self, keys: list[str]) -> list[Route]:
+        """Like `routes`, but waits for a control node only if there is no map yet."""
+        return self._routes(keys, in_background=True)
+
+    def _routes(self, keys: list[str], *, in_background: bool) -> list[Route]:
+        self._resume()
+        if not in_background or self.held.version() is None:
+            self._keep_fresh()
+        elif self._is_behind() or not self._is_fresh():
+            self._start_reload()
         found = self.held.routes(keys)
-        assert found is not None, "keep_fresh returned without a map"
+        assert found is not None, "_keep_fresh returned without a map"
         return found
+
+    def _start_reload(self) -> None:
+        with self._starting:
+            if self._caller.closing.is_set() or (self._reload is not None and self._reload.is_alive()):
+                return
+            reload = BackgroundReload(self._keep_fresh)
+            # Python can't start a thread while the interpreter exits. The cached map still works.
+            with suppress(RuntimeError):
+                reload.start()
+                self._reload = reload
+
+    def _is_cut_off(self) -> bool:
+        """Returns whether the control nodes were unavailable for the last reload, and none has responded since."""
+        return self._was_unavailable and self._caller.revisions.answers == self._failed_at_answers
 
     def route_at_once(self, key: str) -> Optional[Route]:
         """Returns the route of `key`, or None if the lookup would need I/O."""
@@ -94,14 +125,13 @@ class Router:
         """Schedules a reload because a data node failed or knows a newer epoch. Has no effect while a watch updates the map."""
         self._may_be_outdated = True
 
-    def keep_fresh(self, until: float = math.inf) -> None:
+    def _keep_fresh(self) -> None:
         """Refreshes the map if it is stale. Does no I/O while it is fresh.
 
-        Without a cached map, raises as `Caller.call` does. With one, returns within the caller's timeout and by `until`, and keeps the
-        stale map if no control node responds.
+        Without a cached map, raises as `Caller.call` does. With one, returns within the caller's timeout, and keeps the stale map if
+        no control node responds.
         """
-        self._resume()
-        until = min(until, time.monotonic() + self._caller.timeout_s)
+        until = time.monotonic() + self._caller.timeout_s
         if self._is_behind():
             self._catch_up(until)
         elif not self._is_fresh():
@@ -123,6 +153,7 @@ class Router:
                 reading.release()
 
     def _renew(self, deadline_s: Optional[float]) -> None:
+        was_cut_off = self._is_cut_off()
         try:
             self._read("stale", deadline_s)
         except ClusterError as error:
@@ -133,10 +164,13 @@ class Router:
             # Delay the next reload even if a lagging control node responded, or every lookup would send a request.
             self._next_reload_at = time.monotonic() + self._max_age_s
             self._may_be_outdated, self._next_early_reload_at = False, time.monotonic() + _EARLY_RELOAD_EVERY_S
+            if was_cut_off and self._is_behind():
+                # A lagging control node without a quorum has responded. Catching up would fail again.
+                self._failed_at_answers = self._caller.revisions.answers
 
     def _note_failure(self, error: ClusterError) -> None:
         self.held.note_error(str(error))
-        self._failed_at_answers = self._caller.revisions.answers
+        self._failed_at_answers, self._was_unavailable = self._caller.revisions.answers, isinstance(error, Unavailable)
         self._next_reload_at = time.monotonic() + self._max_age_s
         self._next_early_reload_at = time.monotonic() + self._caller.timeout_s
 
@@ -225,11 +259,31 @@ class Router:
             self._lacks_follower = False
 
     def close(self) -> None:
-        """Ends the watch and waits for its thread."""
+        """Ends the watch and the background reload, and waits for their threads."""
         with self._starting:
-            follower = self._follower
-        if follower is not None:
-            follower.stop()
+            threads = (self._follower, self._reload)
+        for thread in threads:
+            if thread is not None:
+                thread.stop()
+
+
+class BackgroundReload(threading.Thread):
+    """A thread that reloads the map once."""
+
+    def __init__(self, reload: Callable[[], None]) -> None:
+        super().__init__(name="ruvector-cluster-reload", daemon=True)
+        self._work = reload
+        self._cancellation = cancellation.Cancellation()
+
+    def run(self) -> None:
+        # The router has recorded the error for `freshness`.
+        with suppress(ClusterError, cancellation.Cancelled):
+            self._cancellation.run(self._work)
+
+    def stop(self) -> None:
+        self._cancellation.cancel()
+        if threading.current_thread() is not self:
+            self.join()
 
 
 class Follower(threading.Thread):

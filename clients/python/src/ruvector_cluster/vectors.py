@@ -10,7 +10,7 @@ from .batch import MAX_BATCH_ROWS as MAX_BATCH_ROWS
 from .data_caller import DataCall, DataCaller
 from .errors import ConfigError
 from .model import Hit, Point
-from .paths import encoded, number
+from .paths import Consistency, consistency_of, encoded, number
 from .router import Router
 from .rows import checked_id, floats, point_row
 from .scalars import to_json
@@ -44,10 +44,14 @@ class Vectors:
         """
         return self._batch(PUT).run(points)
 
-    def get(self, id: str) -> Optional[Point]:
-        """Reads a vector from its shard's primary. Returns None if it does not exist."""
+    def get(self, id: str, *, consistency: Consistency = "linearizable") -> Optional[Point]:
+        """Reads a vector from its shard's primary. Returns None if it does not exist.
+
+        With `consistency="stale"`, any in-sync copy serves the read. The result may then lack the latest writes, or show one that is
+        not acknowledged yet. The client's own `consistency` option applies only to reads from the control nodes.
+        """
         id = checked_id(id)
-        response = self._caller.call(DataCall("GET", _path(id), id))
+        response = self._caller.call(_read("GET", _path(id), id, None, consistency))
         return None if response.status == 404 else response.read(Point)
 
     def delete(self, id: str) -> None:
@@ -61,15 +65,20 @@ class Vectors:
             raise ConfigError(f"ids is {ids!r}: give a list of ids, or call `delete`")
         return self._batch(DELETE).run(ids)
 
-    def search(self, vector: Iterable[SupportsFloat], k: int) -> tuple[Hit, ...]:
-        """Returns the `k` nearest vectors across all shards, nearest first. `k` is at most 10,000."""
+    def search(self, vector: Iterable[SupportsFloat], k: int, *, consistency: Consistency = "linearizable") -> tuple[Hit, ...]:
+        """Returns the `k` nearest vectors across all shards, nearest first. `k` is at most 10,000. `consistency` is as for `get`."""
         body = to_json("search", {"vector": floats(vector), "k": number("k", k)})
-        response = self._caller.call(DataCall("POST", "/v1/search", None, body))
+        response = self._caller.call(_read("POST", "/v1/search", None, body, consistency))
         hits: tuple[Hit, ...] = response.read_part("results", tuple[Hit, ...])
         return hits
 
     def _batch(self, operation: Operation) -> Batch:
         return Batch(operation, self._caller, self._router)
+
+
+def _read(method: str, path: str, key: Optional[str], body: Optional[bytes], consistency: str) -> DataCall:
+    is_stale = consistency_of(consistency) == "stale"
+    return DataCall(method, f"{path}?consistency=stale" if is_stale else path, key, body, is_stale=is_stale)
 
 
 def _path(id: str) -> str:

@@ -14,7 +14,7 @@ import dataclasses
 from typing import Any, Iterable, Mapping, Optional, Union
 
 from .caller import Call, Caller, Success, checked_key
-from .model import Leader, Member, Migration, Node, Plan, Policy, ResumeReport, Shard, Strategy
+from .model import Leader, Member, Migration, Node, Plan, Policy, ResumeReport, Settings, Shard, Strategy, WithoutQuorum
 from .paths import member_path, migration_path, node_path, number, shard_path
 from .reads import policy_of
 
@@ -67,6 +67,20 @@ class Writes:
         # Send back the fields that only a newer control node knows.
         body = {**given.pop("extra"), **given}
         return policy_of(self._write("PUT", "/v1/rebalance/policy", body, idempotency_key, if_revision))
+
+    def set_settings(
+        self,
+        *,
+        without_quorum: Union[WithoutQuorum, str, None] = None,
+        if_revision: Optional[int] = None,
+        idempotency_key: Optional[str] = None,
+    ) -> Settings:
+        """Changes the given cluster settings, and returns all of them.
+
+        `without_quorum` says what a data node does once its lease has expired: "serve" keeps serving, and "stop" refuses requests.
+        """
+        body = {"without_quorum": without_quorum}
+        return self._write("PATCH", "/v1/settings", body, idempotency_key, if_revision).read(Settings)
 
     def pause(self, *, idempotency_key: Optional[str] = None) -> int:
         """Pauses automatic migrations until `resume`. Returns the revision of the change."""

@@ -6,7 +6,7 @@ fields go into `extra`. Fields that are not replicated are None until a node rep
 Add new fields last, after `extra`, so that positional arguments keep their meaning.
 """
 
-from .cluster import Cluster, Event, FieldChange, Health, HealthReason, Leader, Member, ResumeReport, ShardCounts
+from .cluster import Cluster, Event, FieldChange, Health, HealthReason, Leader, Member, ResumeReport, Settings, ShardCounts
 from .enums import (
     CopyRole,
     EventOrder,
@@ -18,6 +18,7 @@ from .enums import (
     NodeStatus,
     ShardStatus,
     Strategy,
+    WithoutQuorum,
 )
 from .explain import CopyExplained, Explanation, NodeExplained, Origin, PendingMigration, Reason
 from .nodes import BlockedCopy, Drain, Node
@@ -67,9 +68,11 @@ __all__ = [
     "Reason",
     "ResumeReport",
     "Route",
+    "Settings",
     "Shard",
     "ShardCounts",
     "ShardMap",
     "ShardStatus",
     "Strategy",
+    "WithoutQuorum",
 ]

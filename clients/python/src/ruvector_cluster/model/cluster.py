@@ -1,4 +1,4 @@
-"""The control cluster: members, health, events."""
+"""The control cluster: members, health, events, settings."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Optional
 
 from ..decode import Extra, extra_field
-from .enums import HealthStatus, MemberRole, Open, open_dataclass
+from .enums import HealthStatus, MemberRole, Open, WithoutQuorum, open_dataclass
 
 
 @open_dataclass
@@ -142,4 +142,15 @@ class ResumeReport:
     #: The first 100 shards without a complete copy, and the total number of such shards.
     unheld: tuple[int, ...]
     unheld_total: int
+    extra: Extra = extra_field()
+
+
+@open_dataclass
+class Settings:
+    """The cluster settings that can be changed at run time."""
+
+    #: What a data node does once its lease has expired, for example because the control cluster has no quorum: serve or stop.
+    without_quorum: Open[WithoutQuorum]
+    #: The revision of the settings, for `if_revision`.
+    revision: int
     extra: Extra = extra_field()

@@ -18,6 +18,7 @@ NodeIntent = Literal["schedulable", "draining", "drained", "maintenance"]
 NodeStatus = Literal["alive", "suspect", "down"]
 ShardStatus = Literal["unassigned", "active", "degraded", "migrating", "unavailable"]
 Strategy = Literal["balanced", "ketama", "jump"]
+WithoutQuorum = Literal["serve", "stop"]
 
 T = TypeVar("T")
 
