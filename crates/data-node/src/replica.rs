@@ -350,7 +350,7 @@ impl Replica {
         let now_ms = self.out.now_ms;
         // Without the control cluster, a proposal would stay undecided. Its members would stay required, and it would be outdated when
         // it is committed.
-        let may_propose = self.fencing.is_none() || !(1..=now_ms).contains(&self.granted_until_ms);
+        let may_propose = !self.has_lost_lease();
         if let (Some(lead), Some(assignment)) = (&mut self.lead, &self.assignment) {
             lead.try_open(&self.node);
             lead.in_sync.joining =

@@ -275,12 +275,21 @@ impl Replica {
             && !is_on(Mutant::PromiseNotKept)
     }
 
-    /// Drops the promises that have expired, and marks the suspected peers.
+    /// Whether the copy is fenced by copies, and the lease of its session has expired.
+    pub(super) fn has_lost_lease(&self) -> bool {
+        self.fencing.is_some() && (1..=self.out.now_ms).contains(&self.granted_until_ms)
+    }
+
+    /// Drops the promises that have expired, and marks the peers that are suspected or down.
     pub(super) fn update_fencing(&mut self) {
+        // Without the control cluster, a required copy that is down can neither be dropped nor be declared alive. The primary
+        // therefore calls it again, since the shard can serve only once that copy responds.
+        let assignment = self.assignment.as_ref().filter(|_| !self.has_lost_lease());
         let Some(fencing) = &mut self.fencing else { return };
         fencing.promises.retain(|_, until_ms| self.out.now_ms < *until_ms);
         for (node, peer) in self.lead.iter_mut().flat_map(|lead| &mut lead.peers) {
             peer.is_suspected = fencing.suspected.contains(node);
+            peer.down = assignment.and_then(|current| current.copies.get(node)).is_some_and(|copy| copy.down);
         }
     }
 
