@@ -57,6 +57,13 @@ grant-before-installed deaf-primary 100000
 lease-forgotten-by-new-leader leases 100000
 lease-not-waited-for verdicts 100000
 checkpoint-ignored set-back 100000
+one-confirmation-is-enough third-copy 100000
+proposed-need-not-confirm joining 100000
+older-round-confirms promises 100000
+promise-not-kept promises 100000
+proposes-despite-promise second-successor 100000
+restart-forgets-promises promises 100000
+any-disk-responds old-disk 100000
 MUTANTS
 grep -q " survived the simulation$" "$results" || fail "the simulation did not finish all mutants"
 # Only a test in raft/ detects this mutant: verify/README.md says why.

@@ -3,8 +3,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use ruvector_cluster_protocol::ids::Incarnation;
+
 use crate::ghost::Rule;
-use crate::node::KEY;
+use crate::node::{KEY, SHARD};
 use crate::world::{Message, NODES, World};
 
 /// A transition of the model. Arguments are node numbers, or indices into the messages in flight.
@@ -34,7 +36,7 @@ pub enum Action {
     Read(usize),
     /// A data node crashes. The flag is whether its store's queued actions reach the disk.
     Crash(usize, bool),
-    /// A data node's process starts and registers.
+    /// A data node registers. Its process starts first, unless it already runs.
     Start(usize),
     /// The store of a stopped node is replaced by an empty one.
     Wipe(usize),
@@ -46,6 +48,33 @@ pub enum Action {
     Lead(bool),
     /// An operator starts a migration to a node.
     Migrate(usize),
+    /// A step that concerns fencing by copies.
+    Fencing(FencingAction),
+}
+
+/// A transition that only the scenarios with fencing by copies enable. Arguments are node numbers, unless stated otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FencingAction {
+    /// This node's clock advances by 1 ms less than a promise. All other clocks advance 5 % more.
+    Drift(usize),
+    /// An admitted read takes its next step. The second argument is the read's index at the node.
+    ContinueRead(usize, usize),
+    /// The leader proposes a failover to a node.
+    Promote(usize),
+    /// The first node suspects the second.
+    Suspect(usize, usize),
+    /// A data node is partitioned from the other data nodes.
+    Partition(usize),
+    /// The partition between data nodes ends.
+    Heal,
+    /// The control cluster stops.
+    Outage,
+    /// The control cluster returns.
+    Recover,
+    /// A data node's process starts, and does not register yet.
+    StartUnregistered(usize),
+    /// A stopped node gets the current build.
+    Upgrade(usize),
 }
 
 impl World {
@@ -58,6 +87,7 @@ impl World {
         for at in 0..NODES {
             self.node_actions(at, actions);
         }
+        actions.extend(self.fencing_actions().into_iter().map(Action::Fencing));
         if !self.at_once.proposals && !self.control.proposals.is_empty() {
             actions.push(Action::Commit);
         }
@@ -84,6 +114,7 @@ impl World {
                 Message::Report { from: at, .. } | Message::Outcome { to: at, .. } => self.cut[at],
                 Message::Granted { to: at, .. } => self.cut[at],
                 Message::Request { .. } | Message::Answer { .. } => false,
+                Message::Confirm { .. } | Message::Confirmed { .. } => false,
             };
             if !is_cut {
                 actions.push(Action::Deliver(place));
@@ -100,8 +131,10 @@ impl World {
 
     fn node_actions(&self, at: usize, actions: &mut Vec<Action>) {
         let node = &self.nodes[at];
-        if !node.is_on() {
+        if !node.is_registered() && !self.is_outage {
             actions.push(Action::Start(at));
+        }
+        if !node.is_on() {
             if self.left.wipes > 0 && node.disk.is_some() {
                 actions.push(Action::Wipe(at));
             }
@@ -135,9 +168,39 @@ impl World {
             actions.push(Action::Cut(at));
         }
         let is_spare = self.control.metadata.active_migrations().next().is_none() && !node.leads();
-        if self.left.migrations > 0 && is_spare {
+        if self.left.migrations > 0 && is_spare && !self.is_outage {
             actions.push(Action::Migrate(at));
         }
+    }
+
+    fn fencing_actions(&self) -> Vec<FencingAction> {
+        let (left, mut actions) = (&self.left, Vec::new());
+        let mut offer = |is_enabled: bool, action| actions.extend(is_enabled.then_some(action));
+        let shard = self.control.metadata.shard(SHARD);
+        for (at, node) in self.nodes.iter().enumerate() {
+            let is_candidate = shard.is_some_and(|shard| {
+                shard.in_sync.contains(&node.name) && shard.primary.as_ref() != Some(&node.name)
+            });
+            offer(left.promotions > 0 && is_candidate && !self.is_outage, FencingAction::Promote(at));
+            offer(left.drifts > 0 && node.leads(), FencingAction::Drift(at));
+            (0..node.readings.len()).for_each(|index| offer(true, FencingAction::ContinueRead(at, index)));
+            let in_sync = node.assignment.iter().flat_map(|assignment| &assignment.in_sync);
+            for other in in_sync.filter_map(|name| self.number_of(name)).filter(|other| *other != at) {
+                offer(
+                    left.suspicions > 0 && node.is_fenced && node.leads(),
+                    FencingAction::Suspect(at, other),
+                );
+            }
+            let may_partition = left.partitions > 0 && self.apart.is_none() && node.disk.is_some();
+            offer(may_partition, FencingAction::Partition(at));
+            let may_start = !node.is_on() && (self.is_outage || left.unregistered_starts > 0);
+            offer(may_start, FencingAction::StartUnregistered(at));
+            offer(left.upgrades > 0 && !node.is_on() && !node.is_fenced, FencingAction::Upgrade(at));
+        }
+        offer(left.heals > 0 && self.apart.is_some(), FencingAction::Heal);
+        offer(left.outages > 0 && !self.is_outage, FencingAction::Outage);
+        offer(left.recoveries > 0 && self.is_outage, FencingAction::Recover);
+        actions
     }
 
     /// Returns the state after `action`, or `None` if it has no effect. A panic in the code under test counts as a violation.
@@ -169,10 +232,7 @@ impl World {
             Action::Store(at) => return self.carry_out_store(at),
             Action::Decide => return self.decide(),
             Action::Commit => return self.propose_next(),
-            Action::Deliver(place) => {
-                let message = self.net.remove(place);
-                self.deliver(&message);
-            }
+            Action::Deliver(place) => self.deliver_at(place),
             Action::Lose(place) => {
                 self.left.losses -= 1;
                 let message = self.net.remove(place);
@@ -185,8 +245,7 @@ impl World {
             }
             Action::Write(at) => {
                 self.left.writes -= 1;
-                let value = format!("w{}", self.left.writes);
-                self.write(at, KEY, value);
+                self.write(at, KEY, format!("w{}", self.left.writes));
             }
             Action::Read(at) => {
                 self.left.reads -= 1;
@@ -201,12 +260,12 @@ impl World {
                 self.left.wipes -= 1;
                 let node = self.node(at);
                 node.disk = None;
-                node.store += 1;
+                (node.store, node.stored_run) = (node.store + 1, Incarnation(0));
             }
             Action::SetBack(at) => {
                 self.left.set_backs -= 1;
                 let node = self.node(at);
-                node.disk.clone_from(&node.snapshot);
+                (node.disk, node.stored_run) = (node.snapshot.clone(), node.snapshot_run);
             }
             Action::Cut(at) => {
                 self.left.cuts -= 1;
@@ -219,6 +278,50 @@ impl World {
             Action::Migrate(to) => {
                 self.left.migrations -= 1;
                 return self.migrate(to);
+            }
+            Action::Fencing(action) => return self.act_on_fencing(action),
+        }
+        true
+    }
+
+    fn act_on_fencing(&mut self, action: FencingAction) -> bool {
+        match action {
+            FencingAction::Drift(slow) => {
+                self.left.drifts -= 1;
+                self.drift(slow);
+            }
+            FencingAction::ContinueRead(at, index) => return self.continue_read(at, index),
+            FencingAction::Promote(to) => {
+                self.left.promotions -= 1;
+                return self.promote(to);
+            }
+            FencingAction::Suspect(at, other) => {
+                self.left.suspicions -= 1;
+                return self.suspect(at, other);
+            }
+            FencingAction::Partition(at) => {
+                self.left.partitions -= 1;
+                self.apart = Some(at);
+            }
+            FencingAction::Heal => {
+                self.left.heals -= 1;
+                self.apart = None;
+            }
+            FencingAction::Outage => {
+                self.left.outages -= 1;
+                self.begin_outage();
+            }
+            FencingAction::Recover => {
+                self.left.recoveries -= 1;
+                self.end_outage();
+            }
+            FencingAction::StartUnregistered(at) => {
+                self.left.unregistered_starts -= u8::from(!self.is_outage);
+                self.begin(at);
+            }
+            FencingAction::Upgrade(at) => {
+                self.left.upgrades -= 1;
+                self.node(at).is_fenced = true;
             }
         }
         true

@@ -7,8 +7,11 @@ use crate::ghost::Rule;
 use crate::scenario::Scenario;
 use crate::world::World;
 
-/// The name of the liveness property.
-pub(crate) const GOOD: &str = "a write can still be acknowledged";
+const GOOD: &str = "without further faults, the shard serves again and a hand-over ends";
+const GOOD_IN_OUTAGE: &str = "the shard keeps serving if the control cluster never returns";
+
+/// The names of the liveness properties.
+pub(crate) const LIVENESS: [&str; 2] = [GOOD, GOOD_IN_OUTAGE];
 
 /// The state space of one scenario.
 pub struct Space {
@@ -17,16 +20,16 @@ pub struct Space {
 }
 
 impl Space {
-    /// Builds a scenario's state space. Returns `None` if its initial state can't be reached, which is itself a bug.
+    /// Builds a scenario's state space. Returns `None` if an initial state can't be reached, which is itself a bug.
     #[must_use]
     pub fn new(scenario: &Scenario) -> Option<Self> {
-        let begin = World::begin_of(scenario).ok();
-        Some(Self { scenario: *scenario, begin: vec![begin?] })
+        let begin = scenario.builds.combinations().map(|fenced| World::begin_of(scenario, fenced).ok());
+        Some(Self { scenario: *scenario, begin: begin.collect::<Option<_>>()? })
     }
 
-    /// Whether this state is sampled for the liveness check.
+    /// Whether this state is sampled for the liveness checks.
     fn is_asked(&self, world: &World) -> bool {
-        world.fingerprint().is_multiple_of(self.scenario.good_every.max(1))
+        world.ghost.broken.is_none() && world.fingerprint().is_multiple_of(self.scenario.good_every.max(1))
     }
 }
 
@@ -53,10 +56,11 @@ impl Model for Space {
     fn properties(&self) -> Vec<Property<Self>> {
         let always = Property::<Self>::always;
         vec![
-            always("one primary serves in each epoch, and none after a newer one", |_, world| {
-                keeps(world, Rule::OnePrimary)
-            }),
-            always("no write that was acknowledged or read is lost", |_, world| {
+            always(
+                "one primary serves in each epoch, and none serves a request that began after a newer one served",
+                |_, world| keeps(world, Rule::OnePrimary),
+            ),
+            always("no read is stale, and no write that was acknowledged or read is lost", |_, world| {
                 keeps(world, Rule::NothingVanishes)
             }),
             always("each in-sync copy is full and has all that was acknowledged or read", |_, world| {
@@ -65,8 +69,11 @@ impl Model for Space {
             always("a primary was in sync when it was promoted", |_, world| {
                 keeps(world, Rule::PromotedInSync)
             }),
-            always("a failover replaces only a primary that is down", |_, world| {
-                keeps(world, Rule::FailedOverWhenDown)
+            always("a failover replaces only a primary that is down or fenced", |_, world| {
+                keeps(world, Rule::FailedOverWhenDownOrFenced)
+            }),
+            always("with the setting `stop`, a primary serves only while it has a lease", |_, world| {
+                keeps(world, Rule::StopsWithoutLease)
             }),
             always("an accepted in-sync set names its members' current incarnations", |_, world| {
                 keeps(world, Rule::MembersAreCurrent)
@@ -81,8 +88,9 @@ impl Model for Space {
             always("a command that is repeated changes nothing", |_, world| {
                 keeps(world, Rule::RepeatsChangeNothing)
             }),
-            always(GOOD, |space, world| {
-                world.ghost.broken.is_some() || !space.is_asked(world) || world.can_do_good()
+            always(GOOD, |space, world| !space.is_asked(world) || world.can_do_good()),
+            always(GOOD_IN_OUTAGE, |space, world| {
+                !world.is_outage || !space.is_asked(world) || world.can_serve_in_outage()
             }),
         ]
     }

@@ -13,7 +13,7 @@ use ruvector_cluster::metadata::{
     COMMAND_VERSION, Change, Command, Entry, Envelope, Extension, Metadata, Outcome, RaiseCheckpoints,
     Settings, apply, apply_entry,
 };
-use ruvector_cluster_protocol::ids::Position;
+use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position};
 use ruvector_cluster_protocol::wire::{PEER_AHEAD, RebalancePolicy};
 
 use crate::ghost::{Ghost, Rule};
@@ -104,6 +104,17 @@ impl Control {
     pub(crate) fn raise_checkpoint(&mut self, now_ms: u64, position: Position) {
         let mut raise = RaiseCheckpoints::default();
         raise.shards.push((SHARD, position.epoch, position.n));
+        self.raise(now_ms, raise);
+    }
+
+    /// Commits that the primaries of this incarnation are fenced by copies.
+    pub(crate) fn declare_fenced(&mut self, now_ms: u64, node: NodeId, run: Incarnation) {
+        let mut raise = RaiseCheckpoints::default();
+        raise.fenced.push((node, run));
+        self.raise(now_ms, raise);
+    }
+
+    fn raise(&mut self, now_ms: u64, raise: RaiseCheckpoints) {
         self.index += 1;
         let entry = Entry::new("model", None, Extension::RaiseCheckpoints(raise));
         apply_entry(&mut self.metadata, self.index, now_ms, &entry);
@@ -151,14 +162,15 @@ fn check_promotion(before: &Metadata, after: &Metadata, ghost: &mut Ghost) {
     }
 }
 
-/// Checks that a failover replaces only a primary whose node is down.
+/// Checks that a failover replaces only a primary whose node is down or fenced by copies.
 fn check_failover(before: &Metadata, after: &Metadata, command: &Command, ghost: &mut Ghost) {
     let Command::Coordinate { changes } = command else { return };
     let fails_over = changes.iter().any(|change| matches!(change, Change::Failover { .. }));
     let (Some(was), Some(now)) = (before.shard(SHARD), after.shard(SHARD)) else { return };
-    let is_alive = was.primary.as_ref().is_some_and(|primary| after.is_alive(primary));
-    if fails_over && is_alive && was.primary != now.primary {
-        ghost.broke(Rule::FailedOverWhenDown, format!("{:?} is alive, by {command:?}", was.primary));
+    let may_hold_lease = |primary: &NodeId| after.is_alive(primary) && !before.is_fenced_by_copies(primary);
+    if fails_over && was.primary.as_ref().is_some_and(may_hold_lease) && was.primary != now.primary {
+        let how = format!("{:?} is alive and not fenced by copies, but {command:?} replaced it", was.primary);
+        ghost.broke(Rule::FailedOverWhenDownOrFenced, how);
     }
 }
 

@@ -11,7 +11,7 @@ use crate::world::World;
 fn hash_control(control: &Control, hasher: &mut impl Hasher) {
     let metadata = &control.metadata;
     metadata.revision().hash(hasher);
-    metadata.nodes().for_each(|row| row.hash(hasher));
+    metadata.nodes().for_each(|row| (row, metadata.is_fenced_by_copies(&row.id)).hash(hasher));
     metadata.shards().for_each(|row| row.hash(hasher));
     metadata.migrations().for_each(|row| row.hash(hasher));
     metadata.retiring().for_each(|row| row.hash(hasher));
@@ -34,7 +34,7 @@ impl Hash for World {
         self.nodes.hash(hasher);
         let sum = self.net.iter().fold(0_u64, |sum, message| sum.wrapping_add(number(message)));
         (sum, self.net.len()).hash(hasher);
-        (self.cut, self.apart, self.deaf, self.left).hash(hasher);
+        (self.cut, self.apart, self.deaf, self.is_outage, self.left).hash(hasher);
         self.ghost.hash(hasher);
     }
 }

@@ -1,5 +1,7 @@
 //! Ghost state: what an omniscient observer has recorded, and the safety properties over it.
 
+use std::collections::BTreeMap;
+
 use ruvector_cluster_data_node::replica::Value;
 use ruvector_cluster_protocol::ids::{Epoch, Position};
 
@@ -10,7 +12,8 @@ pub(crate) enum Rule {
     NothingVanishes,
     InSyncHasAll,
     PromotedInSync,
-    FailedOverWhenDown,
+    FailedOverWhenDownOrFenced,
+    StopsWithoutLease,
     MembersAreCurrent,
     EpochStored,
     LastCopyStays,
@@ -32,13 +35,23 @@ pub(crate) struct Seen {
     pub(crate) value: Option<Value>,
 }
 
+/// What had been observed when a client called.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Began {
+    /// The newest position that was acknowledged or read.
+    pub(crate) position: Position,
+    /// The highest epoch that had served. `None` at a node that relies on its lease, which must not serve even an earlier
+    /// request once a newer epoch has served.
+    pub(crate) epoch: Option<Epoch>,
+}
+
 /// The observer's records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Ghost {
     /// The newest value that was acknowledged or read.
     pub(crate) seen: Seen,
-    /// The highest epoch under which a request was served, and the node that served it.
-    pub(crate) answered: Option<(Epoch, usize)>,
+    /// Each epoch under which a request was served, with the node that served it.
+    pub(crate) answered: BTreeMap<Epoch, usize>,
     /// Number of acknowledged writes.
     pub(crate) acknowledged: u32,
     /// Whether the shard has ever been initialized.
@@ -52,20 +65,20 @@ impl Ghost {
         self.broken.get_or_insert_with(|| Broken { rule, how: how.into() });
     }
 
-    /// Records that a primary served a request under `epoch`. No other node may serve under that epoch, and none under a lower
-    /// one afterward.
-    pub(crate) fn answered_under(&mut self, epoch: Epoch, at: usize) {
-        match self.answered {
-            Some((newest, _)) if epoch < newest => {
-                self.broke(
-                    Rule::OnePrimary,
-                    format!("node {at} serves at epoch {epoch}, after a node served at epoch {newest}"),
-                );
-            }
-            Some((newest, by)) if epoch == newest && by != at => {
-                self.broke(Rule::OnePrimary, format!("nodes {by} and {at} both serve at epoch {epoch}"));
-            }
-            Some(_) | None => self.answered = Some((epoch, at)),
+    /// Returns the highest epoch under which a request was served, or 0.
+    pub(crate) fn newest_epoch(&self) -> Epoch {
+        self.answered.keys().next_back().copied().unwrap_or_default()
+    }
+
+    /// Records that node `at` served a request under `epoch`. No other node may serve under that epoch, and the epoch must not
+    /// be below `floor`.
+    pub(crate) fn answered_under(&mut self, epoch: Epoch, at: usize, floor: Epoch) {
+        let by = *self.answered.entry(epoch).or_insert(at);
+        if epoch < floor {
+            let how = format!("node {at} serves at epoch {epoch}, after a node served at epoch {floor}");
+            self.broke(Rule::OnePrimary, how);
+        } else if by != at {
+            self.broke(Rule::OnePrimary, format!("nodes {by} and {at} both serve at epoch {epoch}"));
         }
     }
 

@@ -5,18 +5,28 @@
 //! model supplies only their environment: the network, time, disks, crashes, and the order of events (`world`, `actions`).
 //! verify/README.md ("Model checker") says what the model leaves out.
 //!
-//! The shard has two or three copies, and two keys. The leader's clock runs 5% fast, the worst case that the leases allow.
+//! The shard has two or three copies, and two keys. A data node runs either a released build, whose primaries rely on their
+//! leases, or the current build, whose primaries are *fenced* by their other copies. The leader's clock runs 5% fast, the worst
+//! case that the leases allow. In a short clock step, the other data nodes' clocks run 5% faster than a primary's, the worst case
+//! that the copies' promises allow.
 //!
 //! The checker prints the shortest trace that violates one of these properties:
 //!
-//! - One primary serves the shard in each epoch. Once a primary has served in a newer epoch, none serves in an older one.
+//! - One primary serves the shard in each epoch. Once a primary has served in a newer epoch, no request that starts later is
+//!   served in an older one. A released build does not even finish an earlier request.
+//! - No read is stale, and no write is lost once it was acknowledged or read.
+//! - A failover replaces only a primary that is down or fenced.
+//! - With the setting `stop`, a primary serves only while it has a lease.
 //! - A primary persists its epoch before serving.
 //! - Every in-sync copy is full, and has every value that was acknowledged or read.
 //! - A new primary was in sync, unless the old primary yielded to it because the new one had later writes.
 //! - An in-sync set names its members' current incarnations, and keeps its last copy.
 //! - A repeated command or report changes nothing.
-//! - Without further faults, a write is acknowledged within 40 clock steps. This property is checked in one of every 64 states,
-//!   or in all states with `--good-every 1`.
+//! - Without further faults, a write and a read are served within 40 clock steps, and a hand-over ends.
+//! - If the control cluster never returns, a fenced primary with the setting `serve` still serves after its lease has expired,
+//!   once all data nodes run. This requires that the primary has not restarted, and that no data node knows a higher epoch.
+//!
+//! The last two properties are checked in a sample of the states, or in all states with `--good-every 1`.
 //!
 //! Invariants: the model makes no protocol decision itself. A step is a function of the state and the action, so a trace can be
 //! replayed. Actions consume the bounds of a [`scenario::Scenario`] and never restore them, so each state space is finite.
@@ -30,6 +40,7 @@ mod control;
 mod fingerprint;
 mod ghost;
 mod node;
+mod prefix;
 pub mod run;
 pub mod scenario;
 mod trace;

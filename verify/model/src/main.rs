@@ -64,7 +64,7 @@ fn print_line(scenario: &Scenario, explored: &Explored, time: Duration) {
         None => "all properties hold".to_owned(),
     };
     println!(
-        "{:<15} {:>10} {:>10} {:>6} {:>8} {:>9}  {outcome}",
+        "{:<21} {:>10} {:>10} {:>6} {:>8} {:>9}  {outcome}",
         scenario.name,
         explored.generated,
         explored.unique,
@@ -76,7 +76,7 @@ fn print_line(scenario: &Scenario, explored: &Explored, time: Duration) {
 
 fn print_head() {
     println!(
-        "{:<15} {:>10} {:>10} {:>6} {:>8} {:>9}  properties",
+        "{:<21} {:>10} {:>10} {:>6} {:>8} {:>9}  properties",
         "scenario", "generated", "unique", "depth", "seconds", "space"
     );
 }

@@ -1,15 +1,15 @@
 //! A model data node: its disk, the production `Replica` of its copy, its lease, and its pending requests.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ruvector_cluster_data_node::agent::Lease;
 use ruvector_cluster_data_node::replica::memory::MemoryCopy;
 use ruvector_cluster_data_node::replica::store::StoreAction;
 use ruvector_cluster_data_node::replica::{CallId, OpId, Replica, Ticket, Value};
-use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Position, Revision, ShardId};
+use ruvector_cluster_protocol::ids::{Epoch, Incarnation, NodeId, Revision, ShardId};
 use ruvector_cluster_protocol::wire::{Assignment, HeldShard, Role};
 
-use crate::ghost::Seen;
+use crate::ghost::{Began, Seen};
 
 /// The model's only shard.
 pub(crate) const SHARD: ShardId = ShardId(0);
@@ -25,25 +25,42 @@ pub(crate) enum Waiter {
         run: Incarnation,
         call: CallId,
     },
-    /// A client, with its key, the value to write, and the newest position observed when it called.
+    /// A client, with its key, the value to write, and what had been observed when it called.
     Client {
         key: &'static str,
         value: Option<Value>,
-        began: Position,
+        began: Began,
     },
+}
+
+/// A read that the primary has admitted, and has not returned to the client yet.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Reading {
+    pub(crate) epoch: Epoch,
+    pub(crate) began: Began,
+    /// `None` until the store has been read.
+    pub(crate) found: Option<Seen>,
 }
 
 /// A data node.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Node {
     pub(crate) name: NodeId,
-    /// The incarnation, or 0 while the node is stopped.
+    /// Whether the node runs the current build, whose primaries are fenced by copies. Otherwise it runs a released build.
+    pub(crate) is_fenced: bool,
+    /// How far the node's clock is ahead of the model's time.
+    pub(crate) ahead_ms: u64,
+    /// The incarnation, or 0 while the node is stopped or has not registered.
     pub(crate) run: Incarnation,
     pub(crate) replica: Option<Replica>,
     /// What is on disk.
     pub(crate) disk: Option<MemoryCopy>,
     /// The state that the disk may be rolled back to.
     pub(crate) snapshot: Option<MemoryCopy>,
+    /// The incarnation that is on the disk, or 0.
+    pub(crate) stored_run: Incarnation,
+    /// The incarnation that is in the snapshot.
+    pub(crate) snapshot_run: Incarnation,
     /// Identifies the store. A wipe increments it.
     pub(crate) store: u32,
     /// Actions that the store has not executed yet.
@@ -56,6 +73,9 @@ pub(crate) struct Node {
     pub(crate) installing: Option<Revision>,
     pub(crate) assignment: Option<Assignment>,
     pub(crate) waiters: BTreeMap<Ticket, Waiter>,
+    pub(crate) readings: Vec<Reading>,
+    /// The nodes that this node's failure detector suspects.
+    pub(crate) suspects: BTreeSet<NodeId>,
     last_ticket: u64,
     /// The time and the installed revision of the last heartbeat.
     pub(crate) beat: (u64, Revision),
@@ -63,14 +83,18 @@ pub(crate) struct Node {
 
 impl Node {
     /// Creates a node that has never run.
-    pub(crate) fn off(at: usize, name: Option<NodeId>) -> Self {
+    pub(crate) fn off(at: usize, name: Option<NodeId>, is_fenced: bool) -> Self {
         let name = name.unwrap_or_else(|| unreachable!("n{at} is a legal name"));
         Self {
             name,
+            is_fenced,
+            ahead_ms: 0,
             run: Incarnation(0),
             replica: None,
             disk: None,
             snapshot: None,
+            stored_run: Incarnation(0),
+            snapshot_run: Incarnation(0),
             store: 0,
             queue: VecDeque::new(),
             lease: Lease::default(),
@@ -79,6 +103,8 @@ impl Node {
             installing: None,
             assignment: None,
             waiters: BTreeMap::new(),
+            readings: Vec::new(),
+            suspects: BTreeSet::new(),
             last_ticket: 0,
             beat: (0, Revision(0)),
         }
@@ -86,6 +112,10 @@ impl Node {
 
     pub(crate) fn is_on(&self) -> bool {
         self.replica.is_some()
+    }
+
+    pub(crate) fn is_registered(&self) -> bool {
+        self.run > Incarnation(0)
     }
 
     /// Whether it is assigned as the shard's primary.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-use crate::checker::{GOOD, Space};
+use crate::checker::{LIVENESS, Space};
 use crate::scenario::Scenario;
 
 /// The limits of an exploration.
@@ -52,7 +52,8 @@ pub fn explore(scenario: &Scenario, extent: Extent) -> Result<Explored, String> 
         || extent.depth.is_some_and(|depth| checker.max_depth() >= depth);
     // If both were found, report the safety violation rather than the liveness violation.
     let shortest = checker.discoveries().into_iter().map(|(property, path)| (property, path.into_vec()));
-    let shortest = shortest.min_by_key(|(property, path)| (*property == GOOD, path.len(), *property));
+    let shortest =
+        shortest.min_by_key(|(property, path)| (LIVENESS.contains(property), path.len(), *property));
     let violation = shortest.map(|(property, path)| {
         let mut text = String::new();
         for (state, action) in path {

@@ -1,5 +1,12 @@
 //! The scenarios. Each stresses one part of the protocol, within its own bounds.
 
+mod fencing;
+mod leases;
+
+use ruvector_cluster_protocol::wire::WithoutQuorum;
+
+use crate::world::NODES;
+
 /// The maximum number of each kind of fault and request in one execution.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Bounds {
@@ -25,6 +32,24 @@ pub struct Bounds {
     pub losses: u8,
     /// Duplicated messages.
     pub repeats: u8,
+    /// Short clock steps. Each ends just before a promise expires for the primary, while the other clocks run 5 % fast.
+    pub drifts: u8,
+    /// Failovers that the leader proposes without a reason.
+    pub promotions: u8,
+    /// Suspicions of a primary against another node, right or wrong.
+    pub suspicions: u8,
+    /// Partitions of one data node from the other data nodes.
+    pub partitions: u8,
+    /// Ends of such partitions.
+    pub heals: u8,
+    /// Outages of the whole control cluster.
+    pub outages: u8,
+    /// Ends of such outages.
+    pub recoveries: u8,
+    /// Processes that start without registering, although the control cluster is up.
+    pub unregistered_starts: u8,
+    /// Released builds that are replaced by the current build while their node is stopped.
+    pub upgrades: u8,
 }
 
 /// The kinds of step that run atomically with the step that causes them. All other steps are interleaved in every order.
@@ -50,6 +75,10 @@ pub struct AtOnce {
     pub proposals: bool,
     /// Actions of stores.
     pub stores: bool,
+    /// Requests for confirmation and their responses. They are also interleaved if other requests or responses are.
+    pub confirmations: bool,
+    /// The two steps of a read that the primary has admitted: reading the store, and the final check.
+    pub reads: bool,
 }
 
 impl AtOnce {
@@ -65,7 +94,33 @@ impl AtOnce {
         decisions: true,
         proposals: true,
         stores: true,
+        confirmations: true,
+        reads: true,
     };
+}
+
+/// The builds that the data nodes run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Builds {
+    /// All nodes run a released build, whose primaries rely on their leases.
+    Released,
+    /// All nodes run the current build, whose primaries are fenced by their other copies.
+    Fenced,
+    /// Both builds run. Each way to distribute them over the nodes is an initial state.
+    Mixed,
+}
+
+impl Builds {
+    /// Returns, for each initial state, which nodes are fenced by copies.
+    pub(crate) fn combinations(self) -> impl Iterator<Item = [bool; NODES]> {
+        let all = (1_u8 << NODES) - 1;
+        let masks = match self {
+            Self::Released => 0..=0,
+            Self::Fenced => all..=all,
+            Self::Mixed => 1..=all - 1,
+        };
+        masks.map(|mask| std::array::from_fn(|at| mask & (1 << at) != 0))
+    }
 }
 
 /// A named part of the state space.
@@ -77,6 +132,10 @@ pub struct Scenario {
     pub about: &'static str,
     /// The replication factor.
     pub copies: u32,
+    /// The builds that the data nodes run.
+    pub builds: Builds,
+    /// What a node that is fenced by copies does once its lease has expired.
+    pub without_quorum: WithoutQuorum,
     /// The budget of faults and requests.
     pub bounds: Bounds,
     /// The steps that are not interleaved.
@@ -112,6 +171,18 @@ pub enum Before {
     ReplicaDropped,
     /// Each disk is snapshotted. Then a write and its checkpoint are committed.
     Snapshots,
+    /// The primary fetches no more assignments.
+    NoAssignments,
+    /// The primary is cut off from the control nodes.
+    PrimaryCutOff,
+    /// The primary has just served a read, so it holds a new promise from each in-sync copy that makes promises.
+    Promised,
+    /// The stopped replica has restarted. The primary's proposal to add it to the in-sync set is in flight.
+    JoinProposed,
+    /// The stopped replica has restarted, long enough ago that no promise binds it.
+    ReplicaReturned,
+    /// The replica has restarted and is still in sync. Its disk has the new incarnation.
+    ReplicaRestarted,
 }
 
 const NONE: Bounds = Bounds {
@@ -126,175 +197,73 @@ const NONE: Bounds = Bounds {
     cuts: 0,
     losses: 0,
     repeats: 0,
+    drifts: 0,
+    promotions: 0,
+    suspicions: 0,
+    partitions: 0,
+    heals: 0,
+    outages: 0,
+    recoveries: 0,
+    unregistered_starts: 0,
+    upgrades: 0,
+};
+
+/// The defaults of a scenario.
+const BASE: Scenario = Scenario {
+    name: "",
+    about: "",
+    copies: 2,
+    builds: Builds::Released,
+    without_quorum: WithoutQuorum::Serve,
+    bounds: NONE,
+    at_once: AtOnce::ALL,
+    whole: false,
+    prefix: &[],
+    good_every: 64,
+    states: 10_000,
 };
 
 /// All scenarios.
 pub const ALL: &[Scenario] = &[
-    Scenario {
-        name: "replication",
-        about: "a write and its messages, slow stores, a crash, the failover",
-        copies: 2,
-        bounds: Bounds { ticks: 3, writes: 1, reads: 1, crashes: 1, ..NONE },
-        at_once: AtOnce { requests: false, answers: false, stores: false, ..AtOnce::ALL },
-        whole: false,
-        prefix: &[],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "lossy",
-        about: "requests and responses lost or duplicated; copies dropped and caught up",
-        copies: 2,
-        bounds: Bounds { ticks: 3, writes: 1, reads: 1, losses: 2, repeats: 1, ..NONE },
-        at_once: AtOnce { requests: false, answers: false, ..AtOnce::ALL },
-        whole: false,
-        prefix: &[],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "reconciliation",
-        about: "three copies, a primary that crashed amid a write, its successors",
-        copies: 3,
-        bounds: Bounds { ticks: 4, reads: 1, crashes: 1, ..NONE },
-        at_once: AtOnce { requests: false, answers: false, ..AtOnce::ALL },
-        whole: false,
-        prefix: &[Before::WriteThenCrash],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "in-sync",
-        about: "the in-sync set shrinks and grows while reports are late, repeated, or from an earlier incarnation",
-        copies: 2,
-        bounds: Bounds { ticks: 3, writes: 1, crashes: 2, repeats: 1, ..NONE },
-        at_once: AtOnce { reports: false, outcomes: false, ..AtOnce::ALL },
-        whole: false,
-        prefix: &[],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "failover",
-        about: "verdicts decided and applied in steps, reports between them, a primary cut off, a crash",
-        copies: 2,
-        bounds: Bounds { ticks: 4, writes: 1, reads: 1, crashes: 1, cuts: 1, ..NONE },
-        at_once: AtOnce { decisions: false, proposals: false, reports: false, ..AtOnce::ALL },
-        whole: false,
-        prefix: &[],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "leases",
-        about: "heartbeats, late grants, late installs, and a second leader",
-        copies: 2,
-        bounds: Bounds { ticks: 4, reads: 2, leaders: 1, losses: 1, ..NONE },
-        at_once: AtOnce { beats: false, grants: false, installs: false, ..AtOnce::ALL },
-        whole: false,
-        prefix: &[],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "hand-over",
-        about: "a hand-over that the primary does not learn of, or reports late",
-        copies: 2,
-        bounds: Bounds { ticks: 4, reads: 2, leaders: 1, ..NONE },
-        at_once: AtOnce { beats: false, installs: false, reports: false, ..AtOnce::ALL },
-        whole: false,
-        prefix: &[Before::HandOver],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "deaf-primary",
-        about: "a hand-over that the old primary learns of neither from its assignments nor from its successor",
-        copies: 2,
-        bounds: Bounds { ticks: 4, writes: 1, reads: 2, crashes: 1, leaders: 1, ..NONE },
-        at_once: AtOnce { decisions: false, reports: false, ..AtOnce::ALL },
-        whole: false,
-        prefix: &[Before::SilentPrimary, Before::DeafPrimary, Before::HandOver],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "migration",
-        about: "a copy filled while the primary writes, gaps, restarts, repeated reports, and its hand-over",
-        copies: 2,
-        bounds: Bounds { ticks: 2, writes: 1, crashes: 1, repeats: 1, ..NONE },
-        at_once: AtOnce { requests: false, answers: false, reports: false, ..AtOnce::ALL },
-        whole: false,
-        prefix: &[Before::MoveToSpare],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "copying",
-        about: "chunks and forwards in any order, a crash, the hand-over that follows",
-        copies: 2,
-        bounds: Bounds { ticks: 1, writes: 1, crashes: 1, ..NONE },
-        at_once: AtOnce { requests: false, answers: false, ..AtOnce::ALL },
-        whole: false,
-        prefix: &[Before::MoveToSpareCopying],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "verdicts",
-        about: "a primary whose heartbeats are lost and that drops a copy, while its failover is decided and committed",
-        copies: 2,
-        bounds: Bounds { ticks: 2, writes: 1, crashes: 1, leaders: 1, ..NONE },
-        at_once: AtOnce { beats: false, decisions: false, proposals: false, reports: false, ..AtOnce::ALL },
-        whole: false,
-        prefix: &[Before::SilentPrimary],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "wipe",
-        about: "stores lost, node ids taken over by new stores, readmission",
-        copies: 2,
-        bounds: Bounds { ticks: 6, writes: 1, crashes: 2, wipes: 1, ..NONE },
-        at_once: AtOnce { decisions: false, reports: false, ..AtOnce::ALL },
-        whole: true,
-        prefix: &[],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "last-copy",
-        about: "the last in-sync copy is lost, with or without its store",
-        copies: 2,
-        bounds: Bounds { ticks: 6, writes: 1, crashes: 2, wipes: 1, ..NONE },
-        at_once: AtOnce { reports: false, ..AtOnce::ALL },
-        whole: true,
-        prefix: &[Before::ReplicaDropped],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "set-back",
-        about: "disks rolled back to before a write, and nodes that stop and start in any order",
-        copies: 2,
-        bounds: Bounds { ticks: 4, writes: 1, reads: 1, crashes: 3, set_backs: 2, ..NONE },
-        at_once: AtOnce { reports: false, ..AtOnce::ALL },
-        whole: true,
-        prefix: &[Before::Snapshots],
-        good_every: 64,
-        states: 15_000,
-    },
-    Scenario {
-        name: "late-requests",
-        about: "three copies, requests of an earlier primary that arrive under a later one",
-        copies: 3,
-        bounds: Bounds { ticks: 2, reads: 1, crashes: 1, ..NONE },
-        at_once: AtOnce { requests: false, ..AtOnce::ALL },
-        whole: false,
-        prefix: &[Before::AlignUnderWay],
-        good_every: 64,
-        states: 15_000,
-    },
+    leases::REPLICATION,
+    leases::LOSSY,
+    leases::RECONCILIATION,
+    leases::IN_SYNC,
+    leases::FAILOVER,
+    leases::LEASES,
+    leases::HAND_OVER,
+    leases::DEAF_PRIMARY,
+    leases::MIGRATION,
+    leases::COPYING,
+    leases::VERDICTS,
+    leases::WIPE,
+    leases::LAST_COPY,
+    leases::SET_BACK,
+    leases::LATE_REQUESTS,
+    fencing::REPLICATION,
+    fencing::LOSSY,
+    fencing::RECONCILIATION,
+    fencing::IN_SYNC,
+    fencing::MIGRATION,
+    fencing::COPYING,
+    fencing::WIPE,
+    fencing::SET_BACK,
+    fencing::PROMOTIONS,
+    fencing::PROMOTIONS_RESTARTS,
+    fencing::PROMISES,
+    fencing::SLOW_READS,
+    fencing::THIRD_COPY,
+    fencing::JOINING,
+    fencing::SECOND_SUCCESSOR,
+    fencing::OLD_DISK,
+    fencing::OUTAGE,
+    fencing::OUTAGE_HAND_OVER,
+    fencing::OUTAGE_MIGRATION,
+    fencing::STOP,
+    fencing::MIXED_PROMOTIONS,
+    fencing::MIXED_FAILOVER,
+    fencing::MIXED_CONFIRMATIONS,
+    fencing::MIXED_HAND_OVER,
 ];
 
 /// Looks up a scenario by name.

@@ -2,17 +2,21 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that meets an error has failed")]
 
+use crate::actions::{Action, FencingAction};
+use crate::node::SHARD;
 use crate::run::{Extent, explore};
-use crate::scenario::ALL;
-use crate::world::World;
+use crate::scenario::{ALL, named};
+use crate::world::{NODES, World};
 
 #[test]
 fn every_initial_state_is_safe_and_live() {
     for scenario in ALL {
-        let world = World::begin_of(scenario)
-            .unwrap_or_else(|world| panic!("{} begins:\n{}", scenario.name, world.describe()));
-        assert!(world.ghost.broken.is_none(), "{}: {}", scenario.name, world.describe());
-        assert!(world.can_do_good(), "{}: {}", scenario.name, world.describe());
+        for fenced in scenario.builds.combinations() {
+            let world = World::begin_of(scenario, fenced)
+                .unwrap_or_else(|world| panic!("{} begins:\n{}", scenario.name, world.describe()));
+            assert!(world.ghost.broken.is_none(), "{}: {}", scenario.name, world.describe());
+            assert!(world.can_do_good(), "{}: {}", scenario.name, world.describe());
+        }
     }
 }
 
@@ -24,6 +28,20 @@ fn short_explorations_find_no_violation() {
         assert!(explored.unique > 50, "{}: {explored:?}", scenario.name);
         assert!(explored.violation.is_none(), "{}: {:?}", scenario.name, explored.violation);
     }
+}
+
+#[test]
+fn in_sync_replica_that_was_declared_down_serves_again_during_outage() {
+    let mut world = World::begin_of(named("outage").unwrap(), [true; NODES]).ok().unwrap();
+    let replica = world.control.metadata.shard(SHARD).unwrap().replicas[0].clone();
+    let crash = Action::Crash(world.number_of(&replica).unwrap(), false);
+    for action in [crash, Action::Tick, Action::Tick, Action::Fencing(FencingAction::Outage)] {
+        world = world.after(action).unwrap();
+    }
+    let metadata = &world.control.metadata;
+    assert!(!metadata.is_alive(&replica) && metadata.shard(SHARD).unwrap().in_sync.contains(&replica));
+    assert!(world.primary_without_control().is_some());
+    assert!(world.can_serve_in_outage(), "{}", world.describe());
 }
 
 #[test]

@@ -53,7 +53,8 @@ impl World {
                 format!("epoch {} serving {}", status.epoch, status.serving)
             });
             text.push_str(&format!(
-                "      n{at} run {} store {} {} lease until {} installed {} {}{}{}\n",
+                "      n{at} {} run {} store {} {} lease until {} installed {} {}{}{}\n",
+                if node.is_fenced { "fenced" } else { "released" },
                 node.run,
                 node.store,
                 status.unwrap_or_else(|| "off".to_owned()),
@@ -63,6 +64,9 @@ impl World {
                 if self.cut[at] { " cut off" } else { "" },
                 if node.queue.is_empty() { String::new() } else { format!(" to store {:?}", node.queue) },
             ));
+        }
+        if let Some(apart) = self.apart {
+            text.push_str(&format!("      n{apart} is partitioned from the other data nodes\n"));
         }
         for message in &self.net {
             text.push_str(&format!("      under way: {message:?}\n"));
@@ -80,6 +84,7 @@ impl World {
                 format!("{action:?} {:?}", self.net.get(place))
             }
             Action::Commit => format!("{action:?} {:?}", self.control.proposals.front()),
+            Action::Fencing(action) => format!("{action:?}"),
             Action::Tick
             | Action::Beat(_)
             | Action::Install(_)

@@ -1,15 +1,17 @@
 //! The model's state: the control cluster, the data nodes, the messages in flight, the remaining bounds, and the ghost state.
 
 mod control_steps;
+mod fencing_steps;
 mod node_steps;
 
 use std::sync::Arc;
 
 use ruvector_cluster_data_node::replica::event::ReportOutcome;
+use ruvector_cluster_data_node::replica::fencing::{ConfirmationRequest, ConfirmationResult};
 use ruvector_cluster_data_node::replica::wire::{Answer, Request};
 use ruvector_cluster_data_node::replica::{CallId, Limits, ReportId};
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId, Revision};
-use ruvector_cluster_protocol::wire::Report;
+use ruvector_cluster_protocol::wire::{Report, WithoutQuorum};
 
 use crate::control::Control;
 use crate::ghost::Ghost;
@@ -41,7 +43,22 @@ pub(crate) enum Message {
         run: Incarnation,
         call: CallId,
         to: usize,
+        /// The receiver's incarnation, as the sender knows it. A released build names none.
+        named: Option<Incarnation>,
         request: Request,
+    },
+    /// A primary's request for a confirmation. `sent_ms` is on the primary's clock.
+    Confirm {
+        from: usize,
+        run: Incarnation,
+        sent_ms: u64,
+        request: ConfirmationRequest,
+    },
+    Confirmed {
+        to: usize,
+        run: Incarnation,
+        call: CallId,
+        result: ConfirmationResult,
     },
     Answer {
         to: usize,
@@ -66,7 +83,7 @@ pub(crate) enum Message {
 /// A state of the model.
 #[derive(Clone)]
 pub struct World {
-    /// The data nodes' time. The leader's clock runs 5 % faster, the most that the lease rules allow.
+    /// The time of the slowest possible data node clock. The leader's clock runs 5 % faster, the most that the lease rules allow.
     pub(crate) now_ms: u64,
     pub(crate) control: Arc<Control>,
     pub(crate) nodes: [Arc<Node>; NODES],
@@ -77,6 +94,11 @@ pub struct World {
     pub(crate) apart: Option<usize>,
     /// The node that fetches no assignments.
     pub(crate) deaf: Option<usize>,
+    /// Whether the control cluster is down. Every node is then cut off.
+    pub(crate) is_outage: bool,
+    pub(crate) without_quorum: WithoutQuorum,
+    /// Number of served reads. Only the liveness checks use it, so it is not part of the fingerprint.
+    pub(crate) reads_served: u32,
     pub(crate) left: Bounds,
     pub(crate) at_once: AtOnce,
     pub(crate) whole: bool,
@@ -85,8 +107,8 @@ pub struct World {
 }
 
 impl World {
-    /// Creates a bootstrapped cluster whose data nodes have never run.
-    pub(crate) fn new(scenario: &Scenario) -> Self {
+    /// Creates a bootstrapped cluster whose data nodes have never run. `fenced` says which of them run the current build.
+    pub(crate) fn new(scenario: &Scenario, fenced: [bool; NODES]) -> Self {
         let limits = Limits {
             chunk_bytes: 4,
             settle_ms: 3 * TICK_MS,
@@ -97,7 +119,7 @@ impl World {
             ..Limits::default()
         };
         let name = |at: usize| NodeId::new(&format!("n{at}")).ok();
-        let nodes = [0, 1, 2].map(|at| Arc::new(Node::off(at, name(at))));
+        let nodes = [0, 1, 2].map(|at| Arc::new(Node::off(at, name(at), fenced[at])));
         Self {
             now_ms: 100_000,
             control: Arc::new(Control::founded(scenario.copies, 100_000)),
@@ -106,6 +128,9 @@ impl World {
             cut: [false; NODES],
             apart: None,
             deaf: None,
+            is_outage: false,
+            without_quorum: scenario.without_quorum,
+            reads_served: 0,
             left: Bounds::default(),
             at_once: AtOnce::ALL,
             whole: true,
@@ -120,6 +145,16 @@ impl World {
 
     pub(crate) fn control(&mut self) -> &mut Control {
         Arc::make_mut(&mut self.control)
+    }
+
+    /// Returns the time on the node's clock.
+    pub(crate) fn clock_ms(&self, at: usize) -> u64 {
+        self.now_ms + self.nodes[at].ahead_ms
+    }
+
+    /// Whether a call from the data node `from` reaches a process on `to`.
+    fn reaches(&self, from: usize, to: usize) -> bool {
+        self.nodes[to].is_on() && self.apart.is_none_or(|apart| apart != from && apart != to)
     }
 
     pub(crate) fn send(&mut self, message: Message) {
@@ -148,9 +183,11 @@ impl World {
         if at_once.stores && (0..NODES).any(|at| self.carry_out_store(at)) {
             return true;
         }
+        if at_once.reads && (0..NODES).any(|at| self.continue_read(at, 0)) {
+            return true;
+        }
         if let Some(place) = self.net.iter().position(|message| self.is_at_once(message)) {
-            let message = self.net.remove(place);
-            self.deliver(&message);
+            self.deliver_at(place);
             return true;
         }
         if at_once.installs && (0..NODES).any(|at| self.install(at)) {
@@ -167,9 +204,17 @@ impl World {
             Message::Granted { .. } => self.at_once.grants,
             Message::Request { .. } => self.at_once.requests,
             Message::Answer { .. } => self.at_once.answers,
+            Message::Confirm { .. } => self.at_once.requests && self.at_once.confirmations,
+            Message::Confirmed { .. } => self.at_once.answers && self.at_once.confirmations,
             Message::Report { from, .. } => self.at_once.reports && !self.cut[*from],
             Message::Outcome { to, .. } => self.at_once.outcomes && !self.cut[*to],
         }
+    }
+
+    /// Removes the message with this index from the network, and delivers it.
+    pub(crate) fn deliver_at(&mut self, place: usize) {
+        let message = self.net.remove(place);
+        self.deliver(&message);
     }
 
     /// Delivers a message to its receiver, if that run of the process has not ended.
@@ -177,11 +222,16 @@ impl World {
         match message.clone() {
             Message::Granted { to, run, sent_ms, lease_ms, assigned } => {
                 if self.nodes[to].run == run {
+                    self.inform_of_setting(to);
                     self.node(to).lease.granted(sent_ms, lease_ms, assigned);
                     self.inform_of_lease(to);
                 }
             }
-            Message::Request { from, run, call, to, request } => self.ask(to, (from, run, call), request),
+            Message::Request { from, run, call, to, named, request } => {
+                self.ask((to, named), (from, run, call), request);
+            }
+            Message::Confirm { from, run, sent_ms, request } => self.confirm((from, run), sent_ms, &request),
+            Message::Confirmed { to, run, call, result } => self.confirmed(to, run, call, result),
             Message::Answer { to, run, call, answer } => self.answered(to, run, call, answer),
             Message::Report { from, run, id, body } => self.report(from, run, id, &body),
             Message::Outcome { to, run, id, outcome } => self.reported(to, run, id, outcome),
@@ -194,6 +244,10 @@ impl World {
             Message::Granted { .. } => {}
             Message::Request { from: to, run, call, .. } | Message::Answer { to, run, call, .. } => {
                 self.call_failed(*to, *run, *call);
+            }
+            Message::Confirm { from: to, run, request: ConfirmationRequest { call, .. }, .. }
+            | Message::Confirmed { to, run, call, .. } => {
+                self.confirmed(*to, *run, *call, ConfirmationResult::Failed);
             }
             Message::Report { from: to, run, id, .. } | Message::Outcome { to, run, id, .. } => {
                 self.reported(*to, *run, *id, ReportOutcome::Unknown);

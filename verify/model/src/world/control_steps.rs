@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ruvector_cluster::coordinator::{Scope, record_heartbeat};
-use ruvector_cluster::metadata::{Answer, Command, NewMigration, Outcome, Register, view};
+use ruvector_cluster::metadata::{Answer, Change, Command, NewMigration, Outcome, Register, view};
 use ruvector_cluster_data_node::replica::ReportId;
 use ruvector_cluster_data_node::replica::event::ReportOutcome;
 use ruvector_cluster_protocol::ids::{Incarnation, NodeId};
@@ -35,11 +35,14 @@ impl World {
     }
 
     pub(crate) fn may_decide(&self) -> bool {
-        self.control.decision(self.now_ms, self.scope()).is_some()
+        !self.is_outage && self.control.decision(self.now_ms, self.scope()).is_some()
     }
 
     /// Runs the leader's `decide`. Returns whether it had any effect.
     pub(crate) fn decide(&mut self) -> bool {
+        if self.is_outage {
+            return false;
+        }
         let Some((mut leader_view, decision)) = self.control.decision(self.now_ms, self.scope()) else {
             return false;
         };
@@ -74,7 +77,29 @@ impl World {
         self.control().begin_leading(now_ms);
     }
 
-    /// Starts and registers a node. Returns false if the registration is rejected, in which case nothing has happened.
+    /// Stops the control cluster. The leader's pending proposals are lost.
+    pub(crate) fn begin_outage(&mut self) {
+        (self.is_outage, self.cut) = (true, [true; NODES]);
+        self.control().proposals.clear();
+    }
+
+    /// Restarts the control cluster, with a new leader. Reports that are still in flight may reach that leader.
+    pub(crate) fn end_outage(&mut self) {
+        (self.is_outage, self.cut) = (false, [false; NODES]);
+        self.change_leader(false);
+    }
+
+    /// Proposes a failover to `to`, whatever the state of the primary. Returns whether the state machine accepted it.
+    pub(crate) fn promote(&mut self, to: usize) -> bool {
+        let Some(if_epoch) = self.control.metadata.shard(SHARD).map(|shard| shard.epoch) else {
+            return false;
+        };
+        let failover = Change::Failover { shard: SHARD, if_epoch, to: self.nodes[to].name.clone() };
+        let before = self.control.metadata.revision();
+        self.commit(Command::Coordinate { changes: vec![failover] }).revision > before
+    }
+
+    /// Registers a node, and starts its process unless that already runs. Returns false if the registration is rejected, in which case nothing has happened.
     pub(crate) fn start(&mut self, at: usize) -> bool {
         let node = &self.nodes[at];
         let (name, store_id) = (node.name.clone(), node.store_id());
@@ -97,7 +122,10 @@ impl World {
         };
         let boot_ms = leader_now(self.now_ms).boot_ms;
         self.control().leader_view.observe_registration(&name, row.incarnation, boot_ms);
-        self.begin(at, row.incarnation);
+        if !self.nodes[at].is_on() {
+            self.begin(at);
+        }
+        self.node(at).run = row.incarnation;
         let is_in_sync =
             self.control.metadata.shard(SHARD).is_some_and(|shard| shard.in_sync.contains(&name));
         let checkpoint = self.control.metadata.checkpoint(SHARD);
@@ -123,8 +151,8 @@ impl World {
     pub(crate) fn may_beat(&self, at: usize) -> bool {
         let node = &self.nodes[at];
         let is_answered = |message: &Message| matches!(message, Message::Granted { to, .. } if *to == at);
-        let beat = (self.now_ms, node.installed);
-        node.is_on()
+        let beat = (self.clock_ms(at), node.installed);
+        node.is_registered()
             && !self.cut[at]
             && node.beat != beat
             && !self.net.iter().any(|message| is_answered(message))
@@ -135,9 +163,10 @@ impl World {
         if !self.may_beat(at) {
             return false;
         }
-        let now_ms = self.now_ms;
+        self.declare_fenced(at);
+        let (now_ms, sent_ms) = (self.now_ms, self.clock_ms(at));
         let node = self.node(at);
-        node.beat = (now_ms, node.installed);
+        node.beat = (sent_ms, node.installed);
         let (name, run) = (node.name.clone(), node.run);
         let mut request = FullHeartbeat::new(run, node.installed, node.held());
         request.disk_free_bytes = Some(1 << 40);
@@ -153,7 +182,7 @@ impl World {
             && answer.lease_ms > 0
         {
             let (lease_ms, assigned) = (answer.lease_ms, answer.assigned_revision);
-            self.send(Message::Granted { to: at, run, sent_ms: now_ms, lease_ms, assigned });
+            self.send(Message::Granted { to: at, run, sent_ms, lease_ms, assigned });
         }
         true
     }
@@ -162,7 +191,7 @@ impl World {
         let node = &self.nodes[at];
         let is_news =
             node.installed.0 == 0 || self.control.metadata.assignments_changed(&node.name, node.installed);
-        node.is_on() && !self.cut[at] && self.deaf != Some(at) && !self.is_installing(at) && is_news
+        node.is_registered() && !self.cut[at] && self.deaf != Some(at) && !self.is_installing(at) && is_news
     }
 
     /// Lets the node fetch and install its assignments.

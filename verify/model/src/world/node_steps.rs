@@ -7,20 +7,21 @@ use ruvector_cluster_data_node::replica::store::{ReplicaStore, StoreResult, Stor
 use ruvector_cluster_data_node::replica::wire::{Answer, Request};
 use ruvector_cluster_data_node::replica::{CallId, OpId, Replica, ReportId, Ticket, Value};
 use ruvector_cluster_protocol::ids::{Epoch, Incarnation, Revision};
-use ruvector_cluster_protocol::wire::Assignment;
+use ruvector_cluster_protocol::wire::{Assignment, WithoutQuorum};
 
 use super::{Message, World};
-use crate::ghost::{Rule, Seen};
-use crate::node::{KEY, SHARD, Waiter};
+use crate::ghost::{Began, Rule, Seen};
+use crate::node::{KEY, Reading, SHARD, Waiter};
 
 impl World {
-    /// Starts the node's process as incarnation `run`, from the state on its disk.
-    pub(crate) fn begin(&mut self, at: usize, run: Incarnation) {
-        let limits = self.limits.as_ref().clone();
+    /// Starts the node's process from the state on its disk. The process has not registered yet.
+    pub(crate) fn begin(&mut self, at: usize) {
+        let (limits, now_ms) = (self.limits.as_ref().clone(), self.clock_ms(at));
         let node = self.node(at);
         let found: Option<StoreState> = node.disk.as_ref().map(|copy| copy.state.clone());
-        node.replica = Some(Replica::new(node.name.clone(), SHARD, limits, found));
-        node.run = run;
+        let replica = Replica::new(node.name.clone(), SHARD, limits, found);
+        node.replica =
+            Some(if node.is_fenced { replica.fenced_by_copies(now_ms, node.stored_run) } else { replica });
         node.lease = Lease::default();
         node.informed_until_ms = 0;
         node.installed = Revision(0);
@@ -36,6 +37,8 @@ impl World {
         node.replica = None;
         node.run = Incarnation(0);
         node.queue.clear();
+        node.readings.clear();
+        node.suspects.clear();
         node.assignment = None;
         // Connections to the dead process break.
         let waiters = std::mem::take(&mut node.waiters);
@@ -58,11 +61,19 @@ impl World {
         self.step(at, Event::Tick);
     }
 
-    /// Passes the event to the replica, and executes or queues its effects.
     fn step(&mut self, at: usize, event: Event) {
-        let now_ms = self.now_ms;
+        self.apply(at, |replica, now_ms| replica.step(now_ms, event));
+    }
+
+    /// Calls a method of the replica with the node's time, and executes or queues the effects.
+    pub(super) fn apply(&mut self, at: usize, method: impl FnOnce(&mut Replica, u64) -> Vec<Effect>) {
+        let (now_ms, run) = (self.clock_ms(at), self.nodes[at].run);
         let Some(replica) = &mut self.node(at).replica else { return };
-        for effect in replica.step(now_ms, event) {
+        let effects = method(replica, now_ms);
+        for request in replica.take_confirmation_requests() {
+            self.send(Message::Confirm { from: at, run, sent_ms: now_ms, request });
+        }
+        for effect in effects {
             self.carry_out(at, effect);
         }
     }
@@ -72,8 +83,10 @@ impl World {
         match effect {
             Effect::Store { op, action } => self.node(at).queue.push_back((op, action)),
             Effect::Send { call, to, request } => {
+                let sender = self.nodes[at].replica.as_ref().filter(|_| self.nodes[at].is_fenced);
+                let named = sender.and_then(|replica| replica.incarnation_of(&to.node));
                 if let Some(to) = self.number_of(&to.node) {
-                    self.send(Message::Request { from: at, run, call, to, request });
+                    self.send(Message::Request { from: at, run, call, to, named, request });
                 }
             }
             Effect::Answer { ticket, answer } => {
@@ -110,28 +123,61 @@ impl World {
         };
         match reply {
             Reply::Written { position } => {
-                self.ghost.answered_under(position.epoch, at);
                 self.ghost.acknowledged += 1;
                 if key == KEY {
-                    self.ghost.wrote(began, Seen { position: *position, value });
+                    self.ghost.wrote(began.position, Seen { position: *position, value });
                 }
+                self.check_served(at, position.epoch, began);
             }
             Reply::ReadAt { epoch } => {
-                let found = self.nodes[at].found(key);
-                let now_ms = self.now_ms;
-                let confirms = |replica: &Replica| replica.confirms_read(*epoch, now_ms);
-                if self.nodes[at].replica.as_ref().is_some_and(confirms) {
-                    self.ghost.answered_under(*epoch, at);
-                    self.ghost.read(began, found);
+                self.node(at).readings.push(Reading { epoch: *epoch, began, found: None });
+                if self.at_once.reads {
+                    while self.continue_read(at, 0) {}
                 }
             }
             Reply::Refused(_) => {}
         }
     }
 
+    /// Runs the next step of an admitted read: it reads the store, or returns the value if the replica still confirms the read.
+    /// Returns false if there is no such read.
+    pub(crate) fn continue_read(&mut self, at: usize, index: usize) -> bool {
+        let Some(Reading { epoch, began, found }) = self.nodes[at].readings.get(index).cloned() else {
+            return false;
+        };
+        let Some(found) = found else {
+            let node = self.node(at);
+            node.readings[index].found = Some(node.found(KEY));
+            return true;
+        };
+        self.node(at).readings.remove(index);
+        let now_ms = self.clock_ms(at);
+        if self.nodes[at].replica.as_ref().is_some_and(|replica| replica.confirms_read(epoch, now_ms)) {
+            self.reads_served += 1;
+            self.ghost.read(began.position, found);
+            self.check_served(at, epoch, began);
+        }
+        true
+    }
+
+    /// Checks that the node was allowed to serve a request under `epoch`.
+    fn check_served(&mut self, at: usize, epoch: Epoch, began: Began) {
+        let floor = began.epoch.unwrap_or_else(|| self.ghost.newest_epoch());
+        self.ghost.answered_under(epoch, at, floor);
+        if self.without_quorum == WithoutQuorum::Stop && !self.nodes[at].lease.runs(self.clock_ms(at)) {
+            self.ghost.broke(Rule::StopsWithoutLease, format!("node {at} serves without a lease"));
+        }
+    }
+
+    /// Returns what has been observed, for a request that now arrives at the node.
+    fn began(&self, at: usize) -> Began {
+        let epoch = self.nodes[at].is_fenced.then(|| self.ghost.newest_epoch());
+        Began { position: self.ghost.seen.position, epoch }
+    }
+
     /// Sends a client's write to a node.
     pub(crate) fn write(&mut self, at: usize, key: &'static str, value: String) {
-        let (began, value) = (self.ghost.seen.position, Some(Value::from(value)));
+        let (began, value) = (self.began(at), Some(Value::from(value)));
         let waiter = Waiter::Client { key, value: value.clone(), began };
         let ticket = self.node(at).wait(waiter);
         self.step(
@@ -142,17 +188,24 @@ impl World {
 
     /// Sends a client's read to a node.
     pub(crate) fn read(&mut self, at: usize) {
-        let began = self.ghost.seen.position;
+        let began = self.began(at);
         let ticket = self.node(at).wait(Waiter::Client { key: KEY, value: None, began });
         self.step(at, Event::Client { ticket, epoch: None, operation: Operation::Read });
     }
 
-    /// Delivers another node's request.
-    pub(crate) fn ask(&mut self, at: usize, asker: (usize, Incarnation, CallId), request: Request) {
+    /// Delivers another node's request, which may name the receiver's incarnation.
+    pub(crate) fn ask(
+        &mut self,
+        (at, named): (usize, Option<Incarnation>),
+        asker: (usize, Incarnation, CallId),
+        request: Request,
+    ) {
         let (from, run, call) = asker;
-        let is_apart = self.apart.is_some_and(|apart| apart == at || apart == from);
-        if !self.nodes[at].is_on() || is_apart {
+        if !self.reaches(from, at) {
             return self.call_failed(from, run, call);
+        }
+        if named.is_some_and(|named| !self.may_respond(at, named)) {
+            return self.send(Message::Answer { to: from, run, call, answer: Answer::NoCopy });
         }
         let ticket = self.node(at).wait(Waiter::Node { from, run, call });
         let name = self.nodes[from].name.clone();

@@ -1,0 +1,221 @@
+//! Builds a scenario's initial state: the shard is initialized and written to, and then the steps of the scenario's prefix run.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use ruvector_cluster_data_node::replica::event::ReportOutcome;
+use ruvector_cluster_data_node::replica::wire::Request;
+
+use crate::benign::{MAX_TICKS, OTHER_KEY};
+use crate::ghost::Rule;
+use crate::node::SHARD;
+use crate::scenario::{AtOnce, Before, Scenario};
+use crate::world::{Message, NODES, World};
+
+impl World {
+    /// Returns an initial state of the scenario: the end of its prefix, or the point where the prefix violates a rule. `fenced`
+    /// says which nodes run the current build.
+    ///
+    /// # Errors
+    /// The last state reached, if the prefix can't be completed.
+    pub(crate) fn begin_of(scenario: &Scenario, fenced: [bool; NODES]) -> Result<Self, Box<Self>> {
+        let mut world = Self::new(scenario, fenced);
+        let came = catch_unwind(AssertUnwindSafe(|| world.come_to_begin(scenario)));
+        if came.is_err() {
+            world.ghost.broke(Rule::StateHolds, "it panics before the exploration begins");
+        }
+        world.at_once = scenario.at_once;
+        world.whole = scenario.whole;
+        world.left = scenario.bounds;
+        let is_there = matches!(came, Ok(Some(()))) || world.ghost.broken.is_some();
+        if is_there { Ok(world) } else { Err(Box::new(world)) }
+    }
+
+    fn come_to_begin(&mut self, scenario: &Scenario) -> Option<()> {
+        let world = self;
+        for _ in 0..MAX_TICKS {
+            world.calm();
+            if world.leader_of_shard().is_some() && world.ghost.opened {
+                break;
+            }
+            world.tick();
+        }
+        world.write(world.leader_of_shard()?, OTHER_KEY, "b".to_owned());
+        world.settle();
+        world.write(world.leader_of_shard()?, crate::node::KEY, "c".to_owned());
+        world.settle();
+        if world.ghost.acknowledged < 2 {
+            return None;
+        }
+        world.at_once = scenario.at_once;
+        world.whole = scenario.whole;
+        for step in scenario.prefix {
+            world.come_to(*step)?;
+        }
+        Some(())
+    }
+
+    /// Returns the first in-sync node that is not the primary.
+    fn follower(&self) -> Option<usize> {
+        let shard = self.control.metadata.shard(SHARD)?;
+        let leader = self.leader_of_shard();
+        (0..NODES).find(|at| shard.in_sync.contains(&self.nodes[*at].name) && Some(*at) != leader)
+    }
+
+    /// Delivers the first message that matches.
+    fn deliver_first(&mut self, is_meant: impl Fn(&Message) -> bool) -> Option<()> {
+        let place = self.net.iter().position(|message| is_meant(message))?;
+        self.deliver_at(place);
+        self.settle();
+        Some(())
+    }
+
+    /// Restarts the primary during a write that only its replicas have, so that it tells them to discard the write.
+    fn begin_to_align(&mut self, leader: usize) -> Option<()> {
+        self.at_once = AtOnce { answers: false, requests: false, ..AtOnce::ALL };
+        self.write(leader, crate::node::KEY, "d".to_owned());
+        self.settle();
+        while self.deliver_first(|message| matches!(message, Message::Request { .. })).is_some() {}
+        self.crash(leader, true);
+        self.at_once = AtOnce { requests: false, reports: false, ..AtOnce::ALL };
+        self.settle();
+        self.start(leader).then_some(())?;
+        self.settle();
+        let is_adopt = |message: &Message| matches!(message, Message::Request { request, .. } if matches!(request, Request::Adopt { .. }));
+        while self.deliver_first(is_adopt).is_some() {}
+        // Reject the report, as an older control node that doesn't support yielding would.
+        let place = self.net.iter().position(|message| matches!(**message, Message::Report { .. }))?;
+        let Message::Report { from, run, id, .. } = *self.net.remove(place) else { return None };
+        self.reported(from, run, id, ReportOutcome::Refused("invalid".to_owned()));
+        self.settle();
+        Some(())
+    }
+
+    fn write_after_snapshots(&mut self, leader: usize) -> Option<()> {
+        for at in 0..NODES {
+            let node = self.node(at);
+            (node.snapshot, node.snapshot_run) = (node.disk.clone(), node.stored_run);
+        }
+        self.write(leader, crate::node::KEY, "d".to_owned());
+        self.settle();
+        let (now_ms, position) = (self.now_ms, self.ghost.seen.position);
+        self.control().raise_checkpoint(now_ms, position);
+        (self.control.metadata.checkpoint(SHARD) == position).then_some(())
+    }
+
+    fn move_to_spare(&mut self) -> Option<()> {
+        let shard = self.control.metadata.shard(SHARD)?;
+        let spare = (0..NODES).find(|at| shard.role_of(&self.nodes[*at].name).is_none())?;
+        self.migrate(spare).then_some(())?;
+        self.at_once = AtOnce { requests: false, reports: false, ..AtOnce::ALL };
+        self.settle();
+        Some(())
+    }
+
+    fn begin_to_copy(&mut self) -> Option<()> {
+        self.move_to_spare()?;
+        self.at_once = AtOnce { requests: false, ..AtOnce::ALL };
+        self.settle();
+        let is_chunk =
+            |message: &Message| matches!(message, Message::Request { request: Request::Chunk { .. }, .. });
+        for _ in 0..MAX_TICKS {
+            if self.net.iter().any(|message| is_chunk(message)) {
+                return Some(());
+            }
+            self.deliver_first(|_| true);
+        }
+        None
+    }
+
+    /// Crashes the first in-sync replica, and waits until it has left the in-sync set.
+    fn drop_replica(&mut self) -> Option<()> {
+        let follower = self.follower()?;
+        self.at_once = AtOnce::ALL;
+        self.crash(follower, true);
+        self.settle();
+        for _ in 0..4 {
+            self.tick();
+            self.settle();
+        }
+        (!self.control.metadata.shard(SHARD)?.in_sync.contains(&self.nodes[follower].name)).then_some(())
+    }
+
+    /// Starts and registers the stopped node. `at_once` says which of the following steps run.
+    fn start_stopped(&mut self, at_once: AtOnce) -> Option<()> {
+        let stopped = (0..NODES).find(|at| !self.nodes[*at].is_on())?;
+        self.at_once = at_once;
+        self.start(stopped).then(|| self.settle())
+    }
+
+    /// Starts the stopped node, and waits until the promise that a new process assumes has expired.
+    fn return_replica(&mut self) -> Option<()> {
+        self.start_stopped(AtOnce::ALL)?;
+        self.tick();
+        self.settle();
+        Some(())
+    }
+
+    fn obtain_promises(&mut self, leader: usize) -> Option<()> {
+        let before = self.reads_served;
+        self.at_once = AtOnce::ALL;
+        self.read(leader);
+        self.settle();
+        (self.reads_served > before).then_some(())
+    }
+
+    fn come_to(&mut self, step: Before) -> Option<()> {
+        let leader = self.leader_of_shard()?;
+        match step {
+            Before::MoveToSpare => self.move_to_spare(),
+            Before::MoveToSpareCopying => self.begin_to_copy(),
+            Before::HandOver => {
+                let follower = self.follower()?;
+                self.at_once = AtOnce { installs: false, beats: false, ..AtOnce::ALL };
+                self.migrate(follower).then_some(())?;
+                self.settle();
+                Some(())
+            }
+            Before::DeafPrimary => {
+                (self.apart, self.deaf) = (Some(leader), Some(leader));
+                Some(())
+            }
+            Before::SilentPrimary => {
+                self.at_once = AtOnce { beats: false, ..AtOnce::ALL };
+                self.tick();
+                self.settle();
+                (0..NODES).filter(|at| *at != leader).for_each(|at| {
+                    self.beat(at);
+                });
+                self.settle();
+                Some(())
+            }
+            Before::WriteThenCrash => {
+                self.at_once = AtOnce { answers: false, requests: false, ..AtOnce::ALL };
+                self.write(leader, crate::node::KEY, "d".to_owned());
+                self.settle();
+                // Deliver only the first request, so that one replica has the write and the other does not.
+                self.deliver_first(|_| true)?;
+                self.crash(leader, true);
+                self.settle();
+                Some(())
+            }
+            Before::AlignUnderWay => self.begin_to_align(leader),
+            Before::Snapshots => self.write_after_snapshots(leader),
+            Before::ReplicaDropped => self.drop_replica(),
+            Before::NoAssignments => {
+                self.deaf = Some(leader);
+                Some(())
+            }
+            Before::PrimaryCutOff => {
+                self.cut[leader] = true;
+                Some(())
+            }
+            Before::Promised => self.obtain_promises(leader),
+            Before::JoinProposed => self.start_stopped(AtOnce { reports: false, ..AtOnce::ALL }),
+            Before::ReplicaReturned => self.return_replica(),
+            Before::ReplicaRestarted => {
+                self.crash(self.follower()?, true);
+                self.return_replica()
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The steps of data nodes that only fencing by copies needs: confirmations, suspicions, and clock steps within a promise.
+
+use ruvector_cluster_data_node::replica::CallId;
+use ruvector_cluster_data_node::replica::fencing::{Confirmation, ConfirmationRequest, ConfirmationResult};
+use ruvector_cluster_protocol::ids::Incarnation;
+
+use super::{Message, NODES, World};
+
+/// A short clock step: a promise of 100 ms that began just before the step has 1 ms left.
+const DRIFT_MS: u64 = 99;
+/// How much further a clock that runs 5 % fast advances in that step, rounded up.
+const DRIFT_GAIN_MS: u64 = 5;
+
+impl World {
+    /// Advances the clock of `slow` by a short step, and the other clocks by 5 % more.
+    pub(crate) fn drift(&mut self, slow: usize) {
+        self.now_ms += DRIFT_MS;
+        for at in (0..NODES).filter(|at| *at != slow) {
+            self.node(at).ahead_ms += DRIFT_GAIN_MS;
+        }
+        (0..NODES).for_each(|at| self.tick_node(at));
+    }
+
+    /// Does what accompanies a heartbeat of the current build. The node persists its incarnation, unless its disk is rolled
+    /// back. The leader commits that this incarnation is fenced by copies.
+    pub(super) fn declare_fenced(&mut self, at: usize) {
+        if !self.nodes[at].is_fenced {
+            return;
+        }
+        let node = self.node(at);
+        if node.replica.as_ref().is_some_and(|replica| !replica.may_be_set_back()) {
+            node.stored_run = node.run;
+        }
+        let (name, run, now_ms) = (node.name.clone(), node.run, self.now_ms);
+        if !self.control.metadata.is_fenced_by_copies(&name) {
+            self.control().declare_fenced(now_ms, name, run);
+        }
+    }
+
+    /// Passes the setting `without_quorum` to the replica before its first lease. The setting does not change in the model.
+    pub(super) fn inform_of_setting(&mut self, at: usize) {
+        let without_quorum = self.without_quorum;
+        if self.nodes[at].is_fenced && self.nodes[at].informed_until_ms == 0 {
+            self.apply(at, |replica, now_ms| replica.set_without_quorum(now_ms, without_quorum));
+        }
+    }
+
+    /// Whether the node's copy may respond to a request that names the incarnation `named`.
+    pub(super) fn may_respond(&self, at: usize, named: Incarnation) -> bool {
+        let node = &self.nodes[at];
+        node.replica.as_ref().is_some_and(|replica| replica.may_respond(named, node.run))
+    }
+
+    /// Delivers a primary's request for a confirmation, and sends the response.
+    pub(super) fn confirm(
+        &mut self,
+        (from, run): (usize, Incarnation),
+        sent_ms: u64,
+        request: &ConfirmationRequest,
+    ) {
+        let Some(at) = self.number_of(&request.to.node).filter(|at| self.reaches(from, *at)) else {
+            return self.confirmed(from, run, request.call, ConfirmationResult::Failed);
+        };
+        let result = if self.nodes[at].is_fenced {
+            let (name, now_ms) = (self.nodes[from].name.clone(), self.clock_ms(at));
+            let may_respond = self.may_respond(at, request.to_incarnation);
+            let replica = self.node(at).replica.as_mut().filter(|_| may_respond);
+            let confirmation = replica.map_or(Confirmation::Refused, |replica| {
+                replica.confirm(now_ms, (&name, request.from_incarnation), request.epoch)
+            });
+            ConfirmationResult::Response { sent_ms, confirmation }
+        } else {
+            ConfirmationResult::Unsupported
+        };
+        self.send(Message::Confirmed { to: from, run, call: request.call, result });
+    }
+
+    /// Delivers the result of a request for a confirmation, if that run of the process has not ended.
+    pub(super) fn confirmed(
+        &mut self,
+        at: usize,
+        run: Incarnation,
+        call: CallId,
+        result: ConfirmationResult,
+    ) {
+        if self.nodes[at].run == run {
+            self.apply(at, |replica, now_ms| replica.confirmed(now_ms, call, result));
+        }
+    }
+
+    /// Makes the node suspect `other`. Returns false if it already does.
+    pub(crate) fn suspect(&mut self, at: usize, other: usize) -> bool {
+        let name = self.nodes[other].name.clone();
+        let is_new = self.node(at).suspects.insert(name);
+        self.inform_of_suspects(at);
+        is_new
+    }
+
+    pub(crate) fn clear_suspicions(&mut self, at: usize) {
+        if !self.nodes[at].suspects.is_empty() {
+            self.node(at).suspects.clear();
+            self.inform_of_suspects(at);
+        }
+    }
+
+    fn inform_of_suspects(&mut self, at: usize) {
+        let suspects = self.nodes[at].suspects.clone();
+        self.apply(at, |replica, now_ms| replica.set_suspected(now_ms, &suspects));
+    }
+}
