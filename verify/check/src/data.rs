@@ -9,6 +9,9 @@
 //! 6. Once a response under an epoch has returned, no later call is served under a lower epoch.
 //! 7. Only one node serves as primary in each epoch of a shard.
 //!
+//! No rule depends on leases: a replaced primary may still respond to a call that began before its successor's first response.
+//! Stale reads are not part of these histories. [`check_stale_reads`] checks them.
+//!
 //! Caveat: the rules assume that no operator accepted data loss (`force-primary`, `accept_data_loss`) or restored a backup. Those
 //! actions lose writes by design. Check the histories before and after them separately.
 
@@ -34,6 +37,8 @@ pub const PHANTOM: &str = "a read returns a written value, at that write's posit
 pub const OLD_EPOCH: &str = "no request is served under an epoch that ended before it was sent";
 /// Rule 7.
 pub const TWO_PRIMARIES: &str = "an epoch of a shard has one primary";
+/// The rule of [`check_stale_reads`].
+pub const STALE_PHANTOM: &str = "a stale read returns a value that was written to its key";
 /// The history is malformed: two writes have the same value.
 pub const MALFORMED: &str = "each data write has a unique value";
 /// An acknowledged write was never checked by a later read.
@@ -75,6 +80,31 @@ pub fn check_read_back(ops: &[DataOp]) -> Vec<Violation> {
     let unread = last.into_iter().filter(|(_, (written, read))| written > read);
     let details = unread.map(|((shard, key), (at, _))| format!("shard {shard}, {key}, written at {at}"));
     details.map(|detail| Violation::new(NOT_READ_BACK, detail)).collect()
+}
+
+/// Reports each of `stale_reads` that returned a value which no write in `ops` can have stored. The write must have the same key,
+/// must have been called before the read returned, and must not have been rejected. If it was acknowledged, the positions must
+/// agree. A stale read may always return no value.
+#[must_use]
+pub fn check_stale_reads(ops: &[DataOp], stale_reads: &[DataOp]) -> Vec<Violation> {
+    let writes = ops.iter().filter_map(|op| match &op.act {
+        DataAct::Write { value, outcome } => Some(((op.shard, &op.key, value), (op.span.call, outcome))),
+        DataAct::Read(_) => None,
+    });
+    let writes: BTreeMap<_, _> = writes.collect();
+    let is_phantom = |op: &&DataOp| {
+        let DataAct::Read(Some(DataRead { value: Some(value), position, .. })) = &op.act else {
+            return false;
+        };
+        match writes.get(&(op.shard, &op.key, value)).filter(|(call, _)| *call < op.span.returned) {
+            Some((_, DataWriteOutcome::Acknowledged { position: written, .. })) => {
+                position.is_some_and(|read| read != *written)
+            }
+            Some((_, DataWriteOutcome::Unknown)) => false,
+            Some((_, DataWriteOutcome::NotDone)) | None => true,
+        }
+    };
+    stale_reads.iter().filter(is_phantom).map(|op| Violation::new(STALE_PHANTOM, format!("{op:?}"))).collect()
 }
 
 /// Outcome and position of a write.

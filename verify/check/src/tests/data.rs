@@ -3,8 +3,8 @@
 use ruvector_cluster_protocol::ids::{Epoch, NodeId, Position, ShardId};
 
 use super::super::data::{
-    LOST, MALFORMED, NOT_READ_BACK, OLD_EPOCH, ORDER, PHANTOM, POSITIONS, TWO_PRIMARIES, WRITE_ORDER, check,
-    check_read_back,
+    LOST, MALFORMED, NOT_READ_BACK, OLD_EPOCH, ORDER, PHANTOM, POSITIONS, STALE_PHANTOM, TWO_PRIMARIES,
+    WRITE_ORDER, check, check_read_back, check_stale_reads,
 };
 use super::super::history::{DataAct, DataOp, DataRead, DataWriteOutcome, Span};
 use super::super::wgl;
@@ -171,4 +171,25 @@ fn key_without_read_back_is_reported() {
     let ops = [acked(1, 4, "k", "a", at(1, 1)), read(3, 5, "k", Some("a"), 1)];
     assert_broken(&check_read_back(&ops), &[NOT_READ_BACK]);
     assert_kept(&check_read_back(&[&ops[..], &[read(6, 7, "k", Some("a"), 1)]].concat()));
+}
+
+#[test]
+fn stale_read_returns_only_values_written_to_its_key() {
+    let writes = [
+        acked(1, 2, "k", "old", at(1, 1)),
+        acked(3, 4, "k", "new", at(1, 2)),
+        write(5, 6, "k", "unknown", DataWriteOutcome::Unknown),
+        write(7, 8, "k", "rejected", DataWriteOutcome::NotDone),
+        acked(9, 10, "l", "other key", at(1, 4)),
+        acked(13, 14, "k", "later", at(1, 5)),
+    ];
+    let stale = |value| read(11, 12, "k", value, 1);
+    for value in [None, Some("old"), Some("new"), Some("unknown")] {
+        assert_kept(&check_stale_reads(&writes, &[stale(value)]));
+    }
+    for value in ["rejected", "other key", "later", "never written"] {
+        assert_broken(&check_stale_reads(&writes, &[stale(Some(value))]), &[STALE_PHANTOM]);
+    }
+    assert_kept(&check_stale_reads(&writes, &[placed(stale(Some("old")), at(1, 1))]));
+    assert_broken(&check_stale_reads(&writes, &[placed(stale(Some("old")), at(1, 2))]), &[STALE_PHANTOM]);
 }
